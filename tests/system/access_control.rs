@@ -25,13 +25,13 @@ fn assert_private(path: &Path) {
 #[tokio::test]
 async fn data_and_snapshots_are_private_and_exposed_data_is_reported() {
     let mut cluster = cluster("modes", 1);
-    cluster.spawn(0, &mut cluster.command(0).after_shell("umask 0"));
+    cluster.spawn(0, &mut cluster.command(0).with_shell_setup("umask 0"));
     cluster.put(0, "secret", "1").await;
-    let (file, restored) = (cluster.dir().file("saved"), cluster.dir().file("restored"));
-    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client(0)]).after_shell("umask 0").success();
-    concur().args(["snapshot", "restore", &file, "--data-dir", &restored]).after_shell("umask 0").success();
+    let (file, restored_dir) = (cluster.dir().file("saved"), cluster.dir().file("restored"));
+    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client_address(0)]).with_shell_setup("umask 0").assert_success();
+    concur().args(["snapshot", "restore", &file, "--data-dir", &restored_dir]).with_shell_setup("umask 0").assert_success();
     cluster.kill(0);
-    [&cluster.data_dir(0), Path::new(&file), Path::new(&restored)].into_iter().for_each(assert_private);
+    [&cluster.data_dir(0), Path::new(&file), Path::new(&restored_dir)].into_iter().for_each(assert_private);
     assert!(!cluster.log(0).contains("other users can read"));
 
     for path in [cluster.data_dir(0), cluster.data_dir(0).join("state.redb")] {
@@ -43,7 +43,7 @@ async fn data_and_snapshots_are_private_and_exposed_data_is_reported() {
 
 async fn enable_auth(cluster: &Cluster) {
     cluster.put(0, "ready", "").await;
-    let mut auth = AuthClient::new(grpc::channel(cluster.client(0)));
+    let mut auth = AuthClient::new(grpc::channel(cluster.client_address(0)));
     auth.user_add(pb::AuthUserAddRequest { name: "root".into(), password: "pw".into(), ..Default::default() }).await.unwrap();
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
@@ -54,31 +54,33 @@ async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
     let cluster = cluster("open", 1)
         .with_config("[etcd]\nnamespace = \"guarded\"\n[[namespace]]\nname = \"guarded\"\n")
         .with_args(&["--bcrypt-cost", "4"])
-        .started();
+        .start_all();
     enable_auth(&cluster).await;
-    let mut native = ConcurClient::new(grpc::channel(cluster.client(0)));
+    let mut native_client = ConcurClient::new(grpc::channel(cluster.client_address(0)));
     let change = concur::membership::Change::Move { id: concur_core::ReplicaId(0), peer: "127.0.0.1:1".into(), client: String::new() };
     let change = concur_proto::concur::v1::ChangeRequest { change: change.to_bytes(), ..Default::default() };
     let execute = |command: concur_client::kv::Command| ExecuteRequest { command: command.to_bytes(), ..Default::default() };
     let rejections = [
-        native.change(change).await.unwrap_err(),
-        native.snapshot(SnapshotRequest::default()).await.unwrap_err(),
-        native.execute(execute(concur_client::kv::Command::SetQuota { quota_bytes: u64::MAX })).await.unwrap_err(),
+        native_client.change(change).await.unwrap_err(),
+        native_client.snapshot(SnapshotRequest::default()).await.unwrap_err(),
+        native_client.execute(execute(concur_client::kv::Command::SetQuota { quota_bytes: u64::MAX })).await.unwrap_err(),
     ];
     assert!(rejections.iter().all(|status| status.message().contains("user name is empty")), "{rejections:?}");
     let put = concur_client::kv::Command::Put(concur_client::kv::Put { key: "a".into(), ..Default::default() });
-    cluster.retry(async || native.execute(execute(put.clone())).await).await;
+    cluster.retry(async || native_client.execute(execute(put.clone())).await).await;
     let file = cluster.dir().file("saved");
-    concur().args(["snapshot", "save", &file, "--namespace", "default", "--user", "root:pw", "--endpoints", cluster.client(0)]).success();
+    concur()
+        .args(["snapshot", "save", &file, "--namespace", "default", "--user", "root:pw", "--endpoints", cluster.client_address(0)])
+        .assert_success();
 }
 
 #[tokio::test]
 async fn quota_can_be_raised_while_auth_is_on() {
-    let mut cluster = cluster("quota-auth", 1).with_args(&["--bcrypt-cost", "4"]).started();
+    let mut cluster = cluster("quota-auth", 1).with_args(&["--bcrypt-cost", "4"]).start_all();
     enable_auth(&cluster).await;
     cluster.kill(0);
     cluster.clear_log(0);
     cluster.start_with(0, &["--quota-backend-bytes", "123456789"]);
     cluster.process(0).wait_until_ready();
-    wait_until!(cluster, http::get(cluster.client(0), "/metrics").contains("etcd_server_quota_backend_bytes 123456789"));
+    wait_until!(cluster, http::get(cluster.client_address(0), "/metrics").contains("etcd_server_quota_backend_bytes 123456789"));
 }

@@ -4,25 +4,25 @@ use crate::{BINARY, concur};
 use concur_testkit::CommandExt;
 use serde_json::Value;
 
-fn run_bench(line: &str) -> Value {
+fn run_bench(arguments: &str) -> Value {
     let mut command = concur();
-    command.arg("bench").args(line.split(' ')).args(["--against", BINARY, "--dir", env!("CARGO_TARGET_TMPDIR")]);
-    command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").json()
+    command.arg("bench").args(arguments.split(' ')).args(["--against", BINARY, "--dir", env!("CARGO_TARGET_TMPDIR")]);
+    command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").json_output()
 }
 
 #[test]
-fn compare_pairs_strategies_and_derives_the_open_loop_rate_from_the_baseline() {
+fn compare_suite_pairs_strategies_and_derives_the_open_loop_rate_from_the_baseline() {
     let report = run_bench("compare --strategy raft,multipaxos --rounds 1 -c 3 -d 300ms --warm-up 0s --no-syncs");
     let names = |pairing: &Value| ["ours", "theirs"].map(|side| pairing[side]["name"].clone());
-    assert_eq!(names(&report), ["Concur (raft)", "Concur (rival)"]);
+    assert_eq!(names(&report), ["Concur (raft)", "Concur (baseline)"]);
     assert_eq!(names(&report["others"][0]), ["Concur (multipaxos)", "Concur (raft)"]);
-    let peak = report["cases"][0]["theirs"][0]["throughput"].as_f64().unwrap();
+    let peak_throughput = report["cases"][0]["theirs"][0]["throughput"].as_f64().unwrap();
     let rate = report["open_loop"][0]["ours"][0]["rate"].as_f64().unwrap();
-    assert!((rate - 0.7 * peak).abs() <= 1.0, "{rate} of {peak}");
+    assert!((rate - 0.7 * peak_throughput).abs() <= 1.0, "the open-loop rate {rate} is not 70% of the peak throughput {peak_throughput}");
 }
 
 #[test]
-fn large_finds_every_key_and_previous_value_after_the_restart() {
+fn large_suite_finds_every_key_and_previous_value_after_the_restart() {
     let report = run_bench("large --keys 2500 --reads 500");
     let steps = report["ours"]["steps"].as_array().unwrap();
     assert_eq!(steps.len(), 6);
@@ -31,7 +31,7 @@ fn large_finds_every_key_and_previous_value_after_the_restart() {
 }
 
 #[test]
-fn pauses_steady_only_measures_one_event() {
+fn pauses_suite_with_steady_only_measures_one_event() {
     let report = run_bench("pauses --keys 300 --rate 10 --calm 1ms --steady 100ms --steady-only");
     assert_eq!(report["ours"]["moments"].as_array().unwrap().len(), 1);
     assert!(report["ours"]["moments"][0]["disk_max_us"].as_f64().unwrap() > 0.0);

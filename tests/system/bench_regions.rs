@@ -6,7 +6,7 @@ use concur_testkit::{CommandExt, TempDir};
 #[test]
 fn every_level_is_read_in_every_region() {
     // Use the build directory, because the temporary directory may be in memory.
-    let report = concur().args(["bench", "regions", "--reads", "1", "--dir", env!("CARGO_TARGET_TMPDIR")]).json();
+    let report = concur().args(["bench", "regions", "--reads", "1", "--dir", env!("CARGO_TARGET_TMPDIR")]).json_output();
     let regions = report["regions"].as_array().expect("`regions` is an array");
     assert_eq!(regions.len(), 3);
     for region in regions {
@@ -29,6 +29,6 @@ fn invalid_distance_flags_are_rejected() {
         (&["--distance", "n2=80ms"][..], "specify this node with --name"),
         (&["--name", "n1", "--distance", "n2=2s"][..], "must be at most 1s"),
     ] {
-        concur().args(["serve", "--config", &file]).args(flags).fails_with(64, &[expected_text]);
+        concur().args(["serve", "--config", &file]).args(flags).assert_fails_with(64, &[expected_text]);
     }
 }

@@ -70,20 +70,21 @@ async fn cli_handles_keys_leases_and_transactions() {
     let cluster = start_cluster().await;
     let cli = Cli::for_cluster(&cluster);
     cli.run_until_exit_code(0, &["put", "warm", "up", "--timeout", "1s"]);
-    let first: i64 = cli.run_ok(&["put", "hello", "world"]).trim().strip_prefix("revision ").unwrap().parse().unwrap();
+    let first_revision: i64 = cli.run_ok(&["put", "hello", "world"]).trim().strip_prefix("revision ").unwrap().parse().unwrap();
     assert_eq!(cli.run_ok(&["get", "hello"]), "KEY    VALUE\nhello  world\n");
     assert_eq!(cli.run_ok(&["get", "hello", "--value-only"]), "world");
-    let wide = cli.run_ok(&["get", "hello", "-o", "wide"]);
-    assert!(wide.contains("strong, revision ") && wide.contains("served by n"), "{wide}");
-    let eventual = cli.run_ok(&["get", "hello", "--level", "eventual", "-o", "json"]);
-    assert!(eventual.contains("\"level\": \"eventual\""), "{eventual}");
+    let wide_output = cli.run_ok(&["get", "hello", "-o", "wide"]);
+    assert!(wide_output.contains("strong, revision ") && wide_output.contains("served by n"), "{wide_output}");
+    let eventual_output = cli.run_ok(&["get", "hello", "--level", "eventual", "-o", "json"]);
+    assert!(eventual_output.contains("\"level\": \"eventual\""), "{eventual_output}");
     cli.run_ok(&["put", "hello", "again", "--previous"]);
-    let from = first.to_string();
-    let events = cli.run_ok(&["watch", "hello", "--revision", &from, "--count", "2", "--previous", "-o", "json"]);
+    let start_revision = first_revision.to_string();
+    let events = cli.run_ok(&["watch", "hello", "--revision", &start_revision, "--count", "2", "--previous", "-o", "json"]);
     let lines: Vec<&str> = events.lines().collect();
     assert!(lines.len() == 2 && lines[1].contains("\"value\":\"again\"") && lines[1].contains("\"previous\":\"world\""), "{events}");
-    let native = cli.run_ok(&["watch", "hello", "--revision", &from, "--count", "2", "--previous", "-o", "json", "-n", "default"]);
-    assert_eq!(native, events);
+    let native_events =
+        cli.run_ok(&["watch", "hello", "--revision", &start_revision, "--count", "2", "--previous", "-o", "json", "-n", "default"]);
+    assert_eq!(native_events, events);
 
     assert_eq!(cli.run_ok(&["lease", "grant", "60", "--id", "77"]), "0000000000000077  60 seconds\n");
     cli.run_ok(&["put", "leased", "v", "--lease", "77"]);
@@ -91,8 +92,11 @@ async fn cli_handles_keys_leases_and_transactions() {
     assert_eq!(cli.run_ok(&["lease", "keep-alive", "77", "--once"]), "0000000000000077  60 seconds\n");
     assert_eq!(cli.run_ok(&["lease", "list"]), "LEASE\n0000000000000077\n");
     cli.run_ok(&["lease", "revoke", "77"]);
-    let missing = cli.run(&["get", "leased"]);
-    assert_eq!((missing.code, missing.stdout.as_str(), missing.stderr.as_str()), (1, "", "error: key leased does not exist\n"));
+    let missing_key_output = cli.run(&["get", "leased"]);
+    assert_eq!(
+        (missing_key_output.code, missing_key_output.stdout.as_str(), missing_key_output.stderr.as_str()),
+        (1, "", "error: key leased does not exist\n")
+    );
     assert_eq!(cli.run(&["lease", "keep-alive", "77", "--once"]).code, 1);
 
     let txn = ["txn", "--if", "version lock = 0", "--then", "put lock \"held by a\"", "--else", "get lock"];
@@ -104,8 +108,8 @@ async fn cli_handles_keys_leases_and_transactions() {
     assert_eq!(cli.run(&["get", "k", "--revision", "1000000"]).code, 3);
 
     cli.run_ok(&["put", "order", "1", "-n", "orders"]);
-    let order = cli.run_ok(&["get", "order", "-n", "orders", "-o", "wide"]);
-    assert!(order.contains("namespace orders"), "{order}");
+    let order_output = cli.run_ok(&["get", "order", "-n", "orders", "-o", "wide"]);
+    assert!(order_output.contains("namespace orders"), "{order_output}");
     assert_eq!(cli.run(&["put", "order", "1", "-n", "nowhere"]).code, 3);
     cluster.stop().await.unwrap();
 }
@@ -124,10 +128,10 @@ async fn cli_changes_membership_and_strategy() {
             output.stderr
         );
     };
-    let members = || cli.run_ok(&["members", "-o", "json"]);
+    let list_members = || cli.run_ok(&["members", "-o", "json"]);
 
     cli.run_until_exit_code(0, &["member", "weigh", "n1", "2"]);
-    assert!(members().contains("\"weight\": 2"), "{}", members());
+    assert!(list_members().contains("\"weight\": 2"), "{}", list_members());
     assert_rejected(1, "nothing would change", &["member", "weigh", "n1", "2"]);
     assert_rejected(3, "counts every vote as one", &["strategy", "switch", "epaxos"]);
     cli.run_until_exit_code(0, &["member", "weigh", "n1", "1"]);
@@ -139,14 +143,14 @@ async fn cli_changes_membership_and_strategy() {
     cli.run_until_exit_code(0, &["strategy", "switch", "raft"]);
 
     cli.run_until_exit_code(0, &["member", "add", "n4", "127.0.0.1:1", "--observer"]);
-    assert!(members().contains("\"observer\""), "{}", members());
+    assert!(list_members().contains("\"observer\""), "{}", list_members());
     assert_rejected(1, "has not connected yet", &["member", "promote", "n4"]);
-    assert_rejected(1, "is n4's", &["member", "add", "n5", "127.0.0.1:1", "--observer"]);
+    assert_rejected(1, "is already used by n4", &["member", "add", "n5", "127.0.0.1:1", "--observer"]);
     cli.run_until_exit_code(0, &["member", "move", "n4", "127.0.0.1:2"]);
     cli.run_until_exit_code(0, &["member", "remove", "n4"]);
     assert_rejected(3, "there is no member n4", &["member", "remove", "n4"]);
     cli.run_until_exit_code(0, &["member", "replace", "n3"]);
-    assert_eq!(members().matches("\"voter\"").count(), 3, "{}", members());
+    assert_eq!(list_members().matches("\"voter\"").count(), 3, "{}", list_members());
     // The other namespace has its own membership.
     cli.run_until_exit_code(0, &["member", "add", "n4", "127.0.0.1:1", "--observer", "--namespace", "orders"]);
     assert_eq!(cli.run_ok(&["get", "warm", "--value-only"]), "up");
@@ -164,14 +168,14 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
     assert_eq!(cli.run_ok(&["members"]).matches("voter").count(), 3);
 
     cluster.node("n3").unwrap().request_stop();
-    let unhealthy = cli.run_until_exit_code(5, &["status"]);
-    assert!(unhealthy.stdout.contains("unreachable"), "{}", unhealthy.stdout);
+    let unhealthy_output = cli.run_until_exit_code(5, &["status"]);
+    assert!(unhealthy_output.stdout.contains("unreachable"), "{}", unhealthy_output.stdout);
     cli.run_until_exit_code(0, &["put", "k", "still", "--timeout", "2s"]);
     cli.run_until_exit_code(0, &["put", "k", "still", "--timeout", "2s", "-n", "orders"]);
 
     cluster.node("n2").unwrap().request_stop();
-    let lost = cli.run_until_exit_code(4, &["put", "k", "lost", "--timeout", "1s"]);
-    assert!(lost.stderr.contains("is not known"), "{}", lost.stderr);
+    let quorum_loss_output = cli.run_until_exit_code(4, &["put", "k", "lost", "--timeout", "1s"]);
+    assert!(quorum_loss_output.stderr.contains("is not known"), "{}", quorum_loss_output.stderr);
     cli.run_until_exit_code(4, &["get", "k", "--timeout", "1s"]);
     cli.run_until_exit_code(4, &["get", "k", "--timeout", "1s", "-n", "orders"]);
     cli.run_until_exit_code(4, &["status"]);

@@ -17,10 +17,10 @@ fn killed_demo_stops_its_nodes_and_the_next_demo_removes_its_data() {
     let mut demo = concur().arg("demo").stdout(Stdio::piped()).stdin(Stdio::null()).spawn().unwrap();
     let directory = std::env::temp_dir().join(format!("concur-demo-{}", demo.id()));
     let mut output = String::new();
-    let mut out = demo.stdout.take().unwrap();
+    let mut stdout = demo.stdout.take().unwrap();
     let mut buffer = [0; 256];
-    while !output.contains("yours now") {
-        let n = out.read(&mut buffer).unwrap();
+    while !output.contains("try it now") {
+        let n = stdout.read(&mut buffer).unwrap();
         assert!(n > 0, "{output}");
         output.push_str(&text(&buffer[..n]));
     }
@@ -30,7 +30,7 @@ fn killed_demo_stops_its_nodes_and_the_next_demo_removes_its_data() {
     demo.wait().unwrap();
     wait_for(|| "the nodes to exit with their demo".into(), || (count_processes_matching(&directory.to_string_lossy()) == 0).then_some(()));
     assert!(directory.exists());
-    let once = concur().args(["demo", "--once"]).output().unwrap();
-    assert!(once.status.success(), "{}{}", text(&once.stdout), text(&once.stderr));
-    assert!(!directory.exists(), "the next demo removes the stale directory");
+    let second_run = concur().args(["demo", "--once"]).output().unwrap();
+    assert!(second_run.status.success(), "{}{}", text(&second_run.stdout), text(&second_run.stderr));
+    assert!(!directory.exists(), "the next demo must remove the stale directory");
 }

@@ -1,7 +1,7 @@
 //! A node with a full disk reports the condition, keeps serving reads, and recovers automatically once space is available.
 //!
 //! A file size limit emulates the full disk: it needs no privileges and can be lifted at run time. The log's small segments stay below the
-//! limit, but the state engine's file does not.
+//! limit, but the storage engine's file does not.
 
 use crate::{cluster, concur};
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -14,57 +14,66 @@ const VALUE_BYTES: usize = 256 << 10;
 
 async fn try_large_put(cluster: &Cluster, key: &str) -> Result<(), tonic::Status> {
     let put = PutRequest { key: key.to_owned().into(), value: vec![b'v'; VALUE_BYTES].into(), ..PutRequest::default() };
-    kv_client(cluster.client(0)).put(put).await.map(drop)
+    kv_client(cluster.client_address(0)).put(put).await.map(drop)
 }
 
 #[tokio::test]
 async fn full_disk_rejects_writes_and_recovers_automatically() {
     let mut cluster = cluster("disk-full", 1);
     // Ignore `SIGXFSZ`, so that a write beyond the limit fails instead of killing the process.
-    cluster.spawn(0, &mut cluster.command(0).after_shell("trap '' XFSZ"));
+    cluster.spawn(0, &mut cluster.command(0).with_shell_setup("trap '' XFSZ"));
     cluster.process(0).limit_file_size(Some(FILE_BYTES_MAX));
     cluster.put(0, "first", "1").await;
-    let granted = http::post(cluster.client(0), "/v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
-    assert!(granted.contains(r#""TTL":"600""#), "{granted}");
+    let grant_response = http::post(cluster.client_address(0), "/v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
+    assert!(grant_response.contains(r#""TTL":"600""#), "{grant_response}");
     // A state that fits into a new file is rewritten immediately, so the disk stays full only once that fails too.
-    let mut acknowledged = 0;
+    let mut acknowledged_count = 0;
     wait_until!(cluster, {
-        acknowledged += usize::from(try_large_put(&cluster, &format!("v{acknowledged}")).await.is_ok());
+        acknowledged_count += usize::from(try_large_put(&cluster, &format!("v{acknowledged_count}")).await.is_ok());
         cluster.log(0).contains("too little space")
     });
     let status = try_large_put(&cluster, "more").await.unwrap_err();
     assert!(status.message().contains("space"), "{status:?}");
     assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"), "reads are served");
-    let renewed = http::post(cluster.client(0), "/v3/lease/keepalive", r#"{"ID":7}"#);
-    assert!(renewed.contains(r#""TTL":"600""#), "{renewed}");
-    let deleted = http::post(cluster.client(0), "/v3/kv/txn", r#"{"success":[{"request_delete_range":{"key":"eA=="}}]}"#);
-    assert!(deleted.contains("succeeded"), "{deleted}");
-    let health = http::get(cluster.client(0), "/health");
+    let renew_response = http::post(cluster.client_address(0), "/v3/lease/keepalive", r#"{"ID":7}"#);
+    assert!(renew_response.contains(r#""TTL":"600""#), "{renew_response}");
+    let delete_response = http::post(cluster.client_address(0), "/v3/kv/txn", r#"{"success":[{"request_delete_range":{"key":"eA=="}}]}"#);
+    assert!(delete_response.contains("succeeded"), "{delete_response}");
+    let health = http::get(cluster.client_address(0), "/health");
     assert!(health.contains("\"false\"") && health.contains("disk is full"), "{health}");
-    assert!(http::get(cluster.client(0), "/health?exclude=NOSPACE").contains("\"true\""));
+    assert!(http::get(cluster.client_address(0), "/health?exclude=NOSPACE").contains("\"true\""));
     let delete = DeleteRangeRequest { key: "v0".into(), ..DeleteRangeRequest::default() };
-    let revision =
-        kv_client(cluster.client(0)).delete_range(delete).await.expect("deletions are accepted").into_inner().header.unwrap().revision;
+    let revision = kv_client(cluster.client_address(0))
+        .delete_range(delete)
+        .await
+        .expect("deletions are accepted")
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
     for format in ["concur", "etcd"] {
         let file = cluster.dir().join(format);
-        concur().args(["snapshot", "save", "--format", format, "--timeout", "60s", "--endpoints", cluster.client(0)]).arg(&file).success();
-        assert_eq!(concur().args(["snapshot", "status"]).arg(&file).json()["revision"], revision, "{format}");
+        concur()
+            .args(["snapshot", "save", "--format", format, "--timeout", "60s", "--endpoints", cluster.client_address(0)])
+            .arg(&file)
+            .assert_success();
+        assert_eq!(concur().args(["snapshot", "status"]).arg(&file).json_output()["revision"], revision, "{format}");
     }
-    let mut maintenance = MaintenanceClient::new(channel(cluster.client(0)));
+    let mut maintenance = MaintenanceClient::new(channel(cluster.client_address(0)));
     let status = maintenance.defragment(DefragmentRequest {}).await.unwrap_err();
     assert!(status.message().contains("no space for a second copy"), "{status:?}");
 
     cluster.process(0).limit_file_size(None);
     maintenance.defragment(DefragmentRequest {}).await.expect("there is space for a new file");
     cluster.put(0, "later", "2").await;
-    wait_until!(cluster, http::get(cluster.client(0), "/health").contains("\"true\""));
+    wait_until!(cluster, http::get(cluster.client_address(0), "/health").contains("\"true\""));
     cluster.kill(0);
     cluster.start(0);
     cluster.put(0, "restarted", "3").await;
     for (key, value) in [("first", Some("1")), ("later", Some("2")), ("v0", None)] {
         assert_eq!(cluster.get(0, key).await.as_deref(), value, "{key}");
     }
-    for i in 1..acknowledged {
+    for i in 1..acknowledged_count {
         assert_eq!(cluster.get(0, &format!("v{i}")).await.map(|value| value.len()), Some(VALUE_BYTES), "v{i} was acknowledged");
     }
 }
@@ -73,11 +82,11 @@ async fn full_disk_rejects_writes_and_recovers_automatically() {
 async fn interrupted_first_start_is_redone() {
     let mut cluster = cluster("first-start", 1);
     // A directory at the path of the temporary state file makes the first start fail.
-    let temporary = cluster.data_dir(0).join("state.new");
-    std::fs::create_dir_all(temporary.join("in the way")).unwrap();
+    let temporary_path = cluster.data_dir(0).join("state.new");
+    std::fs::create_dir_all(temporary_path.join("in the way")).unwrap();
     cluster.start(0);
     cluster.process(0).wait_for_exit();
-    std::fs::remove_dir_all(&temporary).unwrap();
+    std::fs::remove_dir_all(&temporary_path).unwrap();
     // Emulate a start that was killed while creating its state file in place.
     std::fs::write(cluster.data_dir(0).join("state.redb"), vec![0; 1 << 16]).unwrap();
     cluster.start(0);

@@ -12,8 +12,8 @@ use std::process::Command;
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
 
 /// Returns an `etcd` command with a member's data directory and addresses.
-fn etcd_member(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Command {
-    let (mut command, client) = (etcd(), format!("http://{}", cluster.client(i)));
+fn etcd_member_command(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Command {
+    let (mut command, client) = (etcd(), format!("http://{}", cluster.client_address(i)));
     command.args(["--name", name, "--data-dir"]).arg(cluster.data_dir(i));
     command.args([
         "--listen-client-urls",
@@ -28,91 +28,98 @@ fn etcd_member(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Comma
     command
 }
 
-fn start(cluster: &Cluster, i: usize, command: &mut Command) -> Process {
+fn start_process(cluster: &Cluster, i: usize, command: &mut Command) -> Process {
     Process::start(command, &cluster.dir().join(format!("n{i}.log")))
 }
 
 fn peer_url(cluster: &Cluster, i: usize) -> String {
-    format!("http://{}", cluster.peer(i))
+    format!("http://{}", cluster.peer_address(i))
 }
 
-async fn status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
-    let mut client = MaintenanceClient::new(grpc::channel(cluster.client(i)));
+async fn member_status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
+    let mut client = MaintenanceClient::new(grpc::channel(cluster.client_address(i)));
     cluster.retry(async || client.status(pb::StatusRequest {}).await).await.into_inner()
 }
 
 #[tokio::test]
 async fn single_member_accepts_unusual_flags_and_responds_like_etcd() {
     let cluster = cluster("flags", 1);
-    let urls = [format!("http://{}", cluster.client(0)), "http://etcd.test:2379".to_owned()];
-    let mut command = etcd_member(&cluster, 0, "core@host", &peer_url(&cluster, 0));
+    let urls = [format!("http://{}", cluster.client_address(0)), "http://etcd.test:2379".to_owned()];
+    let mut command = etcd_member_command(&cluster, 0, "core@host", &peer_url(&cluster, 0));
     command.args(["--advertise-client-urls", &urls.join(","), "--max-request-bytes", "104857600"]);
     command.args(["--auto-compaction-mode", "revision", "--auto-compaction-retention", "5m"]);
-    let _node = start(&cluster, 0, &mut command);
+    let _node = start_process(&cluster, 0, &mut command);
     let member = member_list(&cluster, 0).await.members.remove(0);
     assert_eq!((member.name.as_str(), &member.client_ur_ls[..]), ("core@host", &urls[..]));
     for (path, field) in [("status", "dbSizeInUse"), ("hash", "hash"), ("hashkv", "hash")] {
-        let reply = http::post(cluster.client(0), &format!("/v3/maintenance/{path}"), "{}");
+        let reply = http::post(cluster.client_address(0), &format!("/v3/maintenance/{path}"), "{}");
         assert!(reply.contains(&format!("\"{field}\"")), "{reply}");
     }
-    let vars = http::get(cluster.client(0), "/debug/vars");
+    let vars = http::get(cluster.client_address(0), "/debug/vars");
     assert!(vars.contains("cmdline") && !vars.contains("--name"), "{vars}");
-    let removed = ClusterClient::new(grpc::channel(cluster.client(0))).member_remove(pb::MemberRemoveRequest { id: member.id }).await;
-    assert_eq!(removed.unwrap_err().message(), "etcdserver: re-configuration failed due to not enough started members");
+    let remove_result =
+        ClusterClient::new(grpc::channel(cluster.client_address(0))).member_remove(pb::MemberRemoveRequest { id: member.id }).await;
+    assert_eq!(remove_result.unwrap_err().message(), "etcdserver: re-configuration failed due to not enough started members");
 }
 
 #[tokio::test]
 async fn largest_request_is_replicated() {
-    let cluster = cluster("large-request", 3).with_config("[limits]\nrequest_bytes_max = \"32 MiB\"\n").started();
+    let cluster = cluster("large-request", 3).with_config("[limits]\nrequest_bytes_max = \"32 MiB\"\n").start_all();
     cluster.put(1, "large", &"v".repeat((32 << 20) - 100)).await;
     assert_eq!(cluster.get(2, "large").await.map(|value| value.len()), Some((32 << 20) - 100));
 }
 
 #[tokio::test]
 async fn term_and_index_never_decrease() {
-    let mut cluster = cluster("counters", 3).with_args(&SHORT_TIMEOUTS).started();
-    let mut highest = (0, 0);
+    let mut cluster = cluster("counters", 3).with_args(&SHORT_TIMEOUTS).start_all();
+    let mut highest_counters = (0, 0);
     for strategy in concur::registry().iter().rev().take(2) {
-        for restarts in [false, true] {
-            if restarts {
+        for should_restart in [false, true] {
+            if should_restart {
                 (0..3).for_each(|i| cluster.kill(i));
                 (0..3).for_each(|i| cluster.start(i));
             } else {
                 cluster.put(0, "a", "1").await;
                 // Titles such as `Multi-Paxos` are also valid strategy names.
                 concur()
-                    .args(["strategy", "switch", strategy.traits.title, "--timeout", "60s", "--endpoints", cluster.client(0)])
-                    .success();
+                    .args(["strategy", "switch", strategy.traits.title, "--timeout", "60s", "--endpoints", cluster.client_address(0)])
+                    .assert_success();
             }
             cluster.put(0, "a", "2").await;
-            let counters = async |i| {
-                let status = status(&cluster, i).await;
+            let term_and_index = async |i| {
+                let status = member_status(&cluster, i).await;
                 (status.raft_term, status.raft_index)
             };
-            let now = counters(0).await;
-            assert!(now.0 >= highest.0 && now.1 > highest.1, "{now:?} after {highest:?}");
-            highest = now;
-            wait_until!(cluster, counters(0).await == counters(1).await && counters(1).await == counters(2).await);
+            let current_counters = term_and_index(0).await;
+            assert!(
+                current_counters.0 >= highest_counters.0 && current_counters.1 > highest_counters.1,
+                "the term and index went from {highest_counters:?} to {current_counters:?}"
+            );
+            highest_counters = current_counters;
+            wait_until!(cluster, term_and_index(0).await == term_and_index(1).await && term_and_index(1).await == term_and_index(2).await);
         }
-        assert!(concur().args(["status", "--endpoints", cluster.client(0)]).success().contains(strategy.traits.name));
+        assert!(concur().args(["status", "--endpoints", cluster.client_address(0)]).assert_success().contains(strategy.traits.name));
     }
 }
 
 #[tokio::test]
 async fn force_new_cluster_keeps_data_and_is_idempotent() {
-    let mut cluster = cluster("force", 3).started();
+    let mut cluster = cluster("force", 3).start_all();
     cluster.put(0, "kept", "yes").await;
-    let before = status(&cluster, 0).await;
+    let status_before = member_status(&cluster, 0).await;
     (0..3).for_each(|i| cluster.kill(i));
     let mut indexes = Vec::new();
     for _ in 0..2 {
-        let mut command = etcd_member(&cluster, 0, "n0", &peer_url(&cluster, 0));
-        let _node = start(&cluster, 0, command.args(["--initial-cluster", &cluster.initial_cluster(), "--force-new-cluster"]));
+        let mut command = etcd_member_command(&cluster, 0, "n0", &peer_url(&cluster, 0));
+        let _node = start_process(&cluster, 0, command.args(["--initial-cluster", &cluster.initial_cluster(), "--force-new-cluster"]));
         assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
         assert_eq!(member_list(&cluster, 0).await.members.len(), 1);
-        let after = status(&cluster, 0).await;
-        assert!(after.raft_term > before.raft_term && after.header.unwrap().cluster_id == before.header.unwrap().cluster_id);
-        indexes.push(after.raft_index);
+        let status_after = member_status(&cluster, 0).await;
+        assert!(
+            status_after.raft_term > status_before.raft_term
+                && status_after.header.unwrap().cluster_id == status_before.header.unwrap().cluster_id
+        );
+        indexes.push(status_after.raft_index);
     }
     assert!(indexes[1] - indexes[0] < 100, "the second start must not force another epoch: {indexes:?}");
 }
@@ -141,90 +148,97 @@ fn serve_srv_records(ports: Vec<u16>) -> String {
 #[tokio::test]
 async fn members_are_discovered_by_srv_records() {
     let cluster = cluster("srv", 2);
-    let dns = serve_srv_records((0..2).map(|i| cluster.peer(i).rsplit(':').next().unwrap().parse().unwrap()).collect());
+    let dns = serve_srv_records((0..2).map(|i| cluster.peer_address(i).rsplit(':').next().unwrap().parse().unwrap()).collect());
     let start_member = |i: usize, dns: &str| {
-        let mut command = etcd_member(&cluster, i, &format!("infra{i}"), &peer_url(&cluster, i));
-        start(&cluster, i, command.args(["--discovery-srv", "cluster.test"]).env("CONCUR_DNS_SERVER", dns))
+        let mut command = etcd_member_command(&cluster, i, &format!("infra{i}"), &peer_url(&cluster, i));
+        start_process(&cluster, i, command.args(["--discovery-srv", "cluster.test"]).env("CONCUR_DNS_SERVER", dns))
     };
-    let names = async || {
-        let mut names: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| member.name).collect();
-        names.sort();
-        names
+    let member_names = async || {
+        let mut member_names: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| member.name).collect();
+        member_names.sort();
+        member_names
     };
     let nodes = [0, 1].map(|i| start_member(i, &dns));
     cluster.put(1, "a", "1").await;
-    assert_eq!(names().await, ["infra0", "infra1"]);
+    assert_eq!(member_names().await, ["infra0", "infra1"]);
     drop(nodes);
     let _nodes = [0, 1].map(|i| start_member(i, &free_address()));
     assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"), "members with data need no DNS");
-    assert_eq!(names().await, ["infra0", "infra1"]);
+    assert_eq!(member_names().await, ["infra0", "infra1"]);
 }
 
 #[tokio::test]
 async fn peers_connect_and_join_over_unix_sockets() {
     let cluster = cluster("unix", 2);
     let urls = [0, 1].map(|i| format!("unix://{}", cluster.dir().join(format!("{i}.sock")).display()));
-    let _first = start(&cluster, 0, &mut etcd_member(&cluster, 0, "n0", &urls[0]));
-    let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
+    let _first = start_process(&cluster, 0, &mut etcd_member_command(&cluster, 0, "n0", &urls[0]));
+    let mut client = ClusterClient::new(grpc::channel(cluster.client_address(0)));
     cluster.retry(async || client.member_add(pb::MemberAddRequest { peer_ur_ls: vec![urls[1].clone()], is_learner: false }).await).await;
-    let joining = ["--initial-cluster-state", "existing", "--initial-cluster", &format!("n0={},n1={}", urls[0], urls[1])];
-    let _second = start(&cluster, 1, etcd_member(&cluster, 1, "n1", &urls[1]).args(joining));
+    let join_args = ["--initial-cluster-state", "existing", "--initial-cluster", &format!("n0={},n1={}", urls[0], urls[1])];
+    let _second = start_process(&cluster, 1, etcd_member_command(&cluster, 1, "n1", &urls[1]).args(join_args));
     cluster.put(1, "a", "1").await;
-    let listed: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| (member.name, member.peer_ur_ls)).collect();
-    assert_eq!(listed, [0, 1].map(|i| (format!("n{i}"), vec![urls[i].clone()])));
+    let listed_members: Vec<_> =
+        member_list(&cluster, 0).await.members.into_iter().map(|member| (member.name, member.peer_ur_ls)).collect();
+    assert_eq!(listed_members, [0, 1].map(|i| (format!("n{i}"), vec![urls[i].clone()])));
 }
 
 #[tokio::test]
 async fn running_members_reconnect_to_a_peer_that_switches_to_tls() {
     let cluster = cluster("to-tls", 2);
     let start_member = |i: usize, url: &str| {
-        let mut command = etcd_member(&cluster, i, &format!("n{i}"), url);
+        let mut command = etcd_member_command(&cluster, i, &format!("n{i}"), url);
         command.current_dir(CERTIFICATES).args(["--initial-cluster", &cluster.initial_cluster(), "--peer-client-cert-auth"]);
-        start(&cluster, i, command.args(["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"]))
+        start_process(
+            &cluster,
+            i,
+            command.args(["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"]),
+        )
     };
     let [_first, second] = [0, 1].map(|i| start_member(i, &peer_url(&cluster, i)));
-    let secure = format!("https://{}", cluster.peer(1));
+    let tls_url = format!("https://{}", cluster.peer_address(1));
     let request =
-        pb::MemberUpdateRequest { id: member_list(&cluster, 1).await.header.unwrap().member_id, peer_ur_ls: vec![secure.clone()] };
-    let mut client = ClusterClient::new(grpc::channel(cluster.client(1)));
+        pb::MemberUpdateRequest { id: member_list(&cluster, 1).await.header.unwrap().member_id, peer_ur_ls: vec![tls_url.clone()] };
+    let mut client = ClusterClient::new(grpc::channel(cluster.client_address(1)));
     cluster.retry(async || client.member_update(request.clone()).await).await;
     drop(second);
-    let _second = start_member(1, &secure);
+    let _second = start_member(1, &tls_url);
     cluster.put(1, "a", "1").await;
-    wait_until!(cluster, cluster.log(0).lines().any(|line| line.contains(&secure) && line.contains("\"framed\"")));
+    wait_until!(cluster, cluster.log(0).lines().any(|line| line.contains(&tls_url) && line.contains("\"framed\"")));
 }
 
 #[tokio::test]
 async fn defragmentation_reclaims_recently_compacted_space() {
-    let cluster = cluster("defrag", 1).started();
+    let cluster = cluster("defrag", 1).start_all();
     let mut revision = 0;
     for _ in 0..24 {
         revision = cluster.put(0, "same", &"v".repeat(1 << 20)).await;
     }
-    grpc::kv_client(cluster.client(0)).compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
-    MaintenanceClient::new(grpc::channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await.unwrap();
-    let bytes = status(&cluster, 0).await.db_size;
-    assert!(bytes < 12 << 20, "the database takes {bytes} bytes for one value");
+    grpc::kv_client(cluster.client_address(0)).compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    MaintenanceClient::new(grpc::channel(cluster.client_address(0))).defragment(pb::DefragmentRequest {}).await.unwrap();
+    let db_bytes = member_status(&cluster, 0).await.db_size;
+    assert!(db_bytes < 12 << 20, "the database takes {db_bytes} bytes for one value");
 }
 
 #[tokio::test]
 async fn native_snapshot_restores_in_place_with_a_bumped_revision() {
-    let mut cluster = cluster("raised", 1).started();
-    let (old, file) = (cluster.put(0, "kept", "old").await, cluster.dir().file("saved"));
+    let mut cluster = cluster("raised", 1).start_all();
+    let (old_revision, file) = (cluster.put(0, "kept", "old").await, cluster.dir().file("saved"));
     let revision = cluster.put(0, "kept", "yes").await;
-    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client(0)]).success();
+    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client_address(0)]).assert_success();
     cluster.kill(0);
     // Emulate a mount point that contains an interrupted restore.
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     ["lost+found", ".restoring/log", "log"].iter().for_each(|path| std::fs::create_dir_all(cluster.data_dir(0).join(path)).unwrap());
-    cluster.command(0).fails_with(1, &["a restore into it was interrupted"]);
+    cluster.command(0).assert_fails_with(1, &["a restore into it was interrupted"]);
     let mut restore = concur();
     restore.args(["snapshot", "restore", &file, "--name", "n0", "--initial-cluster", &cluster.initial_cluster()]);
-    restore.args(["--bump-revision", "1000000", "--mark-compacted", "--data-dir"]).arg(cluster.data_dir(0)).success();
+    restore.args(["--bump-revision", "1000000", "--mark-compacted", "--data-dir"]).arg(cluster.data_dir(0)).assert_success();
     assert!(cluster.data_dir(0).join("lost+found").exists());
     cluster.start(0);
     assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
     assert_eq!(cluster.put(0, "next", "").await, revision + 1_000_001);
-    let past = grpc::kv_client(cluster.client(0)).range(pb::RangeRequest { key: "kept".into(), revision: old, ..Default::default() }).await;
-    assert!(past.unwrap_err().message().contains("compacted"));
+    let compacted_read = grpc::kv_client(cluster.client_address(0))
+        .range(pb::RangeRequest { key: "kept".into(), revision: old_revision, ..Default::default() })
+        .await;
+    assert!(compacted_read.unwrap_err().message().contains("compacted"));
 }

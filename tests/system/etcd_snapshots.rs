@@ -26,9 +26,9 @@ fn restored_cluster(label: &str, size: usize) -> Cluster {
             "--initial-cluster",
             &cluster.initial_cluster(),
         ]);
-        assert_eq!(restore.arg("--data-dir").arg(cluster.data_dir(i)).json()["namespaces"][0]["revision"], 14);
+        assert_eq!(restore.arg("--data-dir").arg(cluster.data_dir(i)).json_output()["namespaces"][0]["revision"], 14);
     }
-    cluster.started()
+    cluster.start_all()
 }
 
 async fn put(cluster: &Cluster, i: usize, key: &str) -> i64 {
@@ -41,19 +41,22 @@ async fn keys_from(cluster: &Cluster, i: usize, key: &str, revision: i64) -> Vec
     cluster.range(i, range).await.kvs.into_iter().map(|kv| (kv.key.to_vec(), kv.mod_revision)).collect()
 }
 
-async fn hash(cluster: &Cluster, i: usize, revision: i64) -> Result<pb::HashKvResponse, Status> {
-    MaintenanceClient::new(channel(cluster.client(i))).hash_kv(pb::HashKvRequest { revision }).await.map(tonic::Response::into_inner)
+async fn request_hash(cluster: &Cluster, i: usize, revision: i64) -> Result<pb::HashKvResponse, Status> {
+    MaintenanceClient::new(channel(cluster.client_address(i)))
+        .hash_kv(pb::HashKvRequest { revision })
+        .await
+        .map(tonic::Response::into_inner)
 }
 
 /// Asserts that all members have the same hash at a revision, and returns it.
 async fn common_hash(cluster: &Cluster, revision: i64) -> u32 {
     let mut hashes = Vec::new();
     for i in 0..cluster.size() {
-        let response = cluster.retry(async || hash(cluster, i, revision).await).await;
+        let response = cluster.retry(async || request_hash(cluster, i, revision).await).await;
         assert_eq!(response.hash_revision, revision);
         hashes.push((response.hash, response.compact_revision));
     }
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "at {revision}: {hashes:?}");
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the hashes at revision {revision} differ: {hashes:?}");
     hashes[0].0
 }
 
@@ -63,17 +66,26 @@ async fn members_restored_from_an_etcd_snapshot_agree() {
     assert_eq!(put(&cluster, 0, "next").await, 15);
     for i in 0..3 {
         // A linearizable read ensures that the member has caught up.
-        let keys: Vec<_> =
-            keys_from(&cluster, i, "a", 0).await.into_iter().map(|(key, at)| (String::from_utf8(key).unwrap(), at)).collect();
-        let entry = |key: &str, at| (key.to_owned(), at);
+        let keys: Vec<_> = keys_from(&cluster, i, "a", 0)
+            .await
+            .into_iter()
+            .map(|(key, mod_revision)| (String::from_utf8(key).unwrap(), mod_revision))
+            .collect();
+        let entry = |key: &str, mod_revision| (key.to_owned(), mod_revision);
         assert_eq!(keys, [entry("b", 10), entry("e", 11), entry("large", 13), entry("leased", 12), entry("next", 15)]);
         assert_eq!(keys_from(&cluster, i, "a", 8).await, [(b"a".to_vec(), 3)]);
     }
-    let (at_8, at_14) = (common_hash(&cluster, 8).await, common_hash(&cluster, 14).await);
-    let below = hash(&cluster, 1, 7).await.unwrap_err();
-    assert_eq!((below.code(), below.message()), (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"));
-    let above = hash(&cluster, 1, 99).await.unwrap_err();
-    assert_eq!((above.code(), above.message()), (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"));
+    let (hash_at_8, hash_at_14) = (common_hash(&cluster, 8).await, common_hash(&cluster, 14).await);
+    let compacted_error = request_hash(&cluster, 1, 7).await.unwrap_err();
+    assert_eq!(
+        (compacted_error.code(), compacted_error.message()),
+        (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted")
+    );
+    let future_error = request_hash(&cluster, 1, 99).await.unwrap_err();
+    assert_eq!(
+        (future_error.code(), future_error.message()),
+        (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision")
+    );
     // With a restart in between, the members are at different stages of removing compacted revisions.
     cluster.kill(2);
     let mut latest_revision = 0;
@@ -81,39 +93,42 @@ async fn members_restored_from_an_etcd_snapshot_agree() {
     for n in 0..50 {
         latest_revision = put(&cluster, 0, &format!("k{}", n % 5)).await;
     }
-    let before = cluster.retry(async || hash(&cluster, 0, 14).await).await.hash;
-    assert_eq!(before, at_14);
+    let hash_before_compaction = cluster.retry(async || request_hash(&cluster, 0, 14).await).await.hash;
+    assert_eq!(hash_before_compaction, hash_at_14);
     let compact = || pb::CompactionRequest { revision: 14, physical: false };
-    cluster.retry(async || kv_client(cluster.client(0)).compact(compact()).await).await;
+    cluster.retry(async || kv_client(cluster.client_address(0)).compact(compact()).await).await;
     cluster.start(2);
     for i in 0..3 {
         keys_from(&cluster, i, "a", 0).await;
     }
-    assert_ne!(common_hash(&cluster, 14).await, at_8);
+    assert_ne!(common_hash(&cluster, 14).await, hash_at_8);
     common_hash(&cluster, 40).await;
     check_exported_snapshot(&cluster, latest_revision).await;
 }
 
 /// Checks that a member streams a snapshot in etcd's format, and that `snapshot status` and `snapshot save` agree on its contents.
 async fn check_exported_snapshot(cluster: &Cluster, revision: i64) {
-    let mut chunks = MaintenanceClient::new(channel(cluster.client(1))).snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-    let (mut file, mut remaining) = (Vec::new(), None);
+    let mut chunks =
+        MaintenanceClient::new(channel(cluster.client_address(1))).snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let (mut file, mut remaining_bytes) = (Vec::new(), None);
     while let Some(chunk) = chunks.message().await.unwrap() {
         assert!(
-            remaining.is_none_or(|remaining| remaining == chunk.remaining_bytes + chunk.blob.len() as u64 || chunk.blob.len() == 32),
-            "{remaining:?}"
+            remaining_bytes
+                .is_none_or(|remaining_bytes| remaining_bytes == chunk.remaining_bytes + chunk.blob.len() as u64 || chunk.blob.len() == 32),
+            "{remaining_bytes:?}"
         );
         assert_eq!((chunk.version.as_str(), chunk.header), ("3.7.0", None));
-        remaining = Some(chunk.remaining_bytes);
+        remaining_bytes = Some(chunk.remaining_bytes);
         file.extend_from_slice(&chunk.blob);
     }
-    assert_eq!((remaining, file.len() % 512), (Some(0), 32));
+    assert_eq!((remaining_bytes, file.len() % 512), (Some(0), 32));
     let path = cluster.dir().file("streamed");
     std::fs::write(&path, &file).unwrap();
-    let status = concur().args(["snapshot", "status", &path]).json();
+    let status = concur().args(["snapshot", "status", &path]).json_output();
     assert_eq!((&status["revision"], &status["compacted"], &status["leases"]), (&revision.into(), &14.into(), &2.into()));
-    let saved = cluster.dir().file("saved");
-    let save_output = concur().args(["snapshot", "save", "--format", "etcd", &saved, "--endpoints", cluster.client(2)]).json();
+    let saved_path = cluster.dir().file("saved");
+    let save_output =
+        concur().args(["snapshot", "save", "--format", "etcd", &saved_path, "--endpoints", cluster.client_address(2)]).json_output();
     assert_eq!(
         (&save_output["revision"], &save_output["versions"], &save_output["hash_checked"]),
         (&status["revision"], &status["versions"], &true.into())
@@ -126,51 +141,60 @@ async fn requests_succeed_during_defragmentation_and_snapshot() {
     for n in 0..300 {
         put(&cluster, 0, &format!("fill{}", n % 3)).await;
     }
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let mut kv = kv_client(cluster.client(0));
-    let writing = tokio::spawn(async move {
-        let mut written = 0u32;
-        while !*stopped.borrow() {
-            let put = pb::PutRequest { key: "busy".into(), value: written.to_string().into(), ..Default::default() };
+    let (stop_sender, stop_receiver) = tokio::sync::watch::channel(false);
+    let mut kv = kv_client(cluster.client_address(0));
+    let writer_task = tokio::spawn(async move {
+        let mut write_count = 0u32;
+        while !*stop_receiver.borrow() {
+            let put = pb::PutRequest { key: "busy".into(), value: write_count.to_string().into(), ..Default::default() };
             kv.put(put).await.expect("the put succeeds");
-            written += 1;
+            write_count += 1;
         }
-        written
+        write_count
     });
-    let mut maintenance = MaintenanceClient::new(channel(cluster.client(0)));
-    let before = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
-    assert!(before.db_size >= before.db_size_in_use && before.db_size_in_use > 0 && before.db_size_quota == 2 << 30, "{before:?}");
+    let mut maintenance = MaintenanceClient::new(channel(cluster.client_address(0)));
+    let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
+    assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 0 && status.db_size_quota == 2 << 30, "{status:?}");
     for _ in 0..3 {
         let mut chunks = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         while chunks.message().await.unwrap().is_some() {}
-        cluster.retry(async || MaintenanceClient::new(channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await).await;
+        cluster.retry(async || MaintenanceClient::new(channel(cluster.client_address(0))).defragment(pb::DefragmentRequest {}).await).await;
     }
-    stop.send(true).unwrap();
-    assert!(writing.await.unwrap() > 0);
+    stop_sender.send(true).unwrap();
+    assert!(writer_task.await.unwrap() > 0);
     assert!(!keys_from(&cluster, 0, "busy", 0).await.is_empty());
 }
 
 #[test]
 fn corrupt_or_unhashed_snapshots_are_rejected() {
     let dir = TempDir::new("etcd-files-refused");
-    let original = std::fs::read(etcd_snapshot_path()).unwrap();
-    let mut corrupted = original.clone();
-    corrupted[original.len() / 2] ^= 1;
-    let data = dir.file("data");
+    let original_bytes = std::fs::read(etcd_snapshot_path()).unwrap();
+    let mut corrupted_bytes = original_bytes.clone();
+    corrupted_bytes[original_bytes.len() / 2] ^= 1;
+    let data_dir = dir.file("data");
     for (name, bytes, expected_text) in [
-        ("changed", &corrupted[..], "its SHA-256 does not match its contents"),
-        ("bare", &original[..original.len() - 32], "pass --skip-hash-check"),
-        ("short", &original[..original.len() - 4096], "its SHA-256 does not match its contents"),
+        ("changed", &corrupted_bytes[..], "its SHA-256 does not match its contents"),
+        ("bare", &original_bytes[..original_bytes.len() - 32], "pass --skip-hash-check"),
+        ("short", &original_bytes[..original_bytes.len() - 4096], "its SHA-256 does not match its contents"),
     ] {
         let path = dir.file(name);
         std::fs::write(&path, bytes).unwrap();
-        concur().args(["snapshot", "status", &path]).fails_with(3, &[expected_text]);
-        concur().args(["snapshot", "restore", &path, "--data-dir", &data]).fails_with(3, &[expected_text]);
-        assert!(!std::path::Path::new(&data).exists(), "{name}");
+        concur().args(["snapshot", "status", &path]).assert_fails_with(3, &[expected_text]);
+        concur().args(["snapshot", "restore", &path, "--data-dir", &data_dir]).assert_fails_with(3, &[expected_text]);
+        assert!(!std::path::Path::new(&data_dir).exists(), "{name}");
     }
-    let unhashed = dir.file("bare");
-    assert_eq!(concur().args(["snapshot", "status", &unhashed, "--skip-hash-check"]).json()["hash_checked"], false);
-    let bump_args =
-        ["snapshot", "restore", &unhashed, "--skip-hash-check", "--data-dir", &data, "--bump-revision", "1000", "--mark-compacted"];
-    assert_eq!(concur().args(bump_args).json()["namespaces"][0]["revision"], 1014);
+    let unhashed_path = dir.file("bare");
+    assert_eq!(concur().args(["snapshot", "status", &unhashed_path, "--skip-hash-check"]).json_output()["hash_checked"], false);
+    let bump_args = [
+        "snapshot",
+        "restore",
+        &unhashed_path,
+        "--skip-hash-check",
+        "--data-dir",
+        &data_dir,
+        "--bump-revision",
+        "1000",
+        "--mark-compacted",
+    ];
+    assert_eq!(concur().args(bump_args).json_output()["namespaces"][0]["revision"], 1014);
 }

@@ -59,9 +59,9 @@ fn templated_config_file_overrides_flags_and_systemd_is_notified() {
     let mut command = etcd();
     command.args(["--name", "ignored"]).arg("--config-file").arg(&file).env("NOTIFY_SOCKET", format!("@{name}"));
     let _node = Process::start(&mut command, &log);
-    let mut output_text = [0; 64];
-    let length = socket.recv(&mut output_text).unwrap();
-    assert_eq!(&output_text[..length], b"READY=1");
+    let mut notification = [0; 64];
+    let length = socket.recv(&mut notification).unwrap();
+    assert_eq!(&notification[..length], b"READY=1");
     let members = http::post(&client, "/v3/cluster/member/list", "{}");
     assert!(members.contains("\"name\":\"y1\""), "{members}");
     assert!(http::get(&client, "/metrics").contains("etcd_server_quota_backend_bytes 4294967296"));
@@ -70,7 +70,7 @@ fn templated_config_file_overrides_flags_and_systemd_is_notified() {
 #[test]
 fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
     let dir = TempDir::new("etcd-again");
-    let (client, peer, other, log) = (free_address(), free_address(), free_address(), dir.join("log"));
+    let (client, peer, other_peer, log) = (free_address(), free_address(), free_address(), dir.join("log"));
     let socket = dir.join("socket");
     let start = |extra_args: &[&str]| {
         let mut command = etcd();
@@ -90,7 +90,7 @@ fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
     drop(node);
-    let initial_cluster = format!("{}=http://{peer},n2=http://{other}", "n".repeat(100));
+    let initial_cluster = format!("{}=http://{peer},n2=http://{other_peer}", "n".repeat(100));
     for extra_args in
         [["--initial-cluster", &initial_cluster], ["--initial-cluster-token", "another"], ["--initial-cluster", "n2=http://127.0.0.1:1"]]
     {
@@ -110,14 +110,23 @@ fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
 fn invalid_flags_are_rejected_with_etcd_messages() {
     let run = |arguments: &[&str]| etcd().args(arguments).stdin(Stdio::null()).output().unwrap();
     let output_text = |output: &Output| text(&output.stderr) + &text(&output.stdout);
-    let unknown = run(&["--nmae", "x"]);
-    assert_eq!(unknown.status.code(), Some(2));
-    assert!(output_text(&unknown).contains("flag provided but not defined: -nmae"), "{}", output_text(&unknown));
-    let version = run(&["--version"]);
-    assert!(version.status.success() && output_text(&version).starts_with("etcd Version: 3.7."), "{}", output_text(&version));
-    let other = run(&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"]);
-    assert_eq!(other.status.code(), Some(1));
-    assert!(output_text(&other).contains("couldn't find local name"), "{}", output_text(&other));
-    let open = run(&["--cert-file", "/nowhere", "--key-file", "/nowhere", "--listen-client-urls", "https://127.0.0.1:1"]);
-    assert!(open.status.code() == Some(1) && output_text(&open).contains("C065"), "{}", output_text(&open));
+    let unknown_flag_output = run(&["--nmae", "x"]);
+    assert_eq!(unknown_flag_output.status.code(), Some(2));
+    assert!(output_text(&unknown_flag_output).contains("flag provided but not defined: -nmae"), "{}", output_text(&unknown_flag_output));
+    let version_output = run(&["--version"]);
+    assert!(
+        version_output.status.success() && output_text(&version_output).starts_with("etcd Version: 3.7."),
+        "{}",
+        output_text(&version_output)
+    );
+    let unlisted_name_output = run(&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"]);
+    assert_eq!(unlisted_name_output.status.code(), Some(1));
+    assert!(output_text(&unlisted_name_output).contains("couldn't find local name"), "{}", output_text(&unlisted_name_output));
+    let missing_certificate_output =
+        run(&["--cert-file", "/nowhere", "--key-file", "/nowhere", "--listen-client-urls", "https://127.0.0.1:1"]);
+    assert!(
+        missing_certificate_output.status.code() == Some(1) && output_text(&missing_certificate_output).contains("C065"),
+        "{}",
+        output_text(&missing_certificate_output)
+    );
 }

@@ -19,35 +19,35 @@ use tokio::task::JoinSet;
 const NAMESPACES: [&str; 5] = ["default", "raft", "epaxos", "multipaxos", "mencius"];
 const THREADS_ENV: &str = "CONCUR_GROUP_THREADS";
 
-fn start(name: &str, members: usize) -> Cluster {
-    configure(name, members).started()
+fn start_cluster(name: &str, member_count: usize) -> Cluster {
+    configure_cluster(name, member_count).start_all()
 }
 
-fn configure(name: &str, members: usize) -> Cluster {
+fn configure_cluster(name: &str, member_count: usize) -> Cluster {
     let mut sections = "[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\n\
                         [limits]\nvalue_cache_bytes = 4096\nretained_bytes_max = 4096\ncheckpoint_bytes = \"128 KiB\"\n"
         .to_owned();
     for name in &NAMESPACES[1..] {
         sections += &format!("[[namespace]]\nname = \"{name}\"\ndecision_making = \"{name}\"\n");
     }
-    cluster(name, members).with_config(&sections).with_env(THREADS_ENV, "4")
+    cluster(name, member_count).with_config(&sections).with_env(THREADS_ENV, "4")
 }
 
 /// Starts one member on which a write beyond the file size limit fails instead of killing the process.
 async fn start_ignoring_sigxfsz(name: &str) -> Cluster {
-    let mut cluster = configure(name, 1);
-    cluster.spawn(0, &mut cluster.command(0).after_shell("trap '' XFSZ"));
+    let mut cluster = configure_cluster(name, 1);
+    cluster.spawn(0, &mut cluster.command(0).with_shell_setup("trap '' XFSZ"));
     cluster.put(0, "ready", "").await;
     cluster
 }
 
 /// Returns a client of one member that retries until it succeeds.
-fn store(cluster: &Cluster, member: usize, namespace: &str) -> Store {
+fn open_store(cluster: &Cluster, member: usize, namespace: &str) -> Store {
     store_with_timeout(cluster, member, namespace, TIMEOUT)
 }
 
 fn store_with_timeout(cluster: &Cluster, member: usize, namespace: &str, timeout: Duration) -> Store {
-    let (options, backoff_max) = (Options::new([cluster.client(member)]), Duration::from_millis(100));
+    let (options, backoff_max) = (Options::new([cluster.client_address(member)]), Duration::from_millis(100));
     Store::open(Options { namespace: namespace.into(), timeout, backoff_max, retries_max: 10_000, ..options }).unwrap()
 }
 
@@ -64,7 +64,7 @@ async fn wait_for_exit_without_panic(cluster: &mut Cluster, member: usize) -> Ex
 
 /// Makes a member's state durable.
 async fn defragment(cluster: &Cluster, member: usize) {
-    wait_until!(cluster, MaintenanceClient::new(channel(cluster.client(member))).defragment(DefragmentRequest {}).await.is_ok());
+    wait_until!(cluster, MaintenanceClient::new(channel(cluster.client_address(member))).defragment(DefragmentRequest {}).await.is_ok());
 }
 
 fn extra_thread_count(cluster: &mut Cluster, member: usize) -> usize {
@@ -74,15 +74,15 @@ fn extra_thread_count(cluster: &mut Cluster, member: usize) -> usize {
 /// One writer per namespace and member, each writing sequentially numbered keys.
 struct Writers {
     tasks: JoinSet<()>,
-    acknowledged: Vec<(&'static str, usize, Arc<AtomicUsize>)>,
+    acknowledged_counts: Vec<(&'static str, usize, Arc<AtomicUsize>)>,
 }
 
 impl Writers {
-    fn start(cluster: &Cluster, namespaces: &[&'static str], members: usize) -> Self {
-        let mut writers = Self { tasks: JoinSet::new(), acknowledged: Vec::new() };
-        for (namespace, member) in namespaces.iter().flat_map(|&namespace| (0..members).map(move |member| (namespace, member))) {
-            let (store, count) = (store(cluster, member, namespace), Arc::<AtomicUsize>::default());
-            writers.acknowledged.push((namespace, member, count.clone()));
+    fn spawn(cluster: &Cluster, namespaces: &[&'static str], member_count: usize) -> Self {
+        let mut writers = Self { tasks: JoinSet::new(), acknowledged_counts: Vec::new() };
+        for (namespace, member) in namespaces.iter().flat_map(|&namespace| (0..member_count).map(move |member| (namespace, member))) {
+            let (store, count) = (open_store(cluster, member, namespace), Arc::<AtomicUsize>::default());
+            writers.acknowledged_counts.push((namespace, member, count.clone()));
             writers.tasks.spawn(async move {
                 loop {
                     let (key, value) = Self::entry(namespace, member, count.load(Relaxed));
@@ -99,17 +99,22 @@ impl Writers {
 
     /// Waits until every writer has 20 more acknowledged writes.
     async fn wait_for_progress(&self, cluster: &Cluster) {
-        let goals: Vec<_> = self.acknowledged.iter().map(|(.., count)| (count, count.load(Relaxed) + 20)).collect();
-        wait_until!(cluster, goals.iter().all(|(count, goal)| count.load(Relaxed) >= *goal));
+        let target_counts: Vec<_> = self.acknowledged_counts.iter().map(|(.., count)| (count, count.load(Relaxed) + 20)).collect();
+        wait_until!(cluster, target_counts.iter().all(|(count, target_count)| count.load(Relaxed) >= *target_count));
     }
 
-    async fn assert_held_by(&self, cluster: &Cluster, holder: usize) {
-        for (namespace, member, count) in &self.acknowledged {
+    async fn assert_stored_at(&self, cluster: &Cluster, checked_member: usize) {
+        for (namespace, member, count) in &self.acknowledged_counts {
             let (count, key, range_end) = (count.load(Relaxed), format!("k/{member}/").into(), format!("k/{member}0").into());
-            let found = store(cluster, holder, namespace).range(Level::Strong, RangeQuery { key, range_end, ..Default::default() }).await;
-            let found: BTreeMap<_, _> = found.unwrap().value.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
+            let stored_entries = open_store(cluster, checked_member, namespace)
+                .range(Level::Strong, RangeQuery { key, range_end, ..Default::default() })
+                .await;
+            let stored_entries: BTreeMap<_, _> = stored_entries.unwrap().value.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
             for (key, value) in (0..count).map(|n| Self::entry(namespace, *member, n)) {
-                assert!(found.get(key.as_bytes()).is_some_and(|found| *found == value), "n{holder} lost {key} of {namespace}");
+                assert!(
+                    stored_entries.get(key.as_bytes()).is_some_and(|stored_entries| *stored_entries == value),
+                    "n{checked_member} lost {key} of {namespace}"
+                );
             }
         }
     }
@@ -117,80 +122,85 @@ impl Writers {
 
 #[tokio::test]
 async fn restarts_with_different_thread_counts_lose_no_acknowledged_writes() {
-    let mut cluster = start("kill", 3);
-    let mut writers = Writers::start(&cluster, &NAMESPACES, 3);
+    let mut cluster = start_cluster("kill", 3);
+    let mut writers = Writers::spawn(&cluster, &NAMESPACES, 3);
     writers.wait_for_progress(&cluster).await;
-    for counts in [[1, 2, 64], [4, 4, 3]] {
+    for thread_counts in [[1, 2, 64], [4, 4, 3]] {
         (0..3).for_each(|member| cluster.kill(member));
-        for (member, count) in counts.into_iter().enumerate() {
+        for (member, count) in thread_counts.into_iter().enumerate() {
             cluster.set_env(member, THREADS_ENV, count.to_string());
             cluster.start(member);
         }
         writers.wait_for_progress(&cluster).await;
-        assert_eq!([0, 1, 2].map(|member| extra_thread_count(&mut cluster, member) + 1), counts.map(|count| NAMESPACES.len().min(count)));
+        assert_eq!(
+            [0, 1, 2].map(|member| extra_thread_count(&mut cluster, member) + 1),
+            thread_counts.map(|count| NAMESPACES.len().min(count))
+        );
     }
-    let _open = store(&cluster, 0, "raft").watch(Watch { key: "idle".into(), ..Watch::default() }).await.unwrap();
+    let _open_watch = open_store(&cluster, 0, "raft").watch(Watch { key: "idle".into(), ..Watch::default() }).await.unwrap();
     cluster.process(0).signal(Signal::TERM);
     assert!(wait_for_exit_without_panic(&mut cluster, 0).await.success(), "{}", cluster.log_tails());
     cluster.start(0);
     writers.wait_for_progress(&cluster).await;
     writers.tasks.shutdown().await;
     for member in 0..3 {
-        writers.assert_held_by(&cluster, member).await;
+        writers.assert_stored_at(&cluster, member).await;
     }
 }
 
 #[tokio::test]
 async fn log_is_truncated_past_idle_threads_and_a_lagging_member_installs_snapshots() {
-    let mut cluster = start("snapshot", 3);
-    let mut idle = Writers::start(&cluster, &["default", "epaxos", "mencius"], 3);
-    idle.wait_for_progress(&cluster).await;
-    idle.tasks.shutdown().await;
+    let mut cluster = start_cluster("snapshot", 3);
+    let mut idle_writers = Writers::spawn(&cluster, &["default", "epaxos", "mencius"], 3);
+    idle_writers.wait_for_progress(&cluster).await;
+    idle_writers.tasks.shutdown().await;
     cluster.kill(2);
     let log = cluster.data_dir(0).join("log");
     let files = std::fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
-    let oldest = files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).min().unwrap();
-    let mut busy = Writers::start(&cluster, &["raft", "multipaxos"], 2);
-    busy.wait_for_progress(&cluster).await;
+    let oldest_segment = files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).min().unwrap();
+    let mut busy_writers = Writers::spawn(&cluster, &["raft", "multipaxos"], 2);
+    busy_writers.wait_for_progress(&cluster).await;
     defragment(&cluster, 0).await;
     defragment(&cluster, 1).await;
-    wait_until!(cluster, !oldest.exists());
+    wait_until!(cluster, !oldest_segment.exists());
     cluster.kill(0);
     cluster.start(0);
-    busy.wait_for_progress(&cluster).await;
-    busy.tasks.shutdown().await;
+    busy_writers.wait_for_progress(&cluster).await;
+    busy_writers.tasks.shutdown().await;
     cluster.set_env(2, "CONCUR_LOG", "concur_server=debug");
     cluster.start(2);
     for member in [0, 2] {
-        idle.assert_held_by(&cluster, member).await;
-        busy.assert_held_by(&cluster, member).await;
+        idle_writers.assert_stored_at(&cluster, member).await;
+        busy_writers.assert_stored_at(&cluster, member).await;
     }
     assert!(cluster.log(2).contains("state installed namespace=\"raft\""), "{}", cluster.log_tails());
 }
 
 #[tokio::test]
 async fn member_rejoins_with_an_empty_disk_and_is_removed_only_with_its_last_namespace() {
-    let mut cluster = start("members", 3);
-    let mut writers = Writers::start(&cluster, &NAMESPACES, 3);
+    let mut cluster = start_cluster("members", 3);
+    let mut writers = Writers::spawn(&cluster, &NAMESPACES, 3);
     writers.wait_for_progress(&cluster).await;
     writers.tasks.shutdown().await;
     cluster.kill(2);
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     cluster.set_env(2, "CONCUR_INITIAL_CLUSTER_STATE", "existing");
     cluster.start(2);
-    let change = |verb, namespace| {
+    let run_member_command = |verb, namespace| {
         let mut command = concur();
-        command.args(["member", verb, "n2", "--namespace", namespace, "--timeout", "60s", "--endpoints", cluster.client(0)]);
+        command.args(["member", verb, "n2", "--namespace", namespace, "--timeout", "60s", "--endpoints", cluster.client_address(0)]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{namespace}: {output:?}\n{}", cluster.log_tails());
     };
     // The other members reject the new disk as long as any namespace still expects the old one.
-    std::thread::scope(|scope| NAMESPACES.into_iter().for_each(|namespace| drop(scope.spawn(move || change("replace", namespace)))));
-    writers.assert_held_by(&cluster, 2).await;
+    std::thread::scope(|scope| {
+        NAMESPACES.into_iter().for_each(|namespace| drop(scope.spawn(move || run_member_command("replace", namespace))))
+    });
+    writers.assert_stored_at(&cluster, 2).await;
     let is_removed = || cluster.log(2).contains("was removed from the cluster");
     for namespace in NAMESPACES {
         assert!(!is_removed());
-        change("remove", namespace);
+        run_member_command("remove", namespace);
     }
     wait_until!(cluster, is_removed());
 }
@@ -199,29 +209,29 @@ async fn member_rejoins_with_an_empty_disk_and_is_removed_only_with_its_last_nam
 async fn full_disk_rejects_writes_on_every_thread_until_space_is_freed() {
     let mut cluster = start_ignoring_sigxfsz("room").await;
     for namespace in NAMESPACES {
-        store(&cluster, 0, namespace).put("first", "1").await.unwrap();
+        open_store(&cluster, 0, namespace).put("first", "1").await.unwrap();
     }
     cluster.process(0).limit_file_size(Some(6 << 20));
-    let (filler, value, mut acknowledged) = (short_timeout_store(&cluster, "raft"), "v".repeat(256 << 10), 0);
+    let (filler, value, mut acknowledged_count) = (short_timeout_store(&cluster, "raft"), "v".repeat(256 << 10), 0);
     wait_until!(cluster, {
-        acknowledged += usize::from(filler.put(format!("v{acknowledged}"), value.clone()).await.is_ok());
+        acknowledged_count += usize::from(filler.put(format!("v{acknowledged_count}"), value.clone()).await.is_ok());
         cluster.log(0).contains("too little space")
     });
     for namespace in NAMESPACES {
-        let store = store(&cluster, 0, namespace);
+        let store = open_store(&cluster, 0, namespace);
         assert!(store.get("first", Level::Strong).await.unwrap().value.is_some());
         store.delete("first").await.unwrap();
         short_timeout_store(&cluster, namespace).put("refused", "").await.unwrap_err();
     }
     cluster.process(0).limit_file_size(None);
-    let mut writers = Writers::start(&cluster, &NAMESPACES, 1);
+    let mut writers = Writers::spawn(&cluster, &NAMESPACES, 1);
     writers.wait_for_progress(&cluster).await;
     cluster.kill(0);
     writers.tasks.shutdown().await;
     cluster.start(0);
-    writers.assert_held_by(&cluster, 0).await;
-    let store = store(&cluster, 0, "raft");
-    for n in 0..acknowledged {
+    writers.assert_stored_at(&cluster, 0).await;
+    let store = open_store(&cluster, 0, "raft");
+    for n in 0..acknowledged_count {
         assert!(store.get(format!("v{n}"), Level::Strong).await.unwrap().value.is_some_and(|kv| kv.value == value), "v{n}");
     }
 }
@@ -245,31 +255,31 @@ impl Drop for TmpfsMount {
 #[tokio::test]
 #[ignore = "needs root to mount a file system; `cargo xtask full power` runs it"]
 async fn full_log_blocks_acknowledgements_on_every_thread_until_space_is_freed() {
-    let mut cluster = start("full-log", 1);
+    let mut cluster = start_cluster("full-log", 1);
     cluster.put(0, "ready", "").await;
     cluster.kill(0);
     let disk = TmpfsMount::mount(cluster.data_dir(0));
     cluster.start(0);
-    let mut writers = Writers::start(&cluster, &NAMESPACES, 1);
+    let mut writers = Writers::spawn(&cluster, &NAMESPACES, 1);
     writers.wait_for_progress(&cluster).await;
-    // The ballast file takes any space that the node frees. Deletions succeed until their keys no longer fit in the log.
-    let mut ballast = unlinked_file(&disk.0);
+    // The padding file takes any space that the node frees. Deletions succeed until their keys no longer fit in the log.
+    let mut padding_file = unlinked_file(&disk.0);
     let (filler, long_key) = (short_timeout_store(&cluster, "raft"), "k".repeat(256 << 10));
     let deleter = store_with_timeout(&cluster, 0, "raft", Duration::from_secs(3));
     wait_until!(cluster, {
         let _ = filler.put(long_key.clone(), "").await;
-        std::io::copy(&mut std::io::repeat(0), &mut ballast).unwrap_err();
+        std::io::copy(&mut std::io::repeat(0), &mut padding_file).unwrap_err();
         deleter.delete(long_key.clone()).await.is_err() && cluster.log(0).contains("the disk is full")
     });
     for namespace in NAMESPACES {
         short_timeout_store(&cluster, namespace).delete("none").await.unwrap_err();
     }
-    drop(ballast);
+    drop(padding_file);
     writers.wait_for_progress(&cluster).await;
     cluster.kill(0);
     writers.tasks.shutdown().await;
     cluster.start(0);
-    writers.assert_held_by(&cluster, 0).await;
+    writers.assert_stored_at(&cluster, 0).await;
 }
 
 /// Returns a file whose space is freed when it is closed.
@@ -282,7 +292,7 @@ fn unlinked_file(dir: &Path) -> std::fs::File {
 #[tokio::test]
 async fn failed_log_write_stops_all_threads_without_acknowledging() {
     let mut cluster = start_ignoring_sigxfsz("failure").await;
-    let mut writers = Writers::start(&cluster, &NAMESPACES[1..4], 1);
+    let mut writers = Writers::spawn(&cluster, &NAMESPACES[1..4], 1);
     writers.wait_for_progress(&cluster).await;
     cluster.process(0).limit_file_size(Some(32 << 10));
     // The engine may hit the limit first, but deletions still reach the log.
@@ -291,14 +301,14 @@ async fn failed_log_write_stops_all_threads_without_acknowledging() {
     assert!(!wait_for_exit_without_panic(&mut cluster, 0).await.success() && cluster.log(0).contains("segment"), "{}", cluster.log_tails());
     writers.tasks.shutdown().await;
     cluster.start(0);
-    writers.assert_held_by(&cluster, 0).await;
+    writers.assert_stored_at(&cluster, 0).await;
 }
 
 #[tokio::test]
 async fn corrupt_state_on_an_extra_thread_stops_the_node() {
     let sections = "[limits]\nvalue_cache_bytes = 4096\n[[namespace]]\nname = \"raft\"\n";
-    let mut cluster = cluster("groups-damage", 1).with_config(sections).with_env(THREADS_ENV, "2").started();
-    let (store, value) = (store(&cluster, 0, "raft"), format!("sought{}", "v".repeat(100_000)));
+    let mut cluster = cluster("groups-damage", 1).with_config(sections).with_env(THREADS_ENV, "2").start_all();
+    let (store, value) = (open_store(&cluster, 0, "raft"), format!("sought{}", "v".repeat(100_000)));
     // Write more than the engine's cache holds.
     let keys = || (0..300).map(|key| key.to_string());
     for key in keys() {
@@ -306,13 +316,13 @@ async fn corrupt_state_on_an_extra_thread_stops_the_node() {
     }
     defragment(&cluster, 0).await;
     let path = cluster.data_dir(0).join("state.redb");
-    let (stored, file) = (std::fs::read(&path).unwrap(), std::fs::File::options().write(true).open(path).unwrap());
-    let stored = String::from_utf8(stored.iter().map(|byte| byte & 0x7f).collect()).unwrap();
-    stored.match_indices("sought").for_each(|(at, _)| file.write_all_at(b"S", at as u64).unwrap());
+    let (file_contents, file) = (std::fs::read(&path).unwrap(), std::fs::File::options().write(true).open(path).unwrap());
+    let file_contents = String::from_utf8(file_contents.iter().map(|byte| byte & 0x7f).collect()).unwrap();
+    file_contents.match_indices("sought").for_each(|(offset, _)| file.write_all_at(b"S", offset as u64).unwrap());
     let (reader, mut keys) = (short_timeout_store(&cluster, "raft"), keys().cycle());
     wait_until!(cluster, {
-        if let Ok(found) = reader.get(keys.next().unwrap(), Level::Strong).await {
-            assert!(found.value.unwrap().value == value, "a corrupted value was served");
+        if let Ok(response) = reader.get(keys.next().unwrap(), Level::Strong).await {
+            assert!(response.value.unwrap().value == value, "a corrupted value was served");
         }
         cluster.log(0).contains("read its file")
     });

@@ -6,20 +6,20 @@ use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_testkit::{Cluster, free_address, grpc, wait_until};
 
 pub(crate) async fn member_list(cluster: &Cluster, i: usize) -> pb::MemberListResponse {
-    let mut client = ClusterClient::new(grpc::channel(cluster.client(i)));
+    let mut client = ClusterClient::new(grpc::channel(cluster.client_address(i)));
     cluster.retry(async || client.member_list(pb::MemberListRequest { linearizable: true }).await).await.into_inner()
 }
 
-/// Returns the entry for member `of` in the member list of member `at`.
-async fn listed_member(cluster: &Cluster, at: usize, of: usize) -> pb::Member {
-    let members = member_list(cluster, at).await.members;
-    members.into_iter().find(|member| member.peer_ur_ls[0].ends_with(cluster.peer(of))).unwrap()
+/// Returns the entry for member `listed_index` in the member list of member `contacted_index`.
+async fn listed_member(cluster: &Cluster, contacted_index: usize, listed_index: usize) -> pb::Member {
+    let members = member_list(cluster, contacted_index).await.members;
+    members.into_iter().find(|member| member.peer_ur_ls[0].ends_with(cluster.peer_address(listed_index))).unwrap()
 }
 
 /// Adds a voter by its address, as etcd's clients do.
 async fn add_voter(cluster: &Cluster, i: usize) -> pb::Member {
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{}", cluster.peer(i))], is_learner: false };
-    let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{}", cluster.peer_address(i))], is_learner: false };
+    let mut client = ClusterClient::new(grpc::channel(cluster.client_address(0)));
     cluster.retry(async || client.member_add(request.clone()).await).await.into_inner().member.unwrap()
 }
 
@@ -30,7 +30,7 @@ async fn join(cluster: &mut Cluster, i: usize) {
 
 async fn remove_member(cluster: &Cluster, i: usize) {
     let request = pb::MemberRemoveRequest { id: listed_member(cluster, 0, i).await.id };
-    let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
+    let mut client = ClusterClient::new(grpc::channel(cluster.client_address(0)));
     cluster.retry(async || client.member_remove(request).await).await;
 }
 
@@ -41,12 +41,12 @@ fn start_with_member_list(cluster: &mut Cluster, i: usize, own_peer: &str, peers
         .args(["serve", "--log-segment-bytes", "1MiB", "--name", &format!("n{i}"), "--data-dir"])
         .arg(cluster.data_dir(i))
         .args(SHORT_TIMEOUTS);
-    command.args(["--listen-client-urls", cluster.client(i), "--listen-peer-urls", own_peer, "--initial-cluster"]);
+    command.args(["--listen-client-urls", cluster.client_address(i), "--listen-peer-urls", own_peer, "--initial-cluster"]);
     cluster.spawn(i, command.arg(format!("n0={},n1={},n2={}", peers[0], peers[1], peers[2])));
 }
 
 fn peers(cluster: &Cluster) -> [String; 3] {
-    [0, 1, 2].map(|i| cluster.peer(i).to_owned())
+    [0, 1, 2].map(|i| cluster.peer_address(i).to_owned())
 }
 
 #[tokio::test]
@@ -59,22 +59,25 @@ async fn members_join_without_the_token_and_keep_their_names_while_down() {
         cluster.set_initial_members(0..=i);
         join(&mut cluster, i).await;
     }
-    let before = listed_member(&cluster, 0, 2).await;
-    assert_eq!((before.name.as_str(), &before.client_ur_ls), ("n2", &vec![format!("http://{}", cluster.client(2))]));
+    let original_entry = listed_member(&cluster, 0, 2).await;
+    assert_eq!(
+        (original_entry.name.as_str(), &original_entry.client_ur_ls),
+        ("n2", &vec![format!("http://{}", cluster.client_address(2))])
+    );
     [2, 0].into_iter().for_each(|i| cluster.kill(i));
     cluster.start_with(0, &["--initial-cluster-token", "production"]);
-    assert_eq!(listed_member(&cluster, 0, 2).await, before);
+    assert_eq!(listed_member(&cluster, 0, 2).await, original_entry);
 
     // A member that has lost its `members` file recovers the contents from a peer.
     cluster.kill(1);
     std::fs::remove_file(cluster.data_dir(1).join("members")).unwrap();
     cluster.start(1);
-    assert_eq!(listed_member(&cluster, 1, 2).await, before);
+    assert_eq!(listed_member(&cluster, 1, 2).await, original_entry);
 }
 
 #[tokio::test]
 async fn readded_member_gets_a_new_id_and_old_data_is_rejected() {
-    let mut cluster = cluster("added-again", 3).with_args(&SHORT_TIMEOUTS).started();
+    let mut cluster = cluster("added-again", 3).with_args(&SHORT_TIMEOUTS).start_all();
     let mut ids = vec![listed_member(&cluster, 0, 2).await.id];
     cluster.put(2, "a", "1").await;
     remove_member(&cluster, 2).await;
@@ -92,35 +95,41 @@ async fn readded_member_gets_a_new_id_and_old_data_is_rejected() {
     cluster.start_with(2, &["--initial-cluster-state", "existing"]);
     cluster.process(2).wait_for_exit();
     assert!(cluster.log(2).contains("removed from the cluster"), "{}", cluster.log(2));
-    let unstarted = listed_member(&cluster, 0, 2).await;
-    assert!(unstarted.name.is_empty() && unstarted.client_ur_ls.is_empty() && unstarted.is_learner, "{unstarted:?}");
+    let unstarted_member = listed_member(&cluster, 0, 2).await;
+    assert!(
+        unstarted_member.name.is_empty() && unstarted_member.client_ur_ls.is_empty() && unstarted_member.is_learner,
+        "{unstarted_member:?}"
+    );
 }
 
 #[tokio::test]
 async fn member_does_not_join_another_cluster_with_the_same_names() {
-    let (mut first, mut second) = (cluster("first", 3).with_args(&SHORT_TIMEOUTS), cluster("second", 3));
-    first.start(0);
-    first.start(1);
-    first.put(0, "cluster", "first").await;
+    let (mut first_cluster, mut second_cluster) = (cluster("first", 3).with_args(&SHORT_TIMEOUTS), cluster("second", 3));
+    first_cluster.start(0);
+    first_cluster.start(1);
+    first_cluster.put(0, "cluster", "first").await;
     // The second cluster's n2 takes the address of the first cluster's n2, which never started.
-    let [n0, n1, _] = peers(&second);
-    let addresses = [n0.as_str(), &n1, first.peer(2)];
-    start_with_member_list(&mut second, 2, addresses[2], addresses);
-    wait_until!(second, second.log(2).contains("cluster ID mismatch"));
-    [0, 1].into_iter().for_each(|i| start_with_member_list(&mut second, i, addresses[i], addresses));
-    assert_eq!(second.get(2, "cluster").await, None);
-    assert_ne!(member_list(&first, 0).await.header.unwrap().cluster_id, member_list(&second, 2).await.header.unwrap().cluster_id);
+    let [n0, n1, _] = peers(&second_cluster);
+    let addresses = [n0.as_str(), &n1, first_cluster.peer_address(2)];
+    start_with_member_list(&mut second_cluster, 2, addresses[2], addresses);
+    wait_until!(second_cluster, second_cluster.log(2).contains("cluster ID mismatch"));
+    [0, 1].into_iter().for_each(|i| start_with_member_list(&mut second_cluster, i, addresses[i], addresses));
+    assert_eq!(second_cluster.get(2, "cluster").await, None);
+    assert_ne!(
+        member_list(&first_cluster, 0).await.header.unwrap().cluster_id,
+        member_list(&second_cluster, 2).await.header.unwrap().cluster_id
+    );
 }
 
 #[tokio::test]
 async fn initial_members_with_different_address_lists_agree_on_ids() {
     let mut cluster = cluster("spelling", 3);
-    let all = peers(&cluster);
+    let peer_addresses = peers(&cluster);
     for i in 0..3 {
         // Each member lists itself under an address that the others do not know.
-        let (unknown, mut addresses) = (free_address(), all.each_ref().map(String::as_str));
-        addresses[i] = &unknown;
-        start_with_member_list(&mut cluster, i, &all[i], addresses);
+        let (unknown_address, mut addresses) = (free_address(), peer_addresses.each_ref().map(String::as_str));
+        addresses[i] = &unknown_address;
+        start_with_member_list(&mut cluster, i, &peer_addresses[i], addresses);
     }
     let ids = async |i| {
         let list = member_list(&cluster, i).await;
@@ -134,11 +143,11 @@ async fn initial_members_with_different_address_lists_agree_on_ids() {
 
 #[tokio::test]
 async fn member_with_only_outbound_connections_participates() {
-    let mut cluster = cluster("only-calls", 3).with_args(&SHORT_TIMEOUTS).started();
+    let mut cluster = cluster("only-calls", 3).with_args(&SHORT_TIMEOUTS).start_all();
     cluster.put(2, "a", "1").await;
     cluster.kill(2);
-    let ([n0, n1, _], moved) = (peers(&cluster), free_address());
-    start_with_member_list(&mut cluster, 2, &moved, [&n0, &n1, &moved]);
+    let ([n0, n1, _], new_address) = (peers(&cluster), free_address());
+    start_with_member_list(&mut cluster, 2, &new_address, [&n0, &n1, &new_address]);
     cluster.put(2, "a", "2").await;
     cluster.kill(1);
     cluster.put(0, "a", "its vote counts").await;

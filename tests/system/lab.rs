@@ -12,21 +12,22 @@ use std::time::{Duration, Instant};
 /// The largest allowed relative error of the measured median against the prediction.
 const TOLERANCE: f64 = 0.15;
 const WARM_UP_WRITES: usize = 10;
-const WRITES: usize = 41;
+const MEASURED_WRITES: usize = 41;
 
 /// Starts the recommended system on free ports.
-fn start(cluster: &mut Cluster, mut system: System) {
+fn start_recommended_system(cluster: &mut Cluster, mut system: System) {
     for (i, member) in system.members.iter_mut().enumerate() {
-        (member.peer, member.client) = (cluster.peer(i).into(), cluster.client(i).into());
+        (member.peer, member.client) = (cluster.peer_address(i).into(), cluster.client_address(i).into());
     }
     let file = cluster.dir().join("system.toml");
     std::fs::write(&file, system.to_toml()).unwrap();
     for (i, member) in system.members.iter().enumerate() {
-        let others = system.members.iter().filter(|other| other.name != member.name);
-        let distances = others.map(|other| format!("{}={}us", other.name, round_trip(&system, &member.region, &other.region).as_micros()));
+        let other_members = system.members.iter().filter(|other| other.name != member.name);
+        let emulated_rtts =
+            other_members.map(|other| format!("{}={}us", other.name, round_trip(&system, &member.region, &other.region).as_micros()));
         let mut command = concur();
         command.args(["serve", "--log-segment-bytes", "1MiB", "--name", &member.name, "--data-dir"]).arg(cluster.data_dir(i));
-        cluster.spawn(i, command.arg("--config").arg(&file).args(["--distance", &distances.collect::<Vec<_>>().join(",")]));
+        cluster.spawn(i, command.arg("--config").arg(&file).args(["--distance", &emulated_rtts.collect::<Vec<_>>().join(",")]));
     }
 }
 
@@ -36,20 +37,20 @@ fn round_trip(system: &System, a: &str, b: &str) -> Duration {
 
 /// The median latency of one client's writes, through the API that serves the recommendation's namespace.
 async fn median_write_latency(address: String, namespace: String, is_etcd: bool, key: String) -> Duration {
-    let (mut etcd, native) = (kv_client(&address), Store::open(Options { namespace, ..Options::new([address.clone()]) }).unwrap());
+    let (mut etcd, native_store) = (kv_client(&address), Store::open(Options { namespace, ..Options::new([address.clone()]) }).unwrap());
     let mut latencies = Vec::new();
-    for write in 0..WARM_UP_WRITES + WRITES {
+    for write in 0..WARM_UP_WRITES + MEASURED_WRITES {
         let (key, started_at) = (format!("{key}/{}", write % 16), Instant::now());
         if is_etcd {
             etcd.put(PutRequest { key: key.into(), value: vec![b'.'; 256].into(), ..PutRequest::default() }).await.unwrap();
         } else {
-            native.put(key, vec![b'.'; 256]).await.unwrap();
+            native_store.put(key, vec![b'.'; 256]).await.unwrap();
         }
         latencies.push(started_at.elapsed());
     }
     latencies.drain(..WARM_UP_WRITES);
     latencies.sort_unstable();
-    latencies[WRITES / 2]
+    latencies[MEASURED_WRITES / 2]
 }
 
 async fn check_recommendation(cluster: &Cluster, system: &System, recommendation: &Value) {
@@ -58,26 +59,26 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
     let (namespace, is_etcd) = (text(&recommendation["namespace"]), recommendation["serves_etcd_api"] == true);
     let regions = recommendation["by_region"].as_array().unwrap();
     for region in regions {
-        let address = cluster.client(member_in(&region["nearest_replica"]));
+        let address = cluster.client_address(member_in(&region["nearest_replica"]));
         cluster.wait_for("a write", || {
             concur().args(["put", "k", "v", "-n", &namespace, "--endpoints", address]).output().unwrap().status.success().then_some(())
         });
     }
     if !recommendation["leader"].is_null() {
         let leader = member_in(&recommendation["leader"]);
-        let store = Store::open(Options { namespace: namespace.clone(), ..Options::new([cluster.client(leader)]) }).unwrap();
-        let leads = async || {
+        let store = Store::open(Options { namespace: namespace.clone(), ..Options::new([cluster.client_address(leader)]) }).unwrap();
+        let is_leader = async || {
             let status = store.client().status().await.remove(0).1.map_err(|error| error.to_string())?;
-            let leads = status.groups.iter().any(|group| group.namespace == namespace && group.leader == status.node);
-            if leads { Ok(()) } else { Err(format!("{} is not the leader yet", status.name)) }
+            let is_leader = status.groups.iter().any(|group| group.namespace == namespace && group.leader == status.node);
+            if is_leader { Ok(()) } else { Err(format!("{} is not the leader yet", status.name)) }
         };
-        cluster.retry(leads).await;
+        cluster.retry(is_leader).await;
     }
     let client = |region: &Value| {
-        let address = cluster.client(member_in(&region["nearest_replica"])).to_owned();
+        let address = cluster.client_address(member_in(&region["nearest_replica"])).to_owned();
         tokio::spawn(median_write_latency(address, namespace.clone(), is_etcd, text(&region["region"])))
     };
-    let mut misses = Vec::new();
+    let mut mispredictions = Vec::new();
     for (region, client) in regions.iter().zip(regions.iter().map(client).collect::<Vec<_>>()) {
         // `--distance` delays only peer traffic, so add a remote client's own round trip.
         let client_round_trip = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
@@ -88,17 +89,17 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
             recommendation["strategy"], region["region"]
         );
         println!("{line}");
-        misses.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
+        mispredictions.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
     }
-    assert!(misses.is_empty(), "{misses:#?}");
+    assert!(mispredictions.is_empty(), "{mispredictions:#?}");
 }
 
 async fn check_scenario(scenario: &str) {
     let mut cluster = cluster("lab", 9);
     std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
-    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json();
+    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json_output();
     let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
-    start(&mut cluster, system.clone());
+    start_recommended_system(&mut cluster, system.clone());
     for recommendation in result["recommendations"].as_array().unwrap() {
         check_recommendation(&cluster, &system, recommendation).await;
     }

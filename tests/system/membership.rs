@@ -4,7 +4,7 @@
 //! Members are real processes, and removed members exit on their own. `registers` describes the checks of the writers and readers. The
 //! longest write pause around each change is printed but not asserted.
 
-use crate::registers::{Api, Workload, stop, unique_key_range};
+use crate::registers::{Api, Workload, stop_tasks, unique_key_range};
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use bytes::Bytes;
 use concur_client::{Options, Store, Watch};
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-const MEMBERS: usize = 5;
+const MEMBER_COUNT: usize = 5;
 /// The number of acknowledged writes that counts as progress.
 const PROGRESS_WRITES: u64 = 100;
 
@@ -28,37 +28,45 @@ async fn all_members_are_replaced_and_all_strategies_cycled_under_load() {
 
 async fn replace_members_and_switch_strategies() {
     let strategies: Vec<&str> = concur::registry().iter().map(|strategy| strategy.traits.name).collect();
-    let mut cluster = cluster("membership", 2 * MEMBERS).with_args(&SHORT_TIMEOUTS).with_args(&["--initial-cluster-token", "members"]);
-    cluster.set_initial_members(0..MEMBERS);
-    (0..MEMBERS).for_each(|i| cluster.start_with(i, &["--strategy", strategies[0]]));
+    let mut cluster = cluster("membership", 2 * MEMBER_COUNT).with_args(&SHORT_TIMEOUTS).with_args(&["--initial-cluster-token", "members"]);
+    cluster.set_initial_members(0..MEMBER_COUNT);
+    (0..MEMBER_COUNT).for_each(|i| cluster.start_with(i, &["--strategy", strategies[0]]));
     let (mut workload, events) = (Workload::start(&cluster, Api::Etcd, 200).await, WatchedEvents::default());
-    let watching = tokio::task::spawn_local(run_watcher(cluster.clients(), events.clone()));
+    let watcher_task = tokio::task::spawn_local(run_watcher(cluster.client_addresses(), events.clone()));
     workload.wait_for_writes(&cluster, PROGRESS_WRITES).await;
 
     let mut changes = Vec::new();
-    for (old, new) in (0..MEMBERS).zip(MEMBERS..) {
-        cluster.set_initial_members(old + 1..=new);
-        cluster.start_with(new, &["--initial-cluster-state", "existing"]);
-        let replace = ["member", "replace", &format!("n{old}"), &format!("n{new}"), cluster.peer(new), "--client-url", cluster.client(new)];
+    for (old_member, new_member) in (0..MEMBER_COUNT).zip(MEMBER_COUNT..) {
+        cluster.set_initial_members(old_member + 1..=new_member);
+        cluster.start_with(new_member, &["--initial-cluster-state", "existing"]);
+        let replace = [
+            "member",
+            "replace",
+            &format!("n{old_member}"),
+            &format!("n{new_member}"),
+            cluster.peer_address(new_member),
+            "--client-url",
+            cluster.client_address(new_member),
+        ];
         changes.push(run_change(&cluster, &workload, &replace).await);
     }
-    wait_until!(cluster, cluster.log(MEMBERS - 1).contains("this node was removed"));
+    wait_until!(cluster, cluster.log(MEMBER_COUNT - 1).contains("this node was removed"));
     for strategy in strategies[1..].iter().chain(&strategies[..1]) {
         changes.push(run_change(&cluster, &workload, &["strategy", "switch", strategy]).await);
     }
-    for i in 0..MEMBERS {
+    for i in 0..MEMBER_COUNT {
         wait_until!(cluster, cluster.process(i).exit_status().is_some());
         assert!(cluster.process(i).wait_for_exit().success(), "removed member n{i} exited with an error: {}", cluster.log_tails());
     }
 
-    workload.stop().await;
+    workload.stop_clients().await;
     let watched_keys = || events.borrow().iter().map(|(_, key)| key.clone()).collect::<BTreeSet<_>>();
     wait_until!(cluster, {
-        let watched = watched_keys();
-        workload.history.borrow().acknowledged.iter().all(|(key, _)| watched.contains(key))
+        let delivered_keys = watched_keys();
+        workload.history.borrow().acknowledged_writes.iter().all(|(key, _)| delivered_keys.contains(key))
     });
-    stop(vec![watching]).await;
-    workload.assert_no_lost_writes(&cluster, MEMBERS..2 * MEMBERS).await;
+    stop_tasks(vec![watcher_task]).await;
+    workload.assert_no_lost_writes(&cluster, MEMBER_COUNT..2 * MEMBER_COUNT).await;
     let events = events.borrow();
     let out_of_order = events.windows(2).find(|pair| pair[0].0 >= pair[1].0);
     assert!(out_of_order.is_none(), "the watch went back or repeated a revision: {out_of_order:?}");
@@ -73,9 +81,9 @@ async fn run_watcher(addresses: Vec<String>, events: WatchedEvents) {
     let store = Store::open(options).unwrap();
     let (key, range_end) = unique_key_range();
     let watch = Watch { key, range_end, revision: 1, ..Watch::default() };
-    let mut watching = store.watch(watch).await.unwrap();
+    let mut watcher = store.watch(watch).await.unwrap();
     loop {
-        let changes = watching.next().await.unwrap();
+        let changes = watcher.next().await.unwrap();
         events.borrow_mut().extend(changes.into_iter().map(|change| (change.revision, change.key)));
     }
 }
@@ -83,19 +91,20 @@ async fn run_watcher(addresses: Vec<String>, events: WatchedEvents) {
 /// Runs a command under load. Returns its output and the longest time without an acknowledged write.
 async fn run_change(cluster: &Cluster, workload: &Workload, arguments: &[&str]) -> (serde_json::Value, Duration) {
     let mut command = concur();
-    command.args(arguments).args(["--timeout", "60s", "--endpoints", &cluster.clients().join(",")]);
+    command.args(arguments).args(["--timeout", "60s", "--endpoints", &cluster.client_addresses().join(",")]);
     let started_at = Instant::now();
-    let output = tokio::task::spawn_blocking(move || command.json()).await.unwrap_or_else(|_| panic!("{}", cluster.log_tails()));
+    let output = tokio::task::spawn_blocking(move || command.json_output()).await.unwrap_or_else(|_| panic!("{}", cluster.log_tails()));
     workload.wait_for_writes(cluster, PROGRESS_WRITES).await;
-    let times: Vec<Instant> = workload.history.borrow().acknowledged_at.iter().copied().filter(|at| *at >= started_at).collect();
-    (output, times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default())
+    let acknowledgement_times: Vec<Instant> =
+        workload.history.borrow().acknowledged_at.iter().copied().filter(|at| *at >= started_at).collect();
+    (output, acknowledgement_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default())
 }
 
 fn print_pauses(changes: Vec<(serde_json::Value, Duration)>) {
     for (output, pause) in &changes {
-        let (done, epoch, server_pause_ms) = (&output["done"], &output["epoch"], &output["pause_ms"]);
+        let (description, epoch, server_pause_ms) = (&output["done"], &output["epoch"], &output["pause_ms"]);
         println!(
-            "{done}: epoch {epoch}, {server_pause_ms} ms at the contacted member, {:.1} ms without an acknowledged write",
+            "{description}: epoch {epoch}, {server_pause_ms} ms at the contacted member, {:.1} ms without an acknowledged write",
             millis(*pause)
         );
     }

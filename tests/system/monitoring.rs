@@ -9,25 +9,27 @@ const PREFIXES: [&str; 4] = ["concur_", "etcd_", "grpc_server_", "process_"];
 
 /// Returns the metric names that occur in a text.
 fn metric_names(text: &str) -> BTreeSet<&str> {
-    let expected_text = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    expected_text.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix))).collect()
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix))).collect()
 }
 
 #[test]
 fn monitoring_files_refer_only_to_exported_metrics() {
-    let mut cluster = cluster("monitoring", 1).started();
+    let mut cluster = cluster("monitoring", 1).start_all();
     cluster.process(0).wait_until_ready();
-    let metrics = http::get(cluster.client(0), "/metrics");
+    let metrics = http::get(cluster.client_address(0), "/metrics");
     let samples = metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next());
-    let exported: BTreeSet<&str> = samples.collect();
+    let exported_names: BTreeSet<&str> = samples.collect();
 
     for file in ["packaging/monitoring/alerts.yml", "packaging/monitoring/dashboard.json", "docs/monitoring.md"] {
         let text = std::fs::read_to_string(repository_path(file)).unwrap();
-        let referenced = metric_names(&text);
-        assert!(referenced.len() >= 8, "{file} names only {referenced:?}");
+        let referenced_names = metric_names(&text);
+        assert!(referenced_names.len() >= 8, "{file} names only {referenced_names:?}");
         // A histogram is exported under suffixed names such as `_bucket`.
-        let missing = referenced.iter().filter(|&&name| !exported.contains(name) && !exported.contains(format!("{name}_bucket").as_str()));
-        let missing: Vec<_> = missing.collect();
-        assert!(missing.is_empty(), "{file} refers to metrics that are not exported: {missing:?}");
+        let missing_names = referenced_names
+            .iter()
+            .filter(|&&name| !exported_names.contains(name) && !exported_names.contains(format!("{name}_bucket").as_str()));
+        let missing_names: Vec<_> = missing_names.collect();
+        assert!(missing_names.is_empty(), "{file} refers to metrics that are not exported: {missing_names:?}");
     }
 }

@@ -10,26 +10,26 @@ use concur_testkit::grpc::kv_client;
 use concur_testkit::{Cluster, CommandExt, text, wait_until};
 use std::path::{Path, PathBuf};
 
-const KEYS: usize = 200;
-const EXISTING: [&str; 2] = ["--initial-cluster-state", "existing"];
+const KEY_COUNT: usize = 200;
+const JOIN_ARGS: [&str; 2] = ["--initial-cluster-state", "existing"];
 
-fn configure(label: &str, strategy: &str, size: usize) -> Cluster {
+fn configure_cluster(label: &str, strategy: &str, size: usize) -> Cluster {
     cluster(label, size).with_args(&SHORT_TIMEOUTS).with_args(&["--strategy", strategy])
 }
 
 /// Writes `count` keys under a prefix through a member.
 async fn write_keys(cluster: &Cluster, i: usize, prefix: &str, count: usize) {
-    let mut kv = kv_client(cluster.client(i));
+    let mut kv = kv_client(cluster.client_address(i));
     for n in 0..count {
         let put = PutRequest { key: format!("{prefix}/{n:06}").into(), value: format!("{n:0100}").into(), ..PutRequest::default() };
         cluster.retry(async || kv.put(put.clone()).await).await;
     }
 }
 
-/// Counts the keys under a prefix at a member, with a linearizable read if `strong`.
-async fn count_keys(cluster: &Cluster, i: usize, prefix: &str, strong: bool) -> usize {
+/// Counts the keys under a prefix at a member, with a linearizable read if `is_linearizable`.
+async fn count_keys(cluster: &Cluster, i: usize, prefix: &str, is_linearizable: bool) -> usize {
     let (key, range_end) = (format!("{prefix}/").into(), format!("{prefix}0").into());
-    let range = RangeRequest { key, range_end, serializable: !strong, count_only: true, ..RangeRequest::default() };
+    let range = RangeRequest { key, range_end, serializable: !is_linearizable, count_only: true, ..RangeRequest::default() };
     cluster.range(i, range).await.count.try_into().unwrap()
 }
 
@@ -40,119 +40,124 @@ async fn wait_for_keys(cluster: &Cluster, i: usize, prefix: &str, expected: usiz
 /// Runs a membership change and waits until the new member has joined.
 #[track_caller]
 fn change_members(cluster: &Cluster, arguments: &[&str], endpoints: &[usize]) {
-    concur().args(arguments).args(["--endpoints", &cluster.endpoints(endpoints), "--timeout", "60s", "--wait-time", "100s"]).json();
+    concur().args(arguments).args(["--endpoints", &cluster.endpoints(endpoints), "--timeout", "60s", "--wait-time", "100s"]).json_output();
 }
 
 #[tokio::test]
 async fn cluster_restores_from_a_snapshot_and_rejects_corrupt_files() {
-    let mut cluster = configure("snapshot", "raft", 6);
-    let (old, new) = ([0, 1, 2], [3, 4, 5]);
-    cluster.set_initial_members(old);
-    let mut cluster = cluster.started();
-    write_keys(&cluster, 0, "k", KEYS).await;
+    let mut cluster = configure_cluster("snapshot", "raft", 6);
+    let (old_members, new_members) = ([0, 1, 2], [3, 4, 5]);
+    cluster.set_initial_members(old_members);
+    let mut cluster = cluster.start_all();
+    write_keys(&cluster, 0, "k", KEY_COUNT).await;
     let file = cluster.dir().file("state.snapshot");
     // Save from a member that may lag; it must catch up first.
-    let saved = concur().args(["snapshot", "save", &file, "--endpoints", &cluster.endpoints(&[2])]).json();
+    let save_output = concur().args(["snapshot", "save", &file, "--endpoints", &cluster.endpoints(&[2])]).json_output();
     write_keys(&cluster, 1, "later", 5).await;
-    let status = concur().args(["snapshot", "status", &file]).json();
-    assert_eq!(saved["hash"], status["hash"]);
-    assert_eq!(saved["revision"].as_u64(), Some(1 + KEYS as u64));
+    let status = concur().args(["snapshot", "status", &file]).json_output();
+    assert_eq!(save_output["hash"], status["hash"]);
+    assert_eq!(save_output["revision"].as_u64(), Some(1 + KEY_COUNT as u64));
     assert_eq!(std::fs::metadata(&file).unwrap().len(), status["bytes"].as_u64().unwrap());
 
     assert_corrupt_snapshots_rejected(&cluster, &file);
-    let (used, initial_cluster) = (cluster.dir().file("n0"), cluster.initial_cluster());
-    let into_used = ["snapshot", "restore", &file, "--name", "n0", "--data-dir", &used, "--initial-cluster", &initial_cluster];
-    concur().args(into_used).fails_with(3, &["already exists and is not empty"]);
+    let (used_dir, initial_cluster) = (cluster.dir().file("n0"), cluster.initial_cluster());
+    let restore_into_used_dir =
+        ["snapshot", "restore", &file, "--name", "n0", "--data-dir", &used_dir, "--initial-cluster", &initial_cluster];
+    concur().args(restore_into_used_dir).assert_fails_with(3, &["already exists and is not empty"]);
 
-    cluster.set_initial_members(new);
+    cluster.set_initial_members(new_members);
     let mut epochs = Vec::new();
-    for i in new {
-        let (name, data, initial_cluster) = (format!("n{i}"), cluster.dir().file(&format!("n{i}")), cluster.initial_cluster());
-        let restore = ["snapshot", "restore", &file, "--name", &name, "--data-dir", &data, "--initial-cluster", &initial_cluster];
-        epochs.push(concur().args(restore).json()["namespaces"][0]["epoch"].as_u64().unwrap());
+    for i in new_members {
+        let (name, data_dir, initial_cluster) = (format!("n{i}"), cluster.dir().file(&format!("n{i}")), cluster.initial_cluster());
+        let restore = ["snapshot", "restore", &file, "--name", &name, "--data-dir", &data_dir, "--initial-cluster", &initial_cluster];
+        epochs.push(concur().args(restore).json_output()["namespaces"][0]["epoch"].as_u64().unwrap());
         cluster.start(i);
     }
-    assert!(epochs[0] > saved["epoch"].as_u64().unwrap() && epochs.iter().all(|epoch| *epoch == epochs[0]), "{epochs:?}");
+    assert!(epochs[0] > save_output["epoch"].as_u64().unwrap() && epochs.iter().all(|epoch| *epoch == epochs[0]), "{epochs:?}");
     write_keys(&cluster, 5, "after", 5).await;
-    for i in new {
+    for i in new_members {
         wait_for_keys(&cluster, i, "after", 5).await;
-        assert_eq!(count_keys(&cluster, i, "k", false).await, KEYS, "n{i}");
+        assert_eq!(count_keys(&cluster, i, "k", false).await, KEY_COUNT, "n{i}");
         assert_eq!(count_keys(&cluster, i, "later", false).await, 0, "n{i}");
     }
-    let again = cluster.dir().file("again.snapshot");
-    let restored_snapshot = concur().args(["snapshot", "save", &again, "--endpoints", &cluster.endpoints(&[3])]).json();
-    assert_ne!(restored_snapshot["cluster"], saved["cluster"]);
+    let second_file = cluster.dir().file("again.snapshot");
+    let restored_snapshot = concur().args(["snapshot", "save", &second_file, "--endpoints", &cluster.endpoints(&[3])]).json_output();
+    assert_ne!(restored_snapshot["cluster"], save_output["cluster"]);
 }
 
 /// Covers a flipped bit, a truncated file and trailing data.
 fn assert_corrupt_snapshots_rejected(cluster: &Cluster, file: &str) {
-    let original = std::fs::read(file).unwrap();
-    let mut corrupted = original.clone();
-    corrupted[original.len() / 2] ^= 1;
-    let longer = [&original[..], b"x"].concat();
-    for (name, bytes) in [("changed", &corrupted[..]), ("short", &original[..original.len() - 1]), ("long", &longer[..])] {
+    let original_bytes = std::fs::read(file).unwrap();
+    let mut corrupted_bytes = original_bytes.clone();
+    corrupted_bytes[original_bytes.len() / 2] ^= 1;
+    let extended_bytes = [&original_bytes[..], b"x"].concat();
+    for (name, bytes) in
+        [("changed", &corrupted_bytes[..]), ("short", &original_bytes[..original_bytes.len() - 1]), ("long", &extended_bytes[..])]
+    {
         let path = cluster.dir().join(name);
         std::fs::write(&path, bytes).unwrap();
-        let (path, data) = (path.display().to_string(), cluster.dir().file("refused"));
-        concur().args(["snapshot", "status", &path]).fails_with(3, &["the snapshot is damaged"]);
-        concur().args(["snapshot", "restore", &path, "--name", "n0", "--data-dir", &data]).fails_with(3, &["the snapshot is damaged"]);
-        assert!(!Path::new(&data).exists(), "{name}");
+        let (path, data_dir) = (path.display().to_string(), cluster.dir().file("refused"));
+        concur().args(["snapshot", "status", &path]).assert_fails_with(3, &["the snapshot is damaged"]);
+        concur()
+            .args(["snapshot", "restore", &path, "--name", "n0", "--data-dir", &data_dir])
+            .assert_fails_with(3, &["the snapshot is damaged"]);
+        assert!(!Path::new(&data_dir).exists(), "{name}");
     }
 }
 
-test_each_strategy!(survivor_recovers_from_quorum_loss_and_grows_back_to_three, recover);
+test_each_strategy!(survivor_recovers_from_quorum_loss_and_grows_back_to_three, check_quorum_loss_recovery);
 
-async fn recover(strategy: &str) {
-    let mut cluster = configure("alone", strategy, 3).started();
-    write_keys(&cluster, 0, "k", KEYS).await;
+async fn check_quorum_loss_recovery(strategy: &str) {
+    let mut cluster = configure_cluster("alone", strategy, 3).start_all();
+    write_keys(&cluster, 0, "k", KEY_COUNT).await;
     for i in [1, 2] {
-        wait_for_keys(&cluster, i, "k", KEYS).await;
+        wait_for_keys(&cluster, i, "k", KEY_COUNT).await;
     }
-    let data = cluster.dir().file("n2");
-    let recover = ["recover", "--force-new-cluster", "--data-dir", &data, "--yes"];
-    concur().args(recover).fails_with(1, &["in use by another concur process"]);
+    let data_dir = cluster.dir().file("n2");
+    let recover = ["recover", "--force-new-cluster", "--data-dir", &data_dir, "--yes"];
+    concur().args(recover).assert_fails_with(1, &["in use by another concur process"]);
     for i in 0..3 {
         cluster.kill(i);
     }
     for i in [0, 1] {
         std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
     }
-    concur().args(&recover[..4]).fails_with(64, &["nothing was changed"]);
-    let forced = concur().args(recover).json();
-    assert_eq!(forced["namespaces"][0]["revision"].as_u64(), Some(1 + KEYS as u64), "{forced}");
+    concur().args(&recover[..4]).assert_fails_with(64, &["nothing was changed"]);
+    let recover_output = concur().args(recover).json_output();
+    assert_eq!(recover_output["namespaces"][0]["revision"].as_u64(), Some(1 + KEY_COUNT as u64), "{recover_output}");
 
     cluster.set_initial_members([2]);
     cluster.start(2);
     write_keys(&cluster, 2, "alone", 5).await;
-    assert_eq!(count_keys(&cluster, 2, "k", true).await, KEYS);
+    assert_eq!(count_keys(&cluster, 2, "k", true).await, KEY_COUNT);
     cluster.set_initial_members(0..3);
     for i in [0, 1] {
-        cluster.start_with(i, &EXISTING);
-        let peer = cluster.peer(i).to_owned();
+        cluster.start_with(i, &JOIN_ARGS);
+        let peer = cluster.peer_address(i).to_owned();
         change_members(&cluster, &["member", "add", &format!("n{i}"), &peer], &[2]);
     }
     cluster.kill(2);
     write_keys(&cluster, 0, "grown", 5).await;
     wait_for_keys(&cluster, 1, "grown", 5).await;
     for i in [0, 1] {
-        assert_eq!((count_keys(&cluster, i, "k", true).await, count_keys(&cluster, i, "alone", true).await), (KEYS, 5), "n{i}");
+        assert_eq!((count_keys(&cluster, i, "k", true).await, count_keys(&cluster, i, "alone", true).await), (KEY_COUNT, 5), "n{i}");
     }
 }
 
-test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, rebuild);
+test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild);
 
-async fn rebuild(strategy: &str) {
-    let mut cluster = configure("disk", strategy, 3).started();
-    write_keys(&cluster, 0, "k", KEYS).await;
+async fn check_member_rebuild(strategy: &str) {
+    let mut cluster = configure_cluster("disk", strategy, 3).start_all();
+    write_keys(&cluster, 0, "k", KEY_COUNT).await;
 
     cluster.kill(1);
     std::fs::remove_dir_all(cluster.data_dir(1)).unwrap();
-    cluster.start_with(1, &EXISTING);
+    cluster.start_with(1, &JOIN_ARGS);
     change_members(&cluster, &["member", "replace", "n1"], &[0, 2]);
-    wait_for_keys(&cluster, 1, "k", KEYS).await;
+    wait_for_keys(&cluster, 1, "k", KEY_COUNT).await;
 
     // The remaining two members form a quorum only if the rebuilt one votes.
-    wait_for_keys(&cluster, 2, "k", KEYS).await;
+    wait_for_keys(&cluster, 2, "k", KEY_COUNT).await;
     cluster.kill(2);
     write_keys(&cluster, 1, "rebuilt", 5).await;
 
@@ -160,9 +165,9 @@ async fn rebuild(strategy: &str) {
     let log = fail_to_start(&mut cluster, 2);
     assert!(log.contains("damage"), "{log}");
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
-    cluster.start_with(2, &EXISTING);
+    cluster.start_with(2, &JOIN_ARGS);
     change_members(&cluster, &["member", "replace", "n2"], &[0, 1]);
-    wait_for_keys(&cluster, 2, "k", KEYS).await;
+    wait_for_keys(&cluster, 2, "k", KEY_COUNT).await;
     cluster.kill(0);
     write_keys(&cluster, 2, "again", 5).await;
     wait_for_keys(&cluster, 1, "again", 5).await;
@@ -174,8 +179,8 @@ fn corrupt_log(log: &Path) {
     segments.sort();
     let path = segments.iter().find(|path| std::fs::read(path).unwrap().iter().any(|&byte| byte != 0)).unwrap();
     let mut bytes = std::fs::read(path).unwrap();
-    let used = bytes.iter().rposition(|&byte| byte != 0).unwrap();
-    let middle = (used / 2..used).find(|&at| bytes[at] != 0).unwrap();
+    let last_used_offset = bytes.iter().rposition(|&byte| byte != 0).unwrap();
+    let middle = (last_used_offset / 2..last_used_offset).find(|&at| bytes[at] != 0).unwrap();
     bytes[middle] ^= 0xff;
     std::fs::write(path, bytes).unwrap();
 }
@@ -193,16 +198,16 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn restore_dir(backup: &Path, data: &Path) {
-    std::fs::remove_dir_all(data).unwrap();
-    copy_dir(backup, data);
+fn restore_dir(backup_dir: &Path, data_dir: &Path) {
+    std::fs::remove_dir_all(data_dir).unwrap();
+    copy_dir(backup_dir, data_dir);
 }
 
 /// Waits until `concur status` reports an alarm with this text, and asserts that the member did not become ready.
 #[track_caller]
 fn assert_alarm(cluster: &Cluster, i: usize, alarm: &str) {
     cluster.wait_for(alarm, || {
-        let output = concur().args(["status", "--endpoints", &cluster.clients().join(","), "-o", "json"]).output().unwrap();
+        let output = concur().args(["status", "--endpoints", &cluster.client_addresses().join(","), "-o", "json"]).output().unwrap();
         (output.status.code() == Some(5) && text(&output.stdout).contains(alarm)).then_some(())
     });
     assert!(!cluster.log(i).contains("ready to serve"), "{}", cluster.log(i));
@@ -219,19 +224,19 @@ fn fail_to_start(cluster: &mut Cluster, i: usize) -> String {
 
 #[tokio::test]
 async fn stale_disk_copy_does_not_participate() {
-    let mut cluster = configure("copy", "raft", 3).started();
+    let mut cluster = configure_cluster("copy", "raft", 3).start_all();
     write_keys(&cluster, 0, "k", 5).await;
     wait_for_keys(&cluster, 2, "k", 5).await;
     cluster.kill(2);
-    let backup = cluster.dir().join("copied");
-    copy_dir(&cluster.data_dir(2), &backup);
+    let backup_dir = cluster.dir().join("copied");
+    copy_dir(&cluster.data_dir(2), &backup_dir);
     cluster.start(2);
     write_keys(&cluster, 2, "k", 5).await;
     // n1 misses the writes that the others acknowledge, and n2 then loses them by reverting to its old disk.
     cluster.kill(1);
     write_keys(&cluster, 0, "w", 20).await;
     [0, 2].iter().for_each(|&i| cluster.kill(i));
-    restore_dir(&backup, &cluster.data_dir(2));
+    restore_dir(&backup_dir, &cluster.data_dir(2));
     cluster.clear_log(2);
     [1, 2].iter().for_each(|&i| cluster.start(i));
     cluster.process(2).wait_for_log("an old copy");
@@ -242,23 +247,23 @@ async fn stale_disk_copy_does_not_participate() {
 
 #[tokio::test]
 async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
-    let mut cluster = configure("heavy-copy", "raft", 3).started();
+    let mut cluster = configure_cluster("heavy-copy", "raft", 3).start_all();
     write_keys(&cluster, 0, "k", 5).await;
-    cluster.wait_for("the third member outweighs the others", || {
-        let output = concur().args(["member", "weigh", "n2", "3", "--endpoints", &cluster.clients().join(",")]).output().unwrap();
+    cluster.wait_for("the third member to outweigh the others", || {
+        let output = concur().args(["member", "weigh", "n2", "3", "--endpoints", &cluster.client_addresses().join(",")]).output().unwrap();
         (output.status.success() || String::from_utf8_lossy(&output.stderr).contains("nothing would change")).then_some(())
     });
     write_keys(&cluster, 2, "k", 5).await;
     cluster.kill(2);
-    let backup = cluster.dir().join("copied");
-    copy_dir(&cluster.data_dir(2), &backup);
+    let backup_dir = cluster.dir().join("copied");
+    copy_dir(&cluster.data_dir(2), &backup_dir);
     cluster.start(2);
     write_keys(&cluster, 2, "forgotten", 5).await;
     for i in [0, 1] {
         wait_for_keys(&cluster, i, "forgotten", 5).await;
     }
     cluster.kill(2);
-    restore_dir(&backup, &cluster.data_dir(2));
+    restore_dir(&backup_dir, &cluster.data_dir(2));
     cluster.clear_log(2);
     cluster.start(2);
     cluster.wait_for("the member to detect its stale disk", || {
@@ -267,7 +272,7 @@ async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
     });
     wait_for_keys(&cluster, 2, "k", 5).await;
 
-    let mut kv = kv_client(cluster.client(2));
+    let mut kv = kv_client(cluster.client_address(2));
     let put = kv.put(PutRequest { key: "again".into(), ..PutRequest::default() }).await.map(drop);
     let get = kv.range(RangeRequest { key: "forgotten/000000".into(), ..RangeRequest::default() }).await.map(drop);
     for response in [put, get] {
@@ -278,7 +283,7 @@ async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
 
 #[tokio::test]
 async fn wrong_data_directory_of_a_voter_raises_an_alarm_and_is_logged_once() {
-    let mut cluster = configure("mistyped", "raft", 3).started();
+    let mut cluster = configure_cluster("mistyped", "raft", 3).start_all();
     write_keys(&cluster, 2, "k", 5).await;
     cluster.kill(2);
     let original_dir = cluster.dir().join("own");
@@ -299,35 +304,35 @@ async fn wrong_data_directory_of_a_voter_raises_an_alarm_and_is_logged_once() {
 
 #[tokio::test]
 async fn missing_data_files_are_detected() {
-    let mut cluster = configure("files", "raft", 1);
+    let mut cluster = configure_cluster("files", "raft", 1);
     cluster.start(0);
     for n in 0..40 {
         cluster.put(0, &format!("large/{n}"), &"v".repeat(60_000)).await;
     }
     cluster.kill(0);
-    let (backup, data) = (cluster.dir().join("copied"), cluster.data_dir(0));
-    copy_dir(&data, &backup);
+    let (backup_dir, data_dir) = (cluster.dir().join("copied"), cluster.data_dir(0));
+    copy_dir(&data_dir, &backup_dir);
 
-    let segments = std::fs::read_dir(data.join("log")).unwrap().map(|entry| entry.unwrap().path());
-    let newest = segments.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with('0')).max().unwrap();
-    std::fs::remove_file(newest).unwrap();
+    let segments = std::fs::read_dir(data_dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let newest_segment = segments.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with('0')).max().unwrap();
+    std::fs::remove_file(newest_segment).unwrap();
     let log = fail_to_start(&mut cluster, 0);
     assert!(log.contains("the segment is missing"), "{log}");
 
-    restore_dir(&backup, &data);
-    std::fs::remove_file(data.join("state.redb")).unwrap();
+    restore_dir(&backup_dir, &data_dir);
+    std::fs::remove_file(data_dir.join("state.redb")).unwrap();
     let log = fail_to_start(&mut cluster, 0);
     assert!(log.contains("gone or empty"), "{log}");
-    std::fs::write(data.join("state.redb"), b"").unwrap();
+    std::fs::write(data_dir.join("state.redb"), b"").unwrap();
     let log = fail_to_start(&mut cluster, 0);
     assert!(log.contains("gone or empty"), "{log}");
 
-    restore_dir(&backup, &data);
-    std::fs::write(data.join("system"), b"token \n").unwrap();
+    restore_dir(&backup_dir, &data_dir);
+    std::fs::write(data_dir.join("system"), b"token \n").unwrap();
     let log = fail_to_start(&mut cluster, 0);
     assert!(log.contains("damaged") && log.contains("remove the file"), "{log}");
     // Files that can be rebuilt from peers or from the configuration are recreated.
-    ["system", "peers", "runs"].iter().for_each(|file| drop(std::fs::remove_file(data.join(file))));
+    ["system", "peers", "runs"].iter().for_each(|file| drop(std::fs::remove_file(data_dir.join(file))));
     cluster.start(0);
     assert_eq!(count_keys(&cluster, 0, "large", true).await, 40);
 }

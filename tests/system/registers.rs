@@ -21,8 +21,8 @@ use tokio::task::{JoinHandle, spawn_local};
 use tonic::transport::Channel;
 
 pub(crate) const PER_KEY_NAMESPACE: &str = "per-key";
-const WRITERS: usize = 4;
-const READERS: usize = 3;
+const WRITER_COUNT: usize = 4;
+const READER_COUNT: usize = 3;
 /// Short, so that clients fail over from a paused member quickly.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -43,43 +43,43 @@ pub(crate) struct Workload {
 impl Workload {
     /// Creates the registers through the first member, and starts clients of all members.
     pub(crate) async fn start(cluster: &Cluster, api: Api, value_bytes: usize) -> Self {
-        let mut first = Client::new(api, cluster.client(0));
-        for writer in 0..WRITERS {
-            cluster.retry(async || first.put(register_key(writer), encode_number(0)).await).await;
+        let mut first_client = Client::new(api, cluster.client_address(0));
+        for writer in 0..WRITER_COUNT {
+            cluster.retry(async || first_client.put(register_key(writer), encode_number(0)).await).await;
         }
         let history = SharedHistory::default();
-        let clients = || cluster.clients().iter().map(|address| Client::new(api, address)).collect();
-        let writers = (0..WRITERS).map(|writer| spawn_local(run_writer(writer, clients(), value_bytes, history.clone())));
-        let readers = (0..READERS).map(|reader| spawn_local(run_reader(reader, clients(), history.clone())));
+        let clients = || cluster.client_addresses().iter().map(|address| Client::new(api, address)).collect();
+        let writers = (0..WRITER_COUNT).map(|writer| spawn_local(run_writer(writer, clients(), value_bytes, history.clone())));
+        let readers = (0..READER_COUNT).map(|reader| spawn_local(run_reader(reader, clients(), history.clone())));
         let tasks = writers.chain(readers).collect();
         Self { history, api, tasks }
     }
 
     /// Waits for `count` more acknowledged writes.
     pub(crate) async fn wait_for_writes(&self, cluster: &Cluster, count: u64) {
-        let acknowledged = || {
+        let acknowledged_count = || {
             let history = self.history.borrow();
             history.assert_no_violations();
-            history.acknowledged.len() as u64
+            history.acknowledged_writes.len() as u64
         };
-        let goal = acknowledged() + count;
-        wait_until!(cluster, acknowledged() >= goal);
+        let target_count = acknowledged_count() + count;
+        wait_until!(cluster, acknowledged_count() >= target_count);
     }
 
-    pub(crate) async fn stop(&mut self) {
-        stop(std::mem::take(&mut self.tasks)).await;
+    pub(crate) async fn stop_clients(&mut self) {
+        stop_tasks(std::mem::take(&mut self.tasks)).await;
         self.history.borrow().assert_no_violations();
     }
 
     /// Waits until each of the members holds every acknowledged write.
     pub(crate) async fn assert_no_lost_writes(&self, cluster: &Cluster, members: Range<usize>) {
         for i in members {
-            let mut client = Client::new(self.api, cluster.client(i));
+            let mut client = Client::new(self.api, cluster.client_address(i));
             let check = async || {
-                let stored = client.read_unique_keys().await?;
-                match self.history.borrow().lost_writes(&stored)[..] {
+                let stored_entries = client.read_unique_keys().await?;
+                match self.history.borrow().lost_writes(&stored_entries)[..] {
                     [] => Ok(()),
-                    ref lost => Err(format!("n{i} lacks {} acknowledged writes, first {:?}", lost.len(), lost[0])),
+                    ref lost_keys => Err(format!("n{i} lacks {} acknowledged writes, first {:?}", lost_keys.len(), lost_keys[0])),
                 }
             };
             cluster.retry(check).await;
@@ -88,7 +88,7 @@ impl Workload {
 
     pub(crate) fn summary(&self) -> String {
         let history = self.history.borrow();
-        format!("{} writes acknowledged, {} strong reads", history.acknowledged.len(), history.reads)
+        format!("{} writes acknowledged, {} strong reads", history.acknowledged_writes.len(), history.read_count)
     }
 }
 
@@ -103,7 +103,7 @@ async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize,
         }
         history.borrow_mut().record_attempt(writer, n);
         match clients[member].write_if_less(writer, n).await {
-            Ok(succeeded) => history.borrow_mut().record_write(writer, n, succeeded),
+            Ok(has_succeeded) => history.borrow_mut().record_write(writer, n, has_succeeded),
             Err(_) => member = (member + 1) % clients.len(),
         }
         tokio::task::yield_now().await;
@@ -113,7 +113,7 @@ async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize,
 /// Reads every register at every member in turn.
 async fn run_reader(reader: usize, mut clients: Vec<Client>, history: SharedHistory) {
     for round in reader.. {
-        let (member, register) = (round % clients.len(), (round / clients.len()) % WRITERS);
+        let (member, register) = (round % clients.len(), (round / clients.len()) % WRITER_COUNT);
         let observed_before = history.borrow().highest_observed(register);
         if let Ok(value) = clients[member].read(register).await {
             history.borrow_mut().record_read(register, observed_before, value.as_deref(), &format!("n{member}"));
@@ -205,11 +205,11 @@ struct Register {
 /// The recorded history of one run.
 #[derive(Default)]
 pub(crate) struct History {
-    registers: [Register; WRITERS],
-    pub(crate) acknowledged: Vec<(Bytes, Bytes)>,
+    registers: [Register; WRITER_COUNT],
+    pub(crate) acknowledged_writes: Vec<(Bytes, Bytes)>,
     /// When each write was acknowledged.
     pub(crate) acknowledged_at: Vec<Instant>,
-    reads: u64,
+    read_count: u64,
     violations: Vec<String>,
 }
 
@@ -258,7 +258,7 @@ fn write_if_less_txn(writer: usize, n: u64) -> TxnRequest {
 
 impl History {
     fn record_acknowledged(&mut self, key: Bytes, value: Bytes) {
-        self.acknowledged.push((key, value));
+        self.acknowledged_writes.push((key, value));
         self.acknowledged_at.push(Instant::now());
     }
 
@@ -267,8 +267,8 @@ impl History {
     }
 
     /// Records the result of a conditional write, which must have succeeded.
-    fn record_write(&mut self, writer: usize, n: u64, succeeded: bool) {
-        if !succeeded {
+    fn record_write(&mut self, writer: usize, n: u64, has_succeeded: bool) {
+        if !has_succeeded {
             self.violations.push(format!("writer {writer}: {n} was applied twice, or the register is ahead of its writer"));
         }
         let register = &mut self.registers[writer];
@@ -282,7 +282,7 @@ impl History {
 
     /// Records a strong read. Its value must be at least `observed_before` and at most the highest attempted number.
     fn record_read(&mut self, register: usize, observed_before: u64, value: Option<&[u8]>, member: &str) {
-        self.reads += 1;
+        self.read_count += 1;
         let value = value.map(String::from_utf8_lossy);
         let Register { highest_attempted, highest_observed: highest } = &mut self.registers[register];
         match value.as_deref().map(str::parse::<u64>) {
@@ -295,9 +295,9 @@ impl History {
         }
     }
 
-    /// Returns the acknowledged keys that are missing from `stored` or have another value.
-    fn lost_writes(&self, stored: &BTreeMap<Bytes, Bytes>) -> Vec<&Bytes> {
-        self.acknowledged.iter().filter(|(key, value)| stored.get(key) != Some(value)).map(|(key, _)| key).collect()
+    /// Returns the acknowledged keys that are missing from `stored_entries` or have another value.
+    fn lost_writes(&self, stored_entries: &BTreeMap<Bytes, Bytes>) -> Vec<&Bytes> {
+        self.acknowledged_writes.iter().filter(|(key, value)| stored_entries.get(key) != Some(value)).map(|(key, _)| key).collect()
     }
 
     fn assert_no_violations(&self) {
@@ -306,7 +306,7 @@ impl History {
 }
 
 /// Aborts the client tasks and asserts that none had already exited.
-pub(crate) async fn stop(tasks: Vec<JoinHandle<()>>) {
+pub(crate) async fn stop_tasks(tasks: Vec<JoinHandle<()>>) {
     tasks.iter().for_each(JoinHandle::abort);
     for task in tasks {
         assert!(task.await.is_err_and(|error| error.is_cancelled()), "a client panicked");

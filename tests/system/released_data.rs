@@ -12,15 +12,15 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+const MEMBER_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// The client addresses in each release's `cluster.toml`.
-const CLIENTS: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
+const CLIENT_ADDRESSES: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
 /// The expected files omit longer lines, which hold the value of the key `big`.
 const LINE_BYTES_MAX: usize = 2000;
 
 /// Excludes other tests and other checkouts from the fixed ports, as the testkit does for a block of ports.
 fn lock_fixed_ports() -> UdpSocket {
-    wait_for(|| "another test to release the fixed ports".into(), || UdpSocket::bind(CLIENTS[0]).ok())
+    wait_for(|| "another test to release the fixed ports".into(), || UdpSocket::bind(CLIENT_ADDRESSES[0]).ok())
 }
 
 #[tokio::test]
@@ -28,20 +28,30 @@ fn lock_fixed_ports() -> UdpSocket {
 async fn data_directories_open_and_accept_writes() {
     let _ports = lock_fixed_ports();
     for release in releases() {
-        let archives = entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
+        let archives = sorted_dir_entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
         let archives: Vec<String> = archives.collect();
         assert!(archives.len() >= 6, "{}: {archives:?}", release.display());
         for stem in archives {
             println!("{stem}");
             let dir = TempDir::new("released");
             unpack(&format!("{stem}.tar.xz"), &dir);
-            let _members = serve(&dir.join(Path::new(&stem).file_name().unwrap()));
+            let _members = start_members(&dir.join(Path::new(&stem).file_name().unwrap()));
             assert_keys(Path::new(&format!("{stem}.expected"))).await;
             let mut get = concur();
-            get.args(["get", "--namespace", "orders", "--prefix", "order/", "--timeout", "60s", "--endpoints", &CLIENTS.join(",")]);
-            assert_eq!(get.success(), std::fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
+            get.args([
+                "get",
+                "--namespace",
+                "orders",
+                "--prefix",
+                "order/",
+                "--timeout",
+                "60s",
+                "--endpoints",
+                &CLIENT_ADDRESSES.join(","),
+            ]);
+            assert_eq!(get.assert_success(), std::fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
             let put = pb::PutRequest { key: "new".into(), value: "write".into(), ..Default::default() };
-            let revision = kv_client(CLIENTS[0]).put(put).await.unwrap().into_inner().header.unwrap().revision;
+            let revision = kv_client(CLIENT_ADDRESSES[0]).put(put).await.unwrap().into_inner().header.unwrap().revision;
             assert_equal_hashes(revision).await;
         }
     }
@@ -49,43 +59,43 @@ async fn data_directories_open_and_accept_writes() {
 
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
-async fn snapshots_restore() {
+async fn released_snapshots_are_restored() {
     let _ports = lock_fixed_ports();
     for release in releases() {
         for snapshot in ["native.snapshot", "etcd.db"].map(|name| release.join(name)) {
             println!("{}", snapshot.display());
             let dir = TempDir::new("released");
             std::fs::copy(release.join("cluster.toml"), dir.join("cluster.toml")).unwrap();
-            for name in MEMBERS {
+            for name in MEMBER_NAMES {
                 let restore = ["snapshot", "restore", "--config", &dir.file("cluster.toml"), "--name", name, "--data-dir", &dir.file(name)];
-                concur().args(restore).arg(&snapshot).success();
+                concur().args(restore).arg(&snapshot).assert_success();
             }
-            let _members = serve(&dir);
+            let _members = start_members(&dir);
             assert_keys(&release.join("raft.expected")).await;
         }
     }
 }
 
 fn releases() -> Vec<PathBuf> {
-    let releases = entries(&repository_path("tests/released/data"));
+    let releases = sorted_dir_entries(&repository_path("tests/released/data"));
     assert!(releases.len() >= 2, "{releases:?}");
     releases
 }
 
-fn entries(dir: &Path) -> Vec<PathBuf> {
+fn sorted_dir_entries(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths
 }
 
-fn unpack(archive: &str, into: &Path) {
+fn unpack(archive: &str, target_dir: &Path) {
     let mut tar = Vec::new();
     lzma_rs::xz_decompress(&mut &std::fs::read(archive).unwrap()[..], &mut tar).unwrap();
-    tar::Archive::new(&tar[..]).unpack(into).unwrap();
+    tar::Archive::new(&tar[..]).unpack(target_dir).unwrap();
 }
 
-fn serve(dir: &Path) -> [Process; 3] {
-    let mut members = MEMBERS.map(|name| {
+fn start_members(dir: &Path) -> [Process; 3] {
+    let mut members = MEMBER_NAMES.map(|name| {
         let mut command = concur();
         command.current_dir(dir).args(["serve", "--until-stdin-ends", "--config", "cluster.toml", "--name", name, "--data-dir", name]);
         Process::start(&mut command, &dir.join(format!("{name}.log")))
@@ -95,10 +105,10 @@ fn serve(dir: &Path) -> [Process; 3] {
 }
 
 /// Compares each member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
-async fn assert_keys(expected: &Path) {
-    for client in CLIENTS {
-        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        let response = kv_client(client).range(all).await.unwrap().into_inner();
+async fn assert_keys(expected_path: &Path) {
+    for client in CLIENT_ADDRESSES {
+        let all_keys = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let response = kv_client(client).range(all_keys).await.unwrap().into_inner();
         assert!(response.kvs.iter().any(|kv| kv.key == "big" && kv.value == "v".repeat(200_000)), "the value of `big` differs");
         let mut fields = String::new();
         for kv in response.kvs {
@@ -108,13 +118,13 @@ async fn assert_keys(expected: &Path) {
         }
         writeln!(fields, "\"More\" : {}\n\"Count\" : {}", response.more, response.count).unwrap();
         let fields: String = fields.split_inclusive('\n').filter(|line| line.len() <= LINE_BYTES_MAX).collect();
-        assert_eq!(fields, std::fs::read_to_string(expected).unwrap(), "{} at {client}", expected.display());
+        assert_eq!(fields, std::fs::read_to_string(expected_path).unwrap(), "{} at {client}", expected_path.display());
     }
 }
 
 async fn assert_equal_hashes(revision: i64) {
     let (deadline, mut hashes) = (Instant::now() + TIMEOUT, Vec::new());
-    while let Some(client) = CLIENTS.get(hashes.len()) {
+    while let Some(client) = CLIENT_ADDRESSES.get(hashes.len()) {
         match MaintenanceClient::new(channel(client)).hash_kv(pb::HashKvRequest { revision }).await {
             Ok(response) => hashes.push(response.into_inner().hash),
             // The member has not applied the revision yet.

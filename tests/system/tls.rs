@@ -7,7 +7,7 @@ use std::process::Output;
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
 
 /// Starts a node as `etcd`. Relative paths in `arguments` name certificates.
-fn start(dir: &TempDir, name: &str, arguments: &[&str]) -> Process {
+fn start_node(dir: &TempDir, name: &str, arguments: &[&str]) -> Process {
     let mut command = etcd();
     command.current_dir(CERTIFICATES).args(["--name", name, "--data-dir", &dir.file(name)]).args(arguments);
     Process::start(&mut command, &dir.join(format!("{name}.log")))
@@ -30,10 +30,10 @@ fn one_self_signed_certificate_serves_peers_and_clients() {
         let client = format!("https://{}", clients[i]);
         let urls = ["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peers[i]];
         let cluster = ["--initial-advertise-peer-urls", &peers[i], "--initial-cluster", &cluster];
-        let for_clients = ["--cert-file", "tls.crt", "--key-file", "tls.key", "--trusted-ca-file", "tls.crt", "--client-cert-auth"];
-        let for_peers =
+        let client_tls_args = ["--cert-file", "tls.crt", "--key-file", "tls.key", "--trusted-ca-file", "tls.crt", "--client-cert-auth"];
+        let peer_tls_args =
             ["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt", "--peer-client-cert-auth"];
-        start(&dir, &format!("n{i}"), &[&urls[..], &cluster, &for_clients, &for_peers].concat())
+        start_node(&dir, &format!("n{i}"), &[&urls[..], &cluster, &client_tls_args, &peer_tls_args].concat())
     });
     nodes.iter_mut().for_each(Process::wait_until_ready);
     let put = run_with_certificate(&clients[0], "tls.crt", "tls", &["put", "a", "1"]);
@@ -46,9 +46,9 @@ fn one_self_signed_certificate_serves_peers_and_clients() {
 #[test]
 fn unprivileged_client_can_check_health() {
     let dir = TempDir::new("limited");
-    let (client, plain, metrics, peer) = (free_address(), free_address(), free_address(), format!("http://{}", free_address()));
-    let urls = format!("https://{client},http://{plain}");
-    let mut node = start(
+    let (client, plaintext_address, metrics, peer) = (free_address(), free_address(), free_address(), format!("http://{}", free_address()));
+    let urls = format!("https://{client},http://{plaintext_address}");
+    let mut node = start_node(
         &dir,
         "n",
         &[
@@ -65,12 +65,12 @@ fn unprivileged_client_can_check_health() {
         ("user/add", r#"{"name":"app","password":"x"}"#),
         ("enable", "{}"),
     ] {
-        let response = http::post(&plain, &format!("/v3/auth/{path}"), body);
+        let response = http::post(&plaintext_address, &format!("/v3/auth/{path}"), body);
         assert!(response.contains(" 200 OK"), "{path}: {response}");
     }
     for identity in ["app", "nobody"] {
-        let rejected = run_with_certificate(&client, "ca.pem", identity, &["get", "health"]);
-        assert!(text(&rejected.stderr).contains("permission denied"), "{identity}: {}", text(&rejected.stderr));
+        let output = run_with_certificate(&client, "ca.pem", identity, &["get", "health"]);
+        assert!(text(&output.stderr).contains("permission denied"), "{identity}: {}", text(&output.stderr));
     }
     for path in ["/health", "/readyz", "/livez"] {
         assert!(http::get(&metrics, path).contains(" 200 OK"), "{path}");
@@ -81,14 +81,14 @@ fn unprivileged_client_can_check_health() {
 fn tls_and_plaintext_listeners_coexist() {
     let dir = TempDir::new("tls");
     let file = |name: &str| format!("{CERTIFICATES}/{name}");
-    let (clients, plain, peers): (Vec<_>, Vec<_>, Vec<_>) =
+    let (clients, plaintext_address, peers): (Vec<_>, Vec<_>, Vec<_>) =
         ((0..3).map(|_| free_address()).collect(), (0..3).map(|_| free_address()).collect(), (0..3).map(|_| free_address()).collect());
     let cluster = peers.iter().enumerate().map(|(i, peer)| format!("n{i}=https://{peer}")).collect::<Vec<_>>().join(",");
     let mut nodes = Vec::new();
     for i in 0..3 {
         let mut command = concur();
         command.arg("serve").args(["--name", &format!("n{i}"), "--data-dir", &dir.file(&format!("n{i}")), "--log-segment-bytes", "1MiB"]);
-        command.args(["--listen-client-urls", &format!("https://{},http://{}", clients[i], plain[i])]);
+        command.args(["--listen-client-urls", &format!("https://{},http://{}", clients[i], plaintext_address[i])]);
         command.args([
             "--advertise-client-urls",
             &format!("https://{}", clients[i]),
@@ -113,9 +113,9 @@ fn tls_and_plaintext_listeners_coexist() {
         let get = run(&["get", "a"], &format!("https://{endpoint}"), &tls_args);
         assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
     }
-    let native = run(&["put", "b", "2", "-n", "default"], &format!("https://{}", clients[1]), &tls_args);
-    assert!(native.status.success(), "{}", text(&native.stderr));
-    let get = run(&["get", "a"], &plain[0], &[]);
+    let native_output = run(&["put", "b", "2", "-n", "default"], &format!("https://{}", clients[1]), &tls_args);
+    assert!(native_output.status.success(), "{}", text(&native_output.stderr));
+    let get = run(&["get", "a"], &plaintext_address[0], &[]);
     assert!(text(&get.stdout).contains('1'), "the plaintext listener also serves: {}", text(&get.stderr));
     let without_certificate = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cacert", &ca]);
     assert_eq!(without_certificate.status.code(), Some(2), "{}", text(&without_certificate.stdout));

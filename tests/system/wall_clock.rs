@@ -38,54 +38,54 @@ int clock_gettime(clockid_t which, struct timespec *now) {
 fn build_clock_shim(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
     std::fs::write(&source, CLOCK_SHIM_SOURCE).unwrap();
-    Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).success();
+    Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).assert_success();
     library
 }
 
 /// Grants a lease through a member and returns its ID.
-async fn grant(cluster: &Cluster, i: usize, seconds: i64) -> i64 {
-    let mut leases = LeaseClient::new(channel(cluster.client(i)));
-    cluster.retry(async || leases.lease_grant(pb::LeaseGrantRequest { ttl: seconds, id: 0 }).await).await.into_inner().id
+async fn grant_lease(cluster: &Cluster, i: usize, ttl_s: i64) -> i64 {
+    let mut leases = LeaseClient::new(channel(cluster.client_address(i)));
+    cluster.retry(async || leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await).await.into_inner().id
 }
 
 /// Returns a lease's remaining TTL on a member in seconds, or `None` if it has expired.
 async fn remaining_ttl(cluster: &Cluster, i: usize, id: i64) -> Option<i64> {
-    let mut leases = LeaseClient::new(channel(cluster.client(i)));
+    let mut leases = LeaseClient::new(channel(cluster.client_address(i)));
     let response = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }).await;
-    let remaining = response.unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails())).into_inner().ttl;
-    (remaining >= 0).then_some(remaining)
+    let remaining_s = response.unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails())).into_inner().ttl;
+    (remaining_s >= 0).then_some(remaining_s)
 }
 
 #[tokio::test]
 async fn lease_expiry_is_unaffected_by_wall_clock_jumps() {
     let mut cluster = cluster("clock", 3);
     let (library, offset_file) = (build_clock_shim(cluster.dir()), cluster.dir().join("by"));
-    let set_offset = |seconds: i64| {
+    let set_offset = |offset_s: i64| {
         // Replace the file atomically, because the member reads it constantly.
-        std::fs::write(offset_file.with_extension("new"), seconds.to_string()).unwrap();
+        std::fs::write(offset_file.with_extension("new"), offset_s.to_string()).unwrap();
         std::fs::rename(offset_file.with_extension("new"), &offset_file).unwrap();
     };
     set_offset(0);
     cluster.set_env(0, "LD_PRELOAD", library);
     cluster.set_env(0, "WALL_CLOCK_OFF_BY", &offset_file);
-    let cluster = cluster.started();
+    let cluster = cluster.start_all();
     cluster.put(0, "ready", "").await;
-    for seconds in [HOUR_S, -HOUR_S, 0] {
-        let long = grant(&cluster, 1, HOUR_S / 2).await;
-        let before = grant(&cluster, 0, 2).await;
-        set_offset(seconds);
+    for offset_s in [HOUR_S, -HOUR_S, 0] {
+        let long_lease = grant_lease(&cluster, 1, HOUR_S / 2).await;
+        let lease_before_jump = grant_lease(&cluster, 0, 2).await;
+        set_offset(offset_s);
         // A proposal through this member carries its clock reading to the members whose clocks are correct.
-        cluster.put(0, "set", &seconds.to_string()).await;
-        let after = grant(&cluster, 0, 2).await;
-        for short in [before, after] {
-            wait_until!(cluster, remaining_ttl(&cluster, 2, short).await.is_none());
+        cluster.put(0, "set", &offset_s.to_string()).await;
+        let lease_after_jump = grant_lease(&cluster, 0, 2).await;
+        for short_lease in [lease_before_jump, lease_after_jump] {
+            wait_until!(cluster, remaining_ttl(&cluster, 2, short_lease).await.is_none());
         }
         for i in 0..3 {
-            let remaining = remaining_ttl(&cluster, i, long).await.unwrap_or_default();
-            let remaining_min = HOUR_S / 2 - 2 * i64::try_from(TIMEOUT.as_secs()).unwrap();
+            let remaining_s = remaining_ttl(&cluster, i, long_lease).await.unwrap_or_default();
+            let remaining_s_min = HOUR_S / 2 - 2 * i64::try_from(TIMEOUT.as_secs()).unwrap();
             assert!(
-                (remaining_min..=HOUR_S / 2 + 1).contains(&remaining),
-                "n{i}: a 30-minute lease has {remaining} s left with a clock offset of {seconds} s"
+                (remaining_s_min..=HOUR_S / 2 + 1).contains(&remaining_s),
+                "n{i}: a 30-minute lease has {remaining_s} s left with a clock offset of {offset_s} s"
             );
         }
     }

@@ -77,7 +77,7 @@ pub struct LoadArgs {
     /// Value size in bytes.
     #[arg(long, env = "CONCUR_BENCH_VALUE_BYTES", value_parser = parse_value_bytes, default_value = "256", value_name = "BYTES")]
     pub value_bytes: usize,
-    /// Size of the key space; keys are drawn from it at random.
+    /// Size of the key space; keys are chosen from it at random.
     #[arg(long, env = "CONCUR_BENCH_KEYS", value_parser = clap::value_parser!(u64).range(1..), default_value = "10000", value_name = "N")]
     pub keys: u64,
     /// Prefix of every key.
@@ -336,9 +336,9 @@ pub struct CompareArgs {
 
 /// Parses a duration with a unit. A bare number is rejected as ambiguous.
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let seconds = match unit {
+    let digit_count = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(digit_count);
+    let seconds_per_unit = match unit {
         "ms" => 1e-3,
         "s" => 1.0,
         "m" => 60.0,
@@ -346,7 +346,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         _ => return Err("expected a number with a unit, such as 500ms, 10s, 2m or 1h".into()),
     };
     let number: f64 = number.parse().map_err(|_| format!("`{number}` is not a number"))?;
-    Duration::try_from_secs_f64(number * seconds)
+    Duration::try_from_secs_f64(number * seconds_per_unit)
         .ok()
         .filter(|duration| *duration <= DURATION_MAX)
         .ok_or_else(|| "the maximum duration is 24h".into())
@@ -371,7 +371,7 @@ fn parse_count(text: &str) -> Result<usize, String> {
 }
 
 fn parse_node_count(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|nodes| [1, 3].contains(nodes)).ok_or_else(|| "1 or 3".into())
+    text.parse().ok().filter(|nodes| [1, 3].contains(nodes)).ok_or_else(|| "expected 1 or 3 nodes".into())
 }
 
 fn parse_value_bytes(text: &str) -> Result<usize, String> {

@@ -13,10 +13,10 @@ use crate::workload::{Operation, OperationGenerator, WorkloadSpec};
 use crate::{BenchError, Endpoint, load};
 
 /// etcd's default limit on operations per transaction.
-const PUTS_MAX: usize = 128;
+const TXN_PUTS_MAX: usize = 128;
 /// Maximum total value size per transaction, below etcd's default request size limit.
 const TXN_BYTES_MAX: usize = 1 << 20;
-const WRITERS: usize = 16;
+const WRITER_COUNT: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -24,45 +24,52 @@ pub(crate) struct BulkLoadResult {
     /// The revision of the last transaction.
     pub(crate) revision: i64,
     /// The number of failed transactions that were retried.
-    pub(crate) retries: u64,
+    pub(crate) retry_count: u64,
 }
 
-/// Writes `count` keys, evenly spaced across the key space.
-pub(crate) fn load_keys(endpoints: &[Endpoint], spec: &WorkloadSpec, count: u64) -> Result<BulkLoadResult, BenchError> {
-    load::runtime()?.block_on(async {
+/// Writes `key_count` keys, evenly spaced across the key space.
+pub(crate) fn load_keys(endpoints: &[Endpoint], spec: &WorkloadSpec, key_count: u64) -> Result<BulkLoadResult, BenchError> {
+    load::build_runtime()?.block_on(async {
         let channels = open_channels(endpoints)?;
-        let mut writers: JoinSet<_> =
-            (0..WRITERS).map(|writer| load_partition(channels[writer % channels.len()].clone(), spec.clone(), writer, count)).collect();
+        let mut writers: JoinSet<_> = (0..WRITER_COUNT)
+            .map(|writer| load_partition(channels[writer % channels.len()].clone(), spec.clone(), writer, key_count))
+            .collect();
         let mut total = BulkLoadResult::default();
-        while let Some(partial) = writers.join_next().await {
-            let partial = partial.map_err(|_| BenchError::Failed("a load generator client panicked".into()))??;
-            total = BulkLoadResult { revision: total.revision.max(partial.revision), retries: total.retries + partial.retries };
+        while let Some(writer_result) = writers.join_next().await {
+            let writer_result = writer_result.map_err(|_| BenchError::MeasurementFailed("a load generator client panicked".into()))??;
+            total = BulkLoadResult {
+                revision: total.revision.max(writer_result.revision),
+                retry_count: total.retry_count + writer_result.retry_count,
+            };
         }
         Ok(total)
     })
 }
 
-async fn load_partition(channel: Channel, spec: WorkloadSpec, writer: usize, count: u64) -> Result<BulkLoadResult, BenchError> {
-    let puts = (TXN_BYTES_MAX / spec.value_bytes.max(1)).clamp(1, PUTS_MAX);
-    let (mut client, mut operations, mut written) =
-        (KvClient::new(channel), OperationGenerator::new(&spec, count, writer as u64), BulkLoadResult::default());
-    let mut put = |number: u64| {
-        let Operation { key, value, .. } = operations.fill_operation(number * (spec.keys / count));
+async fn load_partition(channel: Channel, spec: WorkloadSpec, writer: usize, key_count: u64) -> Result<BulkLoadResult, BenchError> {
+    let puts_per_txn = (TXN_BYTES_MAX / spec.value_bytes.max(1)).clamp(1, TXN_PUTS_MAX);
+    let (mut client, mut operations, mut result) =
+        (KvClient::new(channel), OperationGenerator::new(&spec, key_count, writer as u64), BulkLoadResult::default());
+    let mut build_put = |number: u64| {
+        let Operation { key, value, .. } = operations.populate_operation(number * (spec.key_count / key_count));
         RequestOp { request: Some(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })) }
     };
-    for first in ((writer * puts) as u64..count).step_by(WRITERS * puts) {
+    for first_key in ((writer * puts_per_txn) as u64..key_count).step_by(WRITER_COUNT * puts_per_txn) {
         let started_at = Instant::now();
-        written.revision = loop {
-            let success = (first..count).take(puts).map(&mut put).collect();
+        result.revision = loop {
+            let success = (first_key..key_count).take(puts_per_txn).map(&mut build_put).collect();
             match client.txn(TxnRequest { success, ..TxnRequest::default() }).await {
                 Ok(response) => break response.into_inner().header.map_or(0, |header| header.revision),
                 Err(status) if started_at.elapsed() > 2 * CALL_TIMEOUT || status.code() == tonic::Code::InvalidArgument => {
-                    return Err(BenchError::Failed(format!("loading {count} keys failed at key {first}: {}", status.message())));
+                    return Err(BenchError::MeasurementFailed(format!(
+                        "loading {key_count} keys failed at key {first_key}: {}",
+                        status.message()
+                    )));
                 }
-                Err(_) => written.retries += 1,
+                Err(_) => result.retry_count += 1,
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
     }
-    Ok(written)
+    Ok(result)
 }

@@ -1,8 +1,8 @@
 //! A local cluster of real processes that lives for one measurement.
 //!
-//! Concur and etcd accept the same flags, so one description starts either. Every node gets free loopback ports and an empty data
-//! directory. A cluster is ready when every node has acknowledged a put. Dropping it stops the nodes. If this process dies first, for any
-//! reason, a watchdog shell that waits on a pipe kills the nodes and removes their data.
+//! Concur and etcd accept the same flags, so the same code starts either. Every node gets free loopback ports and an empty data directory.
+//! A cluster is ready when every node has acknowledged a put. Dropping it stops the nodes. If this process dies first, for any reason, a
+//! watchdog shell that waits on a pipe kills the nodes and removes their data.
 //!
 //! Multi-machine clusters and TLS are not supported.
 
@@ -25,7 +25,7 @@ use crate::sync_trace;
 use membership::MembershipClient;
 
 /// The default cluster size.
-pub(crate) const NODES: usize = 3;
+pub(crate) const DEFAULT_NODE_COUNT: usize = 3;
 /// How long to wait for every node to acknowledge a put.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a member to join or restart.
@@ -43,14 +43,14 @@ const LOG_TAIL_LINES: usize = 12;
 pub(crate) struct EventTiming {
     pub(crate) elapsed: Duration,
     /// The time until the member was promoted, if the event included a promotion.
-    pub(crate) promoted: Option<Duration>,
+    pub(crate) time_to_promotion: Option<Duration>,
     /// Whether the benchmark timed out waiting for that member to serve.
-    pub(crate) given_up: bool,
+    pub(crate) has_timed_out: bool,
 }
 
 impl From<Duration> for EventTiming {
     fn from(elapsed: Duration) -> Self {
-        Self { elapsed, promoted: None, given_up: false }
+        Self { elapsed, time_to_promotion: None, has_timed_out: false }
     }
 }
 
@@ -73,12 +73,12 @@ pub(crate) struct Cluster {
     busy_processes: Vec<Child>,
     dir: PathBuf,
     watchdog: Option<Child>,
-    keep: bool,
+    keep_data: bool,
 }
 
 struct Node {
     name: String,
-    client: Endpoint,
+    client_endpoint: Endpoint,
     /// The settings used for the first start and for restarts.
     bootstrap: BootstrapConfig,
     process: Child,
@@ -94,7 +94,7 @@ struct BootstrapConfig {
     /// `new` or `existing`.
     initial_cluster_state: &'static str,
     /// The member ID, if the node was added to a running cluster.
-    id: Option<u64>,
+    member_id: Option<u64>,
 }
 
 fn peer_url(port: u16) -> String {
@@ -108,10 +108,10 @@ pub(crate) struct ClusterOptions<'a> {
     /// The directory that the cluster creates and removes. Its parent belongs to this process and may be removed once empty.
     pub(crate) dir: &'a Path,
     /// Whether to trace the nodes' disk syncs.
-    pub(crate) traced: bool,
+    pub(crate) trace_syncs: bool,
     /// Whether to keep data and logs after the cluster stops.
-    pub(crate) keep: bool,
-    /// Extra arguments for each node. If empty, the cluster has [`NODES`] nodes without any.
+    pub(crate) keep_data: bool,
+    /// Extra arguments for each node. If empty, the cluster has [`DEFAULT_NODE_COUNT`] nodes without any.
     pub(crate) node_args: &'a [Vec<String>],
 }
 
@@ -130,21 +130,26 @@ impl Cluster {
     fn start_once(options: ClusterOptions) -> Result<Cluster, BenchError> {
         fs::create_dir_all(options.dir).map_err(|error| path_error(options.dir, error))?;
         // Construct the cluster first, so that on any failure its `Drop` kills the nodes already started.
-        let mut cluster =
-            Cluster { nodes: Vec::new(), busy_processes: Vec::new(), dir: options.dir.to_owned(), watchdog: None, keep: options.keep };
-        let count = if options.node_args.is_empty() { NODES } else { options.node_args.len() };
-        let ports = free_ports(2 * count)?;
-        let (clients, peers) = ports.split_at(count);
-        let members: Vec<String> = (0..count).map(|node| format!("n{}={}", node + 1, peer_url(peers[node]))).collect();
-        for node in 0..count {
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            busy_processes: Vec::new(),
+            dir: options.dir.to_owned(),
+            watchdog: None,
+            keep_data: options.keep_data,
+        };
+        let node_count = if options.node_args.is_empty() { DEFAULT_NODE_COUNT } else { options.node_args.len() };
+        let ports = free_ports(2 * node_count)?;
+        let (client_ports, peer_ports) = ports.split_at(node_count);
+        let members: Vec<String> = (0..node_count).map(|node| format!("n{}={}", node + 1, peer_url(peer_ports[node]))).collect();
+        for node in 0..node_count {
             let bootstrap = BootstrapConfig {
-                ports: (clients[node], peers[node]),
+                ports: (client_ports[node], peer_ports[node]),
                 initial_cluster: members.join(","),
                 initial_cluster_state: "new",
-                id: None,
+                member_id: None,
             };
-            let started = Node::start(options, node, bootstrap)?;
-            cluster.nodes.push(started);
+            let started_node = Node::start(options, node, bootstrap)?;
+            cluster.nodes.push(started_node);
             cluster.restart_watchdog()?;
         }
         cluster.wait_ready()?;
@@ -152,30 +157,31 @@ impl Cluster {
     }
 
     /// Adds a member and measures the time from its start until it acknowledges a put after its promotion.
-    pub(crate) fn join(&mut self, options: ClusterOptions) -> Result<EventTiming, BenchError> {
-        let (runtime, index, ports) = (load::runtime()?, self.nodes.len(), free_ports(2)?);
+    pub(crate) fn add_member(&mut self, options: ClusterOptions) -> Result<EventTiming, BenchError> {
+        let (runtime, index, ports) = (load::build_runtime()?, self.nodes.len(), free_ports(2)?);
         let url = peer_url(ports[1]);
-        let (server, timeout) = (&self.nodes[0].client, MEMBER_CHANGE_TIMEOUT);
-        let id = runtime.block_on(async { MembershipClient::connect(server)?.add(&url, timeout).await })?;
+        let (server, timeout) = (&self.nodes[0].client_endpoint, MEMBER_CHANGE_TIMEOUT);
+        let id = runtime.block_on(async { MembershipClient::connect(server)?.add_learner(&url, timeout).await })?;
         let initial_cluster = format!("{},n{}={url}", self.nodes[0].bootstrap.initial_cluster, index + 1);
-        let bootstrap = BootstrapConfig { ports: (ports[0], ports[1]), initial_cluster, initial_cluster_state: "existing", id: Some(id) };
+        let bootstrap =
+            BootstrapConfig { ports: (ports[0], ports[1]), initial_cluster, initial_cluster_state: "existing", member_id: Some(id) };
         let started_at = Instant::now();
         self.nodes.push(Node::start(options, index, bootstrap)?);
         self.restart_watchdog()?;
-        let server = &self.nodes[0].client;
-        runtime.block_on(async { MembershipClient::connect(server)?.promote(id, timeout).await })?;
+        let server = &self.nodes[0].client_endpoint;
+        runtime.block_on(async { MembershipClient::connect(server)?.promote_learner(id, timeout).await })?;
         let promoted = started_at.elapsed();
         // etcd may promote a learner that has not loaded its snapshot yet. That member votes only once it has applied its promotion.
-        let given_up = self.wait_for_node(index, READY_TIMEOUT).is_err();
+        let has_timed_out = self.wait_for_node(index, READY_TIMEOUT).is_err();
         self.check_alive()?;
-        Ok(EventTiming { elapsed: started_at.elapsed(), promoted: Some(promoted), given_up })
+        Ok(EventTiming { elapsed: started_at.elapsed(), time_to_promotion: Some(promoted), has_timed_out })
     }
 
     /// Removes the member that joined last, and deletes its data.
     pub(crate) fn remove_last_member(&mut self) -> Result<(), BenchError> {
-        let Some(id) = self.nodes.last().and_then(|node| node.bootstrap.id) else { return Ok(()) };
-        let server = &self.nodes[0].client;
-        load::runtime()?.block_on(async { MembershipClient::connect(server)?.remove(id, MEMBER_CHANGE_TIMEOUT).await })?;
+        let Some(id) = self.nodes.last().and_then(|node| node.bootstrap.member_id) else { return Ok(()) };
+        let server = &self.nodes[0].client_endpoint;
+        load::build_runtime()?.block_on(async { MembershipClient::connect(server)?.remove_member(id, MEMBER_CHANGE_TIMEOUT).await })?;
         if let Some(mut node) = self.nodes.pop() {
             let watchdog_result = self.restart_watchdog();
             kill_and_wait(&mut node.process);
@@ -186,7 +192,7 @@ impl Cluster {
     }
 
     /// Kills and restarts a node. Returns the time from the restart until it acknowledges a put.
-    pub(crate) fn restart(&mut self, options: ClusterOptions, index: usize) -> Result<Duration, BenchError> {
+    pub(crate) fn restart_node(&mut self, options: ClusterOptions, index: usize) -> Result<Duration, BenchError> {
         let mut node = self.nodes.remove(index);
         let watchdog_result = self.restart_watchdog();
         kill_and_wait(&mut node.process);
@@ -209,17 +215,18 @@ impl Cluster {
     }
 
     /// Runs this many CPU-bound processes alongside the nodes, replacing any earlier ones.
-    pub(crate) fn set_busy_processes(&mut self, processes: usize) -> Result<(), BenchError> {
-        let mut before = std::mem::take(&mut self.busy_processes);
+    pub(crate) fn set_busy_processes(&mut self, process_count: usize) -> Result<(), BenchError> {
+        let mut old_processes = std::mem::take(&mut self.busy_processes);
         let watchdog_result = self.restart_watchdog();
-        before.iter_mut().for_each(kill_and_wait);
+        old_processes.iter_mut().for_each(kill_and_wait);
         watchdog_result?;
-        for _ in 0..processes {
+        for _ in 0..process_count {
             let mut command = Command::new("sh");
             command.args(["-c", "while :; do :; done"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             set_own_process_group(&mut command);
-            let started = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start a CPU-bound process: {error}")))?;
-            self.busy_processes.push(started);
+            let process =
+                command.spawn().map_err(|error| BenchError::MeasurementFailed(format!("cannot start a CPU-bound process: {error}")))?;
+            self.busy_processes.push(process);
             self.restart_watchdog()?;
         }
         Ok(())
@@ -231,16 +238,16 @@ impl Cluster {
 
     /// Returns the client endpoints, ordered by node name.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        self.nodes.iter().map(|node| node.client.clone()).collect()
+        self.nodes.iter().map(|node| node.client_endpoint.clone()).collect()
     }
 
     /// Returns the leader's index, or `None` if no node reports being the leader.
-    pub(crate) fn leader(&self) -> Result<Option<usize>, BenchError> {
-        let runtime = load::runtime()?;
+    pub(crate) fn find_leader(&self) -> Result<Option<usize>, BenchError> {
+        let runtime = load::build_runtime()?;
         let leader = runtime.block_on(async {
             for (index, node) in self.nodes.iter().enumerate() {
-                let mut caller = UnaryClient::new(SharedConnection::new(node.client.clone(), REQUEST_TIMEOUT), REQUEST_TIMEOUT);
-                let Ok(status) = caller.call::<StatusResponse>(RpcMethod::Status, &StatusRequest::default()).await else { continue };
+                let mut client = UnaryClient::new(SharedConnection::new(node.client_endpoint.clone(), REQUEST_TIMEOUT), REQUEST_TIMEOUT);
+                let Ok(status) = client.call::<StatusResponse>(RpcMethod::Status, &StatusRequest::default()).await else { continue };
                 if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
                     return Some(index);
                 }
@@ -260,17 +267,13 @@ impl Cluster {
             // The tracer is not a child of this process, so only its last line shows that it has finished.
             loop {
                 let trace = fs::read_to_string(&path).map_err(|error| path_error(&path, error))?;
-                let ended = format!("{} ", node.process.id());
-                if trace
-                    .lines()
-                    .rev()
-                    .any(|command_line| command_line.starts_with(&ended) && command_line.contains("+++ killed by SIGKILL +++"))
-                {
+                let pid_prefix = format!("{} ", node.process.id());
+                if trace.lines().rev().any(|line| line.starts_with(&pid_prefix) && line.contains("+++ killed by SIGKILL +++")) {
                     traces.push(trace);
                     break;
                 }
                 if Instant::now() > deadline {
-                    return Err(BenchError::Failed(format!("strace did not finish writing {}", path.display())));
+                    return Err(BenchError::MeasurementFailed(format!("strace did not finish writing {}", path.display())));
                 }
                 thread::sleep(POLL_INTERVAL);
             }
@@ -280,15 +283,19 @@ impl Cluster {
 
     /// Replaces the watchdog with a new shell that kills the current set of processes if this process dies.
     fn restart_watchdog(&mut self) -> Result<(), BenchError> {
-        let remove =
-            if self.keep { ":" } else { "for i in 1 2 3 4 5; do rm -rf -- \"$dir\" 2>/dev/null && break; done; rmdir -- \"${dir%/*}\"" };
-        let script = format!("dir=$1; shift; read -r _; kill -9 \"$@\" 2>/dev/null; {remove}");
+        let remove_command = if self.keep_data {
+            ":"
+        } else {
+            "for i in 1 2 3 4 5; do rm -rf -- \"$dir\" 2>/dev/null && break; done; rmdir -- \"${dir%/*}\""
+        };
+        let script = format!("dir=$1; shift; read -r _; kill -9 \"$@\" 2>/dev/null; {remove_command}");
         let mut command = Command::new("sh");
         command.arg("-c").arg(script).arg("sh").arg(&self.dir);
         command.args(self.pids().into_iter().chain(self.busy_processes.iter().map(Child::id)).map(|pid| pid.to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         set_own_process_group(&mut command);
-        let watchdog = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start the watchdog shell: {error}")))?;
+        let watchdog =
+            command.spawn().map_err(|error| BenchError::MeasurementFailed(format!("cannot start the watchdog shell: {error}")))?;
         // Stop the old watchdog last, so that one is running whenever an interrupt arrives.
         self.stop_watchdog();
         self.watchdog = Some(watchdog);
@@ -313,12 +320,12 @@ impl Cluster {
 
     /// Waits until a node acknowledges a put.
     fn wait_for_node(&mut self, index: usize, timeout: Duration) -> Result<(), BenchError> {
-        let runtime = load::runtime()?;
+        let runtime = load::build_runtime()?;
         let deadline = Instant::now() + timeout;
         loop {
             self.check_alive()?;
             let node = &self.nodes[index];
-            let Err(failure) = runtime.block_on(load::check_ready(&node.client, REQUEST_TIMEOUT)) else { return Ok(()) };
+            let Err(failure) = runtime.block_on(load::check_ready(&node.client_endpoint, REQUEST_TIMEOUT)) else { return Ok(()) };
             if Instant::now() > deadline {
                 return Err(self.not_ready_error(index, timeout, failure));
             }
@@ -339,11 +346,11 @@ impl Cluster {
 
     fn not_ready_error(&self, index: usize, timeout: Duration, failure: CallError) -> BenchError {
         let node = &self.nodes[index];
-        let messages = read_log_tail(&log_path(&self.dir, &node.name));
+        let log_tail = read_log_tail(&log_path(&self.dir, &node.name));
         let waited_s = timeout.as_secs();
-        BenchError::Failed(format!(
-            "node {} at {} did not acknowledge a put within {waited_s} s: {failure}; last log lines:\n{messages}",
-            node.name, node.client
+        BenchError::MeasurementFailed(format!(
+            "node {} at {} did not acknowledge a put within {waited_s} s: {failure}; last log lines:\n{log_tail}",
+            node.name, node.client_endpoint
         ))
     }
 }
@@ -351,7 +358,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop_nodes();
-        if !self.keep {
+        if !self.keep_data {
             // Removal can fail while a tracer writes its last line. Leftover data is harmless.
             drop(fs::remove_dir_all(&self.dir));
         }
@@ -359,15 +366,15 @@ impl Drop for Cluster {
 }
 
 impl Node {
-    fn start(options: ClusterOptions, node: usize, bootstrap: BootstrapConfig) -> Result<Node, BenchError> {
-        let name = format!("n{}", node + 1);
-        let (client, peer) = bootstrap.ports;
-        let (client_url, peer_url) = (format!("http://127.0.0.1:{client}"), peer_url(peer));
+    fn start(options: ClusterOptions, node_index: usize, bootstrap: BootstrapConfig) -> Result<Node, BenchError> {
+        let name = format!("n{}", node_index + 1);
+        let (client_port, peer_port) = bootstrap.ports;
+        let (client_url, peer_url) = (format!("http://127.0.0.1:{client_port}"), peer_url(peer_port));
         let data_dir = options.dir.join(&name);
-        let messages = log_path(options.dir, &name);
-        let log = File::options().create(true).append(true).open(&messages).map_err(|error| path_error(&messages, error))?;
-        let stderr_log = log.try_clone().map_err(|error| path_error(&messages, error))?;
-        let mut command_line = if options.traced { sync_trace::strace_command(&trace_path(options.dir, &name)) } else { Vec::new() };
+        let log_file = log_path(options.dir, &name);
+        let log = File::options().create(true).append(true).open(&log_file).map_err(|error| path_error(&log_file, error))?;
+        let stderr_log = log.try_clone().map_err(|error| path_error(&log_file, error))?;
+        let mut command_line = if options.trace_syncs { sync_trace::strace_command(&trace_path(options.dir, &name)) } else { Vec::new() };
         command_line.push(options.system.binary.display().to_string());
         command_line.extend(options.system.leading_args.iter().cloned());
         let mut command = Command::new(&command_line[0]);
@@ -383,11 +390,12 @@ impl Node {
             "--initial-cluster-token",
             "concur-bench",
         ]);
-        command.args(&options.system.trailing_args).args(options.node_args.get(node).into_iter().flatten());
+        command.args(&options.system.trailing_args).args(options.node_args.get(node_index).into_iter().flatten());
         command.stdin(Stdio::null()).stdout(log).stderr(stderr_log);
         set_own_process_group(&mut command);
-        let process = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start {}: {error}", command_line[0])))?;
-        Ok(Node { name, client: Endpoint::loopback(client), bootstrap, process })
+        let process =
+            command.spawn().map_err(|error| BenchError::MeasurementFailed(format!("cannot start {}: {error}", command_line[0])))?;
+        Ok(Node { name, client_endpoint: Endpoint::loopback(client_port), bootstrap, process })
     }
 }
 
@@ -401,8 +409,8 @@ fn trace_path(dir: &Path, name: &str) -> PathBuf {
 
 fn read_log_tail(path: &Path) -> String {
     let mut text = Vec::new();
-    let read = File::open(path).and_then(|mut file| file.read_to_end(&mut text));
-    if read.is_err() {
+    let read_result = File::open(path).and_then(|mut file| file.read_to_end(&mut text));
+    if read_result.is_err() {
         return String::new();
     }
     let text = String::from_utf8_lossy(&text);
@@ -423,14 +431,14 @@ fn set_own_process_group(command: &mut Command) {
 }
 
 fn path_error(path: &Path, error: std::io::Error) -> BenchError {
-    BenchError::Failed(format!("{}: {error}", path.display()))
+    BenchError::MeasurementFailed(format!("{}: {error}", path.display()))
 }
 
 /// Returns currently free ports. All stay bound until the last is chosen, so they are distinct.
-fn free_ports(count: usize) -> Result<Vec<u16>, BenchError> {
-    let listeners: Result<Vec<TcpListener>, _> = (0..count).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
+fn free_ports(port_count: usize) -> Result<Vec<u16>, BenchError> {
+    let listeners: Result<Vec<TcpListener>, _> = (0..port_count).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
     let ports = listeners.and_then(|listeners| listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect());
-    ports.map_err(|error| BenchError::Failed(format!("no free ports on the loopback interface: {error}")))
+    ports.map_err(|error| BenchError::MeasurementFailed(format!("no free ports on the loopback interface: {error}")))
 }
 
 #[cfg(test)]
@@ -439,10 +447,10 @@ mod tests {
 
     #[test]
     fn free_ports_are_distinct() {
-        let mut ports = free_ports(2 * NODES).unwrap();
+        let mut ports = free_ports(2 * DEFAULT_NODE_COUNT).unwrap();
         ports.sort_unstable();
         ports.dedup();
-        assert_eq!(ports.len(), 2 * NODES);
+        assert_eq!(ports.len(), 2 * DEFAULT_NODE_COUNT);
     }
 
     #[test]
@@ -455,7 +463,7 @@ mod tests {
             leading_args: vec!["-c".into(), "echo this cannot work; exit 7".into()],
             trailing_args: Vec::new(),
         };
-        let outcome = Cluster::start(ClusterOptions { system: &system, dir: &dir, traced: false, keep: false, node_args: &[] });
+        let outcome = Cluster::start(ClusterOptions { system: &system, dir: &dir, trace_syncs: false, keep_data: false, node_args: &[] });
         let error = outcome.err().expect("the nodes exit").to_string();
         assert!(error.contains("exit status: 7"), "{error}");
         assert!(error.contains("this cannot work"), "{error}");

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cluster::{Cluster, ClusterOptions, NODES, SystemUnderTest};
-use crate::load::{self, Plan, StopCondition};
+use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, SystemUnderTest};
+use crate::load::{self, LoadPlan, StopCondition};
 use crate::measurement::LoadReport;
 use crate::ratios::{self, PairedMetric};
 use crate::sync_trace::{self, SyncCount};
@@ -30,7 +30,7 @@ use crate::workload::Workload;
 use crate::{BenchError, CompareArgs};
 
 /// The maximum number of connections that the clients of a case share.
-pub(crate) const CONNECTIONS_MAX: usize = 3 * NODES;
+pub(crate) const CONNECTIONS_MAX: usize = 3 * DEFAULT_NODE_COUNT;
 /// The number of clients in the run that counts disk syncs.
 const TRACED_CLIENTS: usize = 64;
 /// The duration of that run.
@@ -58,9 +58,9 @@ pub(crate) struct Pairing {
 }
 
 /// A case and, for an open loop, its rate in operations per second.
-type LoadSpec = (Case, Option<f64>);
+type CaseAndRate = (Case, Option<f64>);
 /// One system's reports, indexed by round and then by load.
-type RoundReports = Vec<Vec<LoadReport>>;
+type ReportsByRound = Vec<Vec<LoadReport>>;
 
 /// The result of comparing two systems.
 #[derive(Debug, Serialize)]
@@ -184,7 +184,7 @@ pub(crate) fn run(args: &CompareArgs, mut log_progress: impl FnMut(&str)) -> Res
 fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<Pairings, BenchError> {
     let filesystem = durable_filesystem(dir)?;
     let (Some(&workload), false) = (args.workloads.first(), args.clients.is_empty()) else {
-        return Err(BenchError::Invalid("a comparison needs at least one workload and one client count".into()));
+        return Err(BenchError::InvalidArgument("a comparison needs at least one workload and one client count".into()));
     };
     let mut baselines = select_baselines(args, workload, dir, log_progress)?;
     let mut systems = binaries::strategy_systems(&args.binaries)?;
@@ -192,28 +192,29 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
         baselines.truncate(1);
         systems = vec![SystemUnderTest { name: "etcd-again".into(), ..baselines[0].clone() }];
     }
-    let strategies = systems.len();
+    let strategy_count = systems.len();
     systems.extend(baselines);
 
-    let closed: Vec<LoadSpec> = cases(&args.workloads, &args.clients).into_iter().map(|case| (case, None)).collect();
-    let closed_runs = run_rounds(args, &systems, &closed, (dir, "closed"), log_progress)?;
+    let closed_loop_loads: Vec<CaseAndRate> = build_cases(&args.workloads, &args.clients).into_iter().map(|case| (case, None)).collect();
+    let closed_loop_runs = run_rounds(args, &systems, &closed_loop_loads, (dir, "closed"), log_progress)?;
     // Rank etcd builds before Concur builds, and the fastest first within each kind.
-    let ranked = |workload| {
-        let mut baselines: Vec<_> =
-            (strategies..systems.len()).map(|index| (index, peak_throughput(&closed, &closed_runs[index], workload))).collect();
-        let is_etcd = |index: usize| systems[index].name == binaries::ETCD;
+    let rank_baselines = |workload| {
+        let mut baselines: Vec<_> = (strategy_count..systems.len())
+            .map(|index| (index, peak_throughput(&closed_loop_loads, &closed_loop_runs[index], workload)))
+            .collect();
+        let is_etcd = |index: usize| systems[index].name == binaries::ETCD_NAME;
         baselines.sort_by(|a, b| is_etcd(b.0).cmp(&is_etcd(a.0)).then(b.1.total_cmp(&a.1)));
         baselines
     };
-    let open_loop = |&workload: &Workload| {
-        let rate = (OPEN_LOOP_LOAD_FACTOR * ranked(workload)[0].1).round().max(1.0);
+    let open_loop_load = |&workload: &Workload| {
+        let rate = (OPEN_LOOP_LOAD_FACTOR * rank_baselines(workload)[0].1).round().max(1.0);
         (Case { workload, clients: OPEN_LOOP_CLIENTS, placement: Placement::Spread }, Some(rate))
     };
-    let open: Vec<LoadSpec> = args.workloads.iter().map(open_loop).collect();
-    let open_runs = run_rounds(args, &systems, &open, (dir, "open"), log_progress)?;
+    let open_loop_loads: Vec<CaseAndRate> = args.workloads.iter().map(open_loop_load).collect();
+    let open_loop_runs = run_rounds(args, &systems, &open_loop_loads, (dir, "open"), log_progress)?;
     let syncs = count_syncs(args, &systems, dir, log_progress)?;
 
-    let pairing = |(ours, theirs): (usize, usize)| Pairing {
+    let build_pairing = |(ours, theirs): (usize, usize)| Pairing {
         closed_loop: Comparison {
             machine: MachineInfo::detect(filesystem.clone()),
             ours: SystemInfo::of(&systems[ours]),
@@ -224,14 +225,15 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
             value_bytes: args.value_bytes,
             keys: args.keys,
             seed: args.seed,
-            cases: pair_results(&closed, &closed_runs[ours], &closed_runs[theirs]),
+            cases: pair_results(&closed_loop_loads, &closed_loop_runs[ours], &closed_loop_runs[theirs]),
             syncs: syncs.as_ref().map(|syncs| SyncComparison { ours: syncs[ours].clone(), theirs: syncs[theirs].clone() }),
         },
-        open_loop: pair_results(&open, &open_runs[ours], &open_runs[theirs]),
+        open_loop: pair_results(&open_loop_loads, &open_loop_runs[ours], &open_loop_runs[theirs]),
     };
-    let pairs = ranked(workload).into_iter().map(|(baseline, _)| (0, baseline)).chain((1..strategies).map(|strategy| (strategy, 0)));
-    let mut others: Vec<Pairing> = pairs.map(pairing).collect();
-    Ok(Pairings { first: others.remove(0), others })
+    let pairs =
+        rank_baselines(workload).into_iter().map(|(baseline, _)| (0, baseline)).chain((1..strategy_count).map(|strategy| (strategy, 0)));
+    let mut pairings: Vec<Pairing> = pairs.map(build_pairing).collect();
+    Ok(Pairings { first: pairings.remove(0), others: pairings })
 }
 
 /// Returns the baselines that the flags name. The default is the newest installed etcd, plus the older one that is fastest in a trial run.
@@ -243,12 +245,14 @@ fn select_baselines(
 ) -> Result<Vec<SystemUnderTest>, BenchError> {
     let mut baselines = binaries::baseline_systems(&args.binaries)?;
     if args.binaries.etcd.is_none() && baselines.len() > 2 {
-        let older = baselines.split_off(1);
-        let trial =
-            [(Case { workload, clients: args.clients.iter().copied().fold(NODES, usize::max), placement: Placement::Spread }, None)];
-        let runs = run_rounds(&CompareArgs { rounds: 1, ..args.clone() }, &older, &trial, (dir, "trial"), log_progress)?;
-        let peaks = runs.iter().map(|runs| peak_throughput(&trial, runs, workload));
-        baselines.extend(peaks.zip(older).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, system)| system));
+        let older_baselines = baselines.split_off(1);
+        let trial_load = [(
+            Case { workload, clients: args.clients.iter().copied().fold(DEFAULT_NODE_COUNT, usize::max), placement: Placement::Spread },
+            None,
+        )];
+        let runs = run_rounds(&CompareArgs { rounds: 1, ..args.clone() }, &older_baselines, &trial_load, (dir, "trial"), log_progress)?;
+        let peaks = runs.iter().map(|runs| peak_throughput(&trial_load, runs, workload));
+        baselines.extend(peaks.zip(older_baselines).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, system)| system));
     }
     Ok(baselines)
 }
@@ -257,11 +261,11 @@ fn select_baselines(
 fn run_rounds(
     args: &CompareArgs,
     systems: &[SystemUnderTest],
-    loads: &[LoadSpec],
+    loads: &[CaseAndRate],
     (dir, phase): (&Path, &str),
     log_progress: &mut impl FnMut(&str),
-) -> Result<Vec<RoundReports>, BenchError> {
-    let mut runs = vec![RoundReports::new(); systems.len()];
+) -> Result<Vec<ReportsByRound>, BenchError> {
+    let mut runs = vec![ReportsByRound::new(); systems.len()];
     for round in 0..args.rounds {
         for index in ratios::run_order(round, systems.len()) {
             let SystemInfo { name, version } = SystemInfo::of(&systems[index]);
@@ -285,17 +289,18 @@ fn run_rounds(
 }
 
 /// The highest median throughput among the cases of a workload.
-fn peak_throughput(loads: &[LoadSpec], runs: &RoundReports, workload: Workload) -> f64 {
-    let of_workload = (0..loads.len()).filter(|index| loads[*index].0.workload == workload);
-    of_workload.filter_map(|index| ratios::median(runs.iter().map(|round| round[index].throughput))).fold(0.0, f64::max)
+fn peak_throughput(loads: &[CaseAndRate], runs: &ReportsByRound, workload: Workload) -> f64 {
+    let case_indices = (0..loads.len()).filter(|index| loads[*index].0.workload == workload);
+    case_indices.filter_map(|index| ratios::median(runs.iter().map(|round| round[index].throughput))).fold(0.0, f64::max)
 }
 
 /// Returns every combination of workload and client count.
-fn cases(workloads: &[Workload], clients: &[usize]) -> Vec<Case> {
+fn build_cases(workloads: &[Workload], clients: &[usize]) -> Vec<Case> {
     let mut cases = Vec::new();
     for workload in workloads {
         for clients in clients {
-            let placements: &[Placement] = if *clients < NODES { &[Placement::Leader, Placement::Follower] } else { &[Placement::Spread] };
+            let placements: &[Placement] =
+                if *clients < DEFAULT_NODE_COUNT { &[Placement::Leader, Placement::Follower] } else { &[Placement::Spread] };
             cases.extend(placements.iter().map(|placement| Case { workload: *workload, clients: *clients, placement: *placement }));
         }
     }
@@ -306,17 +311,17 @@ fn cases(workloads: &[Workload], clients: &[usize]) -> Vec<Case> {
 fn run_cases(
     args: &CompareArgs,
     system: &SystemUnderTest,
-    loads: &[LoadSpec],
+    loads: &[CaseAndRate],
     dir: &Path,
     mut on_report: impl FnMut(Case, &LoadReport),
 ) -> Result<Vec<LoadReport>, BenchError> {
-    let mut cluster = Cluster::start(ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &[] })?;
+    let mut cluster = Cluster::start(ClusterOptions { system, dir, trace_syncs: false, keep_data: args.keep, node_args: &[] })?;
     let mut reports = Vec::new();
-    let mut filled = false;
+    let mut is_populated = false;
     for (case, rate) in loads {
-        let populate_keys = case.workload.has_reads() && !filled;
-        filled |= populate_keys;
-        let report = load::run(&Plan { populate_keys, rate: *rate, ..build_plan(args, &cluster, *case)? })?;
+        let populate_keys = case.workload.has_reads() && !is_populated;
+        is_populated |= populate_keys;
+        let report = load::run(&LoadPlan { populate_keys, rate: *rate, ..build_plan(args, &cluster, *case)? })?;
         cluster.check_alive()?;
         on_report(*case, &report);
         reports.push(report);
@@ -324,31 +329,31 @@ fn run_cases(
     Ok(reports)
 }
 
-fn build_plan(args: &CompareArgs, cluster: &Cluster, case: Case) -> Result<Plan, BenchError> {
+fn build_plan(args: &CompareArgs, cluster: &Cluster, case: Case) -> Result<LoadPlan, BenchError> {
     let mut endpoints = cluster.endpoints();
     if case.placement != Placement::Spread {
-        let leader = cluster.leader()?.unwrap_or(0);
-        let index = if case.placement == Placement::Leader { leader } else { (leader + 1) % NODES };
+        let leader = cluster.find_leader()?.unwrap_or(0);
+        let index = if case.placement == Placement::Leader { leader } else { (leader + 1) % DEFAULT_NODE_COUNT };
         endpoints = vec![endpoints.swap_remove(index)];
     }
-    Ok(Plan {
+    Ok(LoadPlan {
         endpoints,
-        clients: case.clients,
-        connections: case.clients.min(CONNECTIONS_MAX),
-        threads: 1,
+        client_count: case.clients,
+        connection_count: case.clients.min(CONNECTIONS_MAX),
+        thread_count: 1,
         workload: case.workload,
         read_ratio: args.read_ratio,
         value_bytes: args.value_bytes,
-        keys: args.keys,
+        key_count: args.keys,
         key_prefix: "bench/".into(),
         seed: args.seed,
-        until: StopCondition::Elapsed(args.duration),
+        stop_condition: StopCondition::Elapsed(args.duration),
         warm_up: args.warm_up,
         rate: None,
         timeout: Duration::from_secs(10),
         server_pids: cluster.pids(),
         populate_keys: false,
-        progress: false,
+        show_progress: false,
     })
 }
 
@@ -367,20 +372,20 @@ fn format_progress(case: Case, report: &LoadReport) -> String {
 }
 
 /// Pairs the per-round reports of two systems into one result per case.
-fn pair_results(loads: &[LoadSpec], ours: &RoundReports, theirs: &RoundReports) -> Vec<CaseResult> {
-    let by_case = |rounds: &RoundReports, index: usize| rounds.iter().map(|round| round[index].clone()).collect::<Vec<_>>();
-    let pair = |ours: &[LoadReport], theirs: &[LoadReport], metric: fn(&LoadReport) -> Option<f64>| {
+fn pair_results(loads: &[CaseAndRate], ours: &ReportsByRound, theirs: &ReportsByRound) -> Vec<CaseResult> {
+    let by_case = |rounds: &ReportsByRound, index: usize| rounds.iter().map(|round| round[index].clone()).collect::<Vec<_>>();
+    let pair_reports = |ours: &[LoadReport], theirs: &[LoadReport], metric: fn(&LoadReport) -> Option<f64>| {
         ratios::pair_metric(ours.iter().zip(theirs).map(|(ours, theirs)| (metric(ours), metric(theirs))))
     };
-    let result = |(index, (case, _)): (usize, &LoadSpec)| {
+    let build_result = |(index, (case, _)): (usize, &CaseAndRate)| {
         let (ours, theirs) = (by_case(ours, index), by_case(theirs, index));
         CaseResult {
             case: *case,
-            throughput: pair(&ours, &theirs, |report| Some(report.throughput)),
-            p50_us: pair(&ours, &theirs, |report| Some(report.latency.p50_us)),
-            p99_us: pair(&ours, &theirs, |report| Some(report.latency.p99_us)),
-            server_cpu_us_per_op: pair(&ours, &theirs, LoadReport::server_cpu_us_per_op),
-            resident_mib: pair(&ours, &theirs, mean_resident_mib),
+            throughput: pair_reports(&ours, &theirs, |report| Some(report.throughput)),
+            p50_us: pair_reports(&ours, &theirs, |report| Some(report.latency.p50_us)),
+            p99_us: pair_reports(&ours, &theirs, |report| Some(report.latency.p99_us)),
+            server_cpu_us_per_op: pair_reports(&ours, &theirs, LoadReport::server_cpu_us_per_op),
+            resident_mib: pair_reports(&ours, &theirs, mean_resident_mib),
             errors: ErrorCount {
                 ours: ours.iter().map(LoadReport::errors_total).sum(),
                 theirs: theirs.iter().map(LoadReport::errors_total).sum(),
@@ -389,7 +394,7 @@ fn pair_results(loads: &[LoadSpec], ours: &RoundReports, theirs: &RoundReports) 
             theirs,
         }
     };
-    loads.iter().enumerate().map(result).collect()
+    loads.iter().enumerate().map(build_result).collect()
 }
 
 /// Returns the mean resident memory per node.
@@ -411,22 +416,22 @@ fn count_syncs(
         log_progress("disk syncs are not counted: strace is not installed or tracing is not permitted");
         return Ok(None);
     }
-    let count = |(index, system): (usize, &SystemUnderTest)| {
+    let count_for_system = |(index, system): (usize, &SystemUnderTest)| {
         let dir = dir.join(format!("traced-{index}-{}", system.name));
-        let cluster = Cluster::start(ClusterOptions { system, dir: &dir, traced: true, keep: args.keep, node_args: &[] })?;
+        let cluster = Cluster::start(ClusterOptions { system, dir: &dir, trace_syncs: true, keep_data: args.keep, node_args: &[] })?;
         let case = Case { workload: Workload::Put, clients: TRACED_CLIENTS, placement: Placement::Spread };
-        let report = load::run(&Plan { until: StopCondition::Elapsed(TRACED_DURATION), ..build_plan(args, &cluster, case)? })?;
+        let report = load::run(&LoadPlan { stop_condition: StopCondition::Elapsed(TRACED_DURATION), ..build_plan(args, &cluster, case)? })?;
         let traces = cluster.stop_and_read_traces()?;
-        let counted = sync_trace::count_in_window(traces.iter().map(String::as_str), report.window, report.operations);
-        log_progress(&format!("traced · {} · {} syncs for {} puts", system.name, counted.syncs, counted.puts));
-        Ok(counted)
+        let sync_count = sync_trace::count_in_window(traces.iter().map(String::as_str), report.window, report.operations);
+        log_progress(&format!("traced · {} · {} syncs for {} puts", system.name, sync_count.syncs, sync_count.puts));
+        Ok(sync_count)
     };
-    systems.iter().enumerate().map(count).collect::<Result<_, _>>().map(Some)
+    systems.iter().enumerate().map(count_for_system).collect::<Result<_, _>>().map(Some)
 }
 
 impl SystemInfo {
     pub(crate) fn of(system: &SystemUnderTest) -> SystemInfo {
-        SystemInfo { name: system.name.clone(), version: binaries::version(&system.binary) }
+        SystemInfo { name: system.name.clone(), version: binaries::binary_version(&system.binary) }
     }
 }
 
@@ -446,29 +451,30 @@ impl MachineInfo {
     }
 }
 
-/// Creates a scratch directory for a measurement and removes it afterwards unless `keep` is set. Clusters remove their own subdirectories.
+/// Creates a scratch directory for a measurement and removes it afterwards unless `keep_data` is set. Clusters remove their own
+/// subdirectories.
 pub(crate) fn with_scratch_dir<T>(
     parent: Option<&PathBuf>,
-    keep: bool,
+    keep_data: bool,
     run: impl FnOnce(&Path) -> Result<T, BenchError>,
 ) -> Result<T, BenchError> {
     let dir = parent.cloned().unwrap_or_else(std::env::temp_dir).join(format!("concur-bench-{}", std::process::id()));
-    fs::create_dir_all(&dir).map_err(|error| BenchError::Invalid(format!("cannot create {}: {error}", dir.display())))?;
-    let outcome = run(&dir);
-    if !keep {
+    fs::create_dir_all(&dir).map_err(|error| BenchError::InvalidArgument(format!("cannot create {}: {error}", dir.display())))?;
+    let run_result = run(&dir);
+    if !keep_data {
         drop(fs::remove_dir(&dir));
     }
-    outcome
+    run_result
 }
 
 /// Returns the name of a directory's filesystem. In-memory filesystems are rejected, because disk syncs cost nothing there.
 #[cfg(target_os = "linux")]
 pub(crate) fn durable_filesystem(dir: &Path) -> Result<String, BenchError> {
-    let stats =
-        rustix::fs::statfs(dir).map_err(|error| BenchError::Invalid(format!("{}: {}", dir.display(), std::io::Error::from(error))))?;
+    let stats = rustix::fs::statfs(dir)
+        .map_err(|error| BenchError::InvalidArgument(format!("{}: {}", dir.display(), std::io::Error::from(error))))?;
     let name = filesystem_name(stats.f_type as u64 & 0xffff_ffff);
     if matches!(name.as_str(), "tmpfs" | "ramfs") {
-        return Err(BenchError::Invalid(format!(
+        return Err(BenchError::InvalidArgument(format!(
             "{} is on {name}, an in-memory filesystem where syncs cost nothing, so the results would be meaningless; \
              pass a directory on a disk with --dir",
             dir.display()
@@ -505,10 +511,10 @@ mod tests {
 
     #[test]
     fn low_client_counts_run_at_leader_and_follower() {
-        let cases = cases(&[Workload::Put, Workload::Get], &[1, 64]);
-        let short: Vec<_> = cases.iter().map(|case| (case.workload.name(), case.clients, case.placement)).collect();
+        let cases = build_cases(&[Workload::Put, Workload::Get], &[1, 64]);
+        let summaries: Vec<_> = cases.iter().map(|case| (case.workload.name(), case.clients, case.placement)).collect();
         assert_eq!(
-            short,
+            summaries,
             [
                 ("put", 1, Placement::Leader),
                 ("put", 1, Placement::Follower),

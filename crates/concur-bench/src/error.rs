@@ -7,10 +7,10 @@ use crate::Endpoint;
 pub enum BenchError {
     /// The arguments are invalid or name something that does not exist.
     #[error("{0}")]
-    Invalid(String),
+    InvalidArgument(String),
     /// A server could not be reached.
     #[error("cannot connect to {0}: check that an etcd-compatible server listens there without TLS")]
-    Unreachable(Endpoint),
+    ServerUnreachable(Endpoint),
     /// A node that the benchmark started exited unexpectedly.
     #[error("node {node} exited unexpectedly ({status}); last log lines:\n{log_tail}")]
     NodeExited {
@@ -23,16 +23,16 @@ pub enum BenchError {
     },
     /// The measurement failed while running.
     #[error("{0}")]
-    Failed(String),
+    MeasurementFailed(String),
 }
 
 impl BenchError {
     /// Returns the process exit code for this error.
     pub fn exit_code(&self) -> i32 {
         match self {
-            BenchError::Invalid(_) => 3,
-            BenchError::Unreachable(_) => 2,
-            BenchError::NodeExited { .. } | BenchError::Failed(_) => 1,
+            BenchError::InvalidArgument(_) => 3,
+            BenchError::ServerUnreachable(_) => 2,
+            BenchError::NodeExited { .. } | BenchError::MeasurementFailed(_) => 1,
         }
     }
 }

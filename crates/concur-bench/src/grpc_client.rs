@@ -51,8 +51,8 @@ impl FromStr for Endpoint {
         if text.starts_with("https://") {
             return Err(format!("`{text}` requires TLS, which the load generator does not support; use an http:// endpoint"));
         }
-        let bare = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-        let authority = Authority::from_str(bare).map_err(|error| format!("`{text}` is not host:port: {error}"))?;
+        let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+        let authority = Authority::from_str(address).map_err(|error| format!("`{text}` is not host:port: {error}"))?;
         let port = authority.port_u16().ok_or_else(|| format!("`{text}` has no port; expected host:port, such as 127.0.0.1:2379"))?;
         Ok(Endpoint { authority, port })
     }
@@ -96,16 +96,16 @@ impl RpcMethod {
 pub(crate) enum CallError {
     /// The connection could not be established.
     #[error("the server cannot be reached")]
-    Connect,
+    ConnectFailed,
     /// The connection broke while the call was in flight.
     #[error("the connection broke")]
-    Connection,
+    ConnectionBroken,
     /// No response arrived before the timeout.
     #[error("the call timed out")]
     Timeout,
     /// The response is not valid gRPC.
     #[error("the response is not valid gRPC")]
-    Malformed,
+    MalformedResponse,
     /// The server returned this gRPC status code.
     #[error("the server rejected the call: {}", status_name(*.0))]
     Status(u16),
@@ -115,17 +115,17 @@ impl CallError {
     /// Returns the label under which reports count this kind of failure.
     pub(crate) fn label(self) -> &'static str {
         match self {
-            CallError::Connect => "connect",
-            CallError::Connection => "connection-broken",
+            CallError::ConnectFailed => "connect",
+            CallError::ConnectionBroken => "connection-broken",
             CallError::Timeout => "timeout",
-            CallError::Malformed => "malformed",
+            CallError::MalformedResponse => "malformed",
             CallError::Status(code) => status_name(code),
         }
     }
 
     /// Returns whether the connection must be discarded.
     fn breaks_connection(self) -> bool {
-        matches!(self, CallError::Connection | CallError::Malformed)
+        matches!(self, CallError::ConnectionBroken | CallError::MalformedResponse)
     }
 }
 
@@ -168,45 +168,45 @@ impl SharedConnection {
 
     /// Returns a handle to a live connection and its dial count, dialling if necessary.
     async fn get_or_dial(&self) -> Result<(u64, SendRequest<Bytes>), CallError> {
-        if let Some(live) = self.current() {
-            return Ok(live);
+        if let Some(current) = self.live_sender() {
+            return Ok(current);
         }
-        let _dialling = self.dial_lock.lock().await;
-        if let Some(live) = self.current() {
-            return Ok(live);
+        let _dial_guard = self.dial_lock.lock().await;
+        if let Some(current) = self.live_sender() {
+            return Ok(current);
         }
-        let sender = tokio::time::timeout(self.dial_timeout, dial(&self.endpoint)).await.map_err(|_| CallError::Connect)??;
-        let mut live = self.current_sender.lock().expect("the connection lock is not poisoned");
-        live.0 += 1;
-        live.1 = Some(sender.clone());
-        Ok((live.0, sender))
+        let sender = tokio::time::timeout(self.dial_timeout, dial(&self.endpoint)).await.map_err(|_| CallError::ConnectFailed)??;
+        let mut current = self.current_sender.lock().expect("the connection lock is not poisoned");
+        current.0 += 1;
+        current.1 = Some(sender.clone());
+        Ok((current.0, sender))
     }
 
-    fn current(&self) -> Option<(u64, SendRequest<Bytes>)> {
-        let live = self.current_sender.lock().expect("the connection lock is not poisoned");
-        live.1.clone().map(|sender| (live.0, sender))
+    fn live_sender(&self) -> Option<(u64, SendRequest<Bytes>)> {
+        let current = self.current_sender.lock().expect("the connection lock is not poisoned");
+        current.1.clone().map(|sender| (current.0, sender))
     }
 
     /// Discards the connection from the given dial. A newer connection is kept.
-    fn invalidate(&self, dial: u64) {
-        let mut live = self.current_sender.lock().expect("the connection lock is not poisoned");
-        if live.0 == dial {
-            live.1 = None;
+    fn invalidate(&self, dial_count: u64) {
+        let mut current = self.current_sender.lock().expect("the connection lock is not poisoned");
+        if current.0 == dial_count {
+            current.1 = None;
         }
     }
 }
 
 async fn dial(endpoint: &Endpoint) -> Result<SendRequest<Bytes>, CallError> {
     let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
-    let socket = TcpStream::connect((host, endpoint.port)).await.map_err(|_| CallError::Connect)?;
-    socket.set_nodelay(true).map_err(|_| CallError::Connect)?;
+    let socket = TcpStream::connect((host, endpoint.port)).await.map_err(|_| CallError::ConnectFailed)?;
+    socket.set_nodelay(true).map_err(|_| CallError::ConnectFailed)?;
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .enable_push(false)
         .handshake(socket)
         .await
-        .map_err(|_| CallError::Connect)?;
+        .map_err(|_| CallError::ConnectFailed)?;
     // Every call on the connection sees its failure as an error, so the driver's result can be ignored.
     tokio::spawn(async move { drop(connection.await) });
     Ok(sender)
@@ -241,13 +241,13 @@ impl UnaryClient {
             Err(_) => Err(CallError::Timeout),
         };
         match response {
-            Ok(message) => A::decode(message).map_err(|_| CallError::Malformed),
-            Err(failure) => {
-                if failure.breaks_connection() {
-                    let dial = self.cached_sender.take().map(|(dial, _)| dial);
-                    dial.into_iter().for_each(|dial| self.connection.invalidate(dial));
+            Ok(message) => A::decode(message).map_err(|_| CallError::MalformedResponse),
+            Err(error) => {
+                if error.breaks_connection() {
+                    let dial_count = self.cached_sender.take().map(|(dial_count, _)| dial_count);
+                    dial_count.into_iter().for_each(|dial_count| self.connection.invalidate(dial_count));
                 }
-                Err(failure)
+                Err(error)
             }
         }
     }
@@ -266,26 +266,27 @@ impl UnaryClient {
     async fn exchange(&mut self, method: RpcMethod, frame: Bytes) -> Result<Bytes, CallError> {
         self.connect().await?;
         let authority = self.connection.endpoint.authority.clone();
-        let (_, sender) = self.cached_sender.as_mut().ok_or(CallError::Connect)?;
-        poll_fn(|context| sender.poll_ready(context)).await.map_err(|_| CallError::Connection)?;
-        let (response, mut stream) = sender.send_request(request_head(authority, method), false).map_err(|_| CallError::Connection)?;
-        stream.send_data(frame, true).map_err(|_| CallError::Connection)?;
+        let (_, sender) = self.cached_sender.as_mut().ok_or(CallError::ConnectFailed)?;
+        poll_fn(|context| sender.poll_ready(context)).await.map_err(|_| CallError::ConnectionBroken)?;
+        let (response, mut stream) =
+            sender.send_request(request_head(authority, method), false).map_err(|_| CallError::ConnectionBroken)?;
+        stream.send_data(frame, true).map_err(|_| CallError::ConnectionBroken)?;
         let response = response.await.map_err(|error| classify_h2_error(&error))?;
         if !response.status().is_success() {
-            return Err(CallError::Malformed);
+            return Err(CallError::MalformedResponse);
         }
         check_status(response.headers())?;
         let mut body = response.into_body();
-        let mut received = Bytes::new();
+        let mut received_bytes = Bytes::new();
         while let Some(chunk) = body.data().await {
             let chunk = chunk.map_err(|error| classify_h2_error(&error))?;
-            body.flow_control().release_capacity(chunk.len()).map_err(|_| CallError::Connection)?;
-            received = append_chunk(received, chunk)?;
+            body.flow_control().release_capacity(chunk.len()).map_err(|_| CallError::ConnectionBroken)?;
+            received_bytes = append_chunk(received_bytes, chunk)?;
         }
         if let Some(trailers) = body.trailers().await.map_err(|error| classify_h2_error(&error))? {
             check_status(&trailers)?;
         }
-        decode_frame(received)
+        decode_frame(received_bytes)
     }
 }
 
@@ -294,7 +295,7 @@ fn classify_h2_error(error: &h2::Error) -> CallError {
     match error.reason() {
         Some(h2::Reason::REFUSED_STREAM) if error.is_reset() => CallError::Status(14),
         Some(h2::Reason::CANCEL) if error.is_reset() => CallError::Status(1),
-        _ => CallError::Connection,
+        _ => CallError::ConnectionBroken,
     }
 }
 
@@ -318,29 +319,30 @@ fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
     match value.to_str().ok().and_then(|text| text.parse::<u16>().ok()) {
         Some(0) => Ok(()),
         Some(code) => Err(CallError::Status(code)),
-        None => Err(CallError::Malformed),
+        None => Err(CallError::MalformedResponse),
     }
 }
 
-fn append_chunk(received: Bytes, chunk: Bytes) -> Result<Bytes, CallError> {
-    if received.len() + chunk.len() > RESPONSE_BYTES_MAX {
-        return Err(CallError::Malformed);
+fn append_chunk(received_bytes: Bytes, chunk: Bytes) -> Result<Bytes, CallError> {
+    if received_bytes.len() + chunk.len() > RESPONSE_BYTES_MAX {
+        return Err(CallError::MalformedResponse);
     }
-    if received.is_empty() {
+    if received_bytes.is_empty() {
         return Ok(chunk);
     }
-    let mut joined = BytesMut::from(received);
-    joined.extend_from_slice(&chunk);
-    Ok(joined.freeze())
+    let mut buffer = BytesMut::from(received_bytes);
+    buffer.extend_from_slice(&chunk);
+    Ok(buffer.freeze())
 }
 
 /// Extracts the single message from a response body.
-fn decode_frame(mut received: Bytes) -> Result<Bytes, CallError> {
-    let prefix: [u8; PREFIX_BYTES] = received.get(..PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).ok_or(CallError::Malformed)?;
-    let [compressed, length @ ..] = prefix;
-    let message = received.split_off(PREFIX_BYTES);
-    if compressed != 0 || message.len() != u32::from_be_bytes(length) as usize {
-        return Err(CallError::Malformed);
+fn decode_frame(mut received_bytes: Bytes) -> Result<Bytes, CallError> {
+    let prefix: [u8; PREFIX_BYTES] =
+        received_bytes.get(..PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).ok_or(CallError::MalformedResponse)?;
+    let [compression_flag, length @ ..] = prefix;
+    let message = received_bytes.split_off(PREFIX_BYTES);
+    if compression_flag != 0 || message.len() != u32::from_be_bytes(length) as usize {
+        return Err(CallError::MalformedResponse);
     }
     Ok(message)
 }
@@ -372,7 +374,7 @@ mod tests {
             Bytes::from_static(&[1, 0, 0, 0, 1, 8]),
             Bytes::from_static(&[0, 0, 0, 0, 1, 8, 1]),
         ] {
-            assert_eq!(decode_frame(invalid), Err(CallError::Malformed));
+            assert_eq!(decode_frame(invalid), Err(CallError::MalformedResponse));
         }
     }
 
@@ -385,6 +387,6 @@ mod tests {
         headers.insert("grpc-status", HeaderValue::from_static("14"));
         assert_eq!(check_status(&headers).unwrap_err().label(), "unavailable");
         headers.insert("grpc-status", HeaderValue::from_static("x"));
-        assert_eq!(check_status(&headers), Err(CallError::Malformed));
+        assert_eq!(check_status(&headers), Err(CallError::MalformedResponse));
     }
 }

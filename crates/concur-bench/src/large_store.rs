@@ -16,11 +16,11 @@ use concur_proto::etcdserverpb::{CompactionRequest, WatchCreateRequest, WatchReq
 use serde::Serialize;
 use tokio_stream::StreamExt;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint as Dial};
+use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
 use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
-use crate::load::{self, Plan, StopCondition};
+use crate::load::{self, LoadPlan, StopCondition};
 use crate::number_format::format_thousands;
 use crate::paced_puts::CALL_TIMEOUT;
 use crate::scale::dir_size_bytes;
@@ -29,7 +29,7 @@ use crate::{BenchError, LargeArgs, Latency, MachineInfo, SystemInfo, bulk_load, 
 
 /// The key prefix and its exclusive range end.
 const KEY_RANGE: (&str, &str) = ("large/", "large0");
-const READERS: usize = 64;
+const READER_COUNT: usize = 64;
 /// The timeout of the watch and of the compaction.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
 const QUOTA_FLAG: &str = "--quota-backend-bytes";
@@ -66,15 +66,15 @@ pub(crate) struct Step {
 }
 
 /// A step's error count and latency.
-type StepOutcome = Result<(u64, Option<Latency>), BenchError>;
+type StepResult = Result<(u64, Option<Latency>), BenchError>;
 
 /// Benchmarks each system, reporting every step through `log_progress`.
 pub(crate) fn run(args: &LargeArgs, log_progress: impl Fn(&str)) -> Result<LargeStoreReport, BenchError> {
     with_scratch_dir(args.dir.as_ref(), args.keep, |dir| {
         let machine = MachineInfo::detect(durable_filesystem(dir)?);
         let theirs = if args.alone { None } else { Some(baseline_system(&args.binaries)?) };
-        let turn = |system: SystemUnderTest| run_system(args, &with_quota(args, &system), &dir.join(&system.name), &log_progress);
-        let (ours, theirs) = (turn(concur_system(&args.binaries)?)?, theirs.map(turn).transpose()?);
+        let run_one_system = |system: SystemUnderTest| run_system(args, &with_quota(args, &system), &dir.join(&system.name), &log_progress);
+        let (ours, theirs) = (run_one_system(concur_system(&args.binaries)?)?, theirs.map(run_one_system).transpose()?);
         Ok(LargeStoreReport { machine, nodes: args.nodes, keys: args.keys, value_bytes: args.value_bytes, ours, theirs })
     })
 }
@@ -89,32 +89,32 @@ fn with_quota(args: &LargeArgs, system: &SystemUnderTest) -> SystemUnderTest {
 }
 
 fn run_system(args: &LargeArgs, system: &SystemUnderTest, dir: &Path, log_progress: &impl Fn(&str)) -> Result<SystemSteps, BenchError> {
-    let options = ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &vec![Vec::new(); args.nodes] };
+    let options = ClusterOptions { system, dir, trace_syncs: false, keep_data: args.keep, node_args: &vec![Vec::new(); args.nodes] };
     let (mut cluster, mut steps) = (Cluster::start(options)?, Vec::new());
-    let mut step = |what: String, action: &mut dyn FnMut(&mut Cluster) -> StepOutcome| {
-        let step = measure_step(&mut cluster, dir, what, action)?;
-        let Step { what, took_seconds, peak_resident_mib, errors, .. } = &step;
-        log_progress(&format!("{} · {what} · {took_seconds:.1} s · peak {peak_resident_mib:.0} MiB · errors {errors}", system.name));
+    let mut step = |description: String, run_step: &mut dyn FnMut(&mut Cluster) -> StepResult| {
+        let step = measure_step(&mut cluster, dir, description, run_step)?;
+        let Step { what: description, took_seconds, peak_resident_mib, errors, .. } = &step;
+        log_progress(&format!("{} · {description} · {took_seconds:.1} s · peak {peak_resident_mib:.0} MiB · errors {errors}", system.name));
         steps.push(step);
         Ok::<(), BenchError>(())
     };
-    let (shape, overwrite_count) =
+    let (spec, overwrite_count) =
         (WorkloadSpec::new(Workload::Put, 0.0, KEY_RANGE.0, args.keys, args.value_bytes, 1), args.keys.div_ceil(10));
-    let (mut loaded, mut overwritten) = (0, 0);
-    for (verb, count, revision) in [("load", args.keys, &mut loaded), ("overwrite", overwrite_count, &mut overwritten)] {
+    let (mut load_revision, mut overwrite_revision) = (0, 0);
+    for (verb, count, revision) in [("load", args.keys, &mut load_revision), ("overwrite", overwrite_count, &mut overwrite_revision)] {
         step(format!("{verb} {} keys", format_thousands(count)), &mut |cluster| {
-            let written = bulk_load::load_keys(&cluster.endpoints(), &shape, count)?;
-            *revision = written.revision;
-            Ok((written.retries, None))
+            let load_result = bulk_load::load_keys(&cluster.endpoints(), &spec, count)?;
+            *revision = load_result.revision;
+            Ok((load_result.retry_count, None))
         })?;
     }
     step("kill and restart".into(), &mut |cluster| cluster.restart_all(options).map(|()| (0, None)))?;
     step(format!("read {} random keys", format_thousands(args.reads)), &mut |cluster| read_random_keys(args, cluster))?;
     step(format!("watch {} old events with prev_kv", format_thousands(overwrite_count)), &mut |cluster| {
-        call_first_node(cluster, "the watch", async |channel| watch_history(channel, loaded + 1, overwrite_count).await)
+        call_first_node(cluster, "the watch", async |channel| watch_history(channel, load_revision + 1, overwrite_count).await)
     })?;
     step("compact".into(), &mut |cluster| {
-        let mut request = tonic::Request::new(CompactionRequest { revision: overwritten, physical: true });
+        let mut request = tonic::Request::new(CompactionRequest { revision: overwrite_revision, physical: true });
         request.set_timeout(STEP_TIMEOUT);
         call_first_node(cluster, "the compaction", async |channel| KvClient::new(channel).compact(request).await.map(|_| 0))
     })?;
@@ -124,70 +124,75 @@ fn run_system(args: &LargeArgs, system: &SystemUnderTest, dir: &Path, log_progre
 fn measure_step(
     cluster: &mut Cluster,
     dir: &Path,
-    what: String,
-    action: &mut dyn FnMut(&mut Cluster) -> StepOutcome,
+    description: String,
+    run_step: &mut dyn FnMut(&mut Cluster) -> StepResult,
 ) -> Result<Step, BenchError> {
     resource_usage::reset_peak_rss(&cluster.pids())?;
     let started_at = Instant::now();
-    let outcome = action(cluster);
+    let outcome = run_step(cluster);
     let took_seconds = started_at.elapsed().as_secs_f64();
     // Check the nodes first: an out-of-memory exit is more informative than the call that failed because of it.
     cluster.check_alive()?;
     let ((errors, latency), pids) = (outcome?, cluster.pids());
     let disk_mib = (1..=pids.len()).map(|node| dir_size_bytes(&dir.join(format!("n{node}")))).max().unwrap_or(0) as f64 / 1048576.0;
     let (peak_resident_mib, anonymous_mib) =
-        (resource_usage::largest_mib(&pids, "VmHWM:")?, resource_usage::largest_mib(&pids, "RssAnon:")?);
-    Ok(Step { what, took_seconds, latency, errors, peak_resident_mib, anonymous_mib, disk_mib })
+        (resource_usage::max_status_field_mib(&pids, "VmHWM:")?, resource_usage::max_status_field_mib(&pids, "RssAnon:")?);
+    Ok(Step { what: description, took_seconds, latency, errors, peak_resident_mib, anonymous_mib, disk_mib })
 }
 
-fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepOutcome {
-    let report = load::run(&Plan {
+fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepResult {
+    let report = load::run(&LoadPlan {
         endpoints: cluster.endpoints(),
-        clients: READERS,
-        connections: CONNECTIONS_MAX,
-        threads: 1,
+        client_count: READER_COUNT,
+        connection_count: CONNECTIONS_MAX,
+        thread_count: 1,
         workload: Workload::Get,
         read_ratio: 1.0,
         value_bytes: args.value_bytes,
-        keys: args.keys,
+        key_count: args.keys,
         key_prefix: KEY_RANGE.0.into(),
         seed: 1,
-        until: StopCondition::Operations(args.reads),
+        stop_condition: StopCondition::Operations(args.reads),
         warm_up: Duration::ZERO,
         rate: None,
         timeout: CALL_TIMEOUT,
         server_pids: Vec::new(),
         populate_keys: false,
-        progress: false,
+        show_progress: false,
     })?;
     Ok((report.errors_total() + report.missing, Some(report.latency)))
 }
 
 /// Makes one long-running call to the first node. The call returns its error count.
-fn call_first_node(cluster: &Cluster, what: &str, call: impl AsyncFnOnce(Channel) -> Result<u64, Status>) -> StepOutcome {
-    let failed = |reason: &str| BenchError::Failed(format!("{what} failed: {reason}"));
-    let endpoint = Dial::from_shared(format!("http://{}", cluster.endpoints()[0])).map_err(|error| failed(&error.to_string()))?;
-    let response = load::runtime()?.block_on(async { tokio::time::timeout(STEP_TIMEOUT, call(endpoint.connect_lazy())).await });
-    let response = response.map_err(|_| failed(&format!("timed out after {} s", STEP_TIMEOUT.as_secs())))?;
-    Ok((response.map_err(|status| failed(status.message()))?, None))
+fn call_first_node(cluster: &Cluster, description: &str, call: impl AsyncFnOnce(Channel) -> Result<u64, Status>) -> StepResult {
+    let to_error = |reason: &str| BenchError::MeasurementFailed(format!("{description} failed: {reason}"));
+    let endpoint =
+        TonicEndpoint::from_shared(format!("http://{}", cluster.endpoints()[0])).map_err(|error| to_error(&error.to_string()))?;
+    let response = load::build_runtime()?.block_on(async { tokio::time::timeout(STEP_TIMEOUT, call(endpoint.connect_lazy())).await });
+    let response = response.map_err(|_| to_error(&format!("timed out after {} s", STEP_TIMEOUT.as_secs())))?;
+    Ok((response.map_err(|status| to_error(status.message()))?, None))
 }
 
-/// Reads `events` events from `start_revision` on. Returns how many lacked their previous value.
-async fn watch_history(channel: Channel, start_revision: i64, events: u64) -> Result<u64, Status> {
-    let create =
+/// Reads `event_count` events from `start_revision` on. Returns how many lacked their previous value.
+async fn watch_history(channel: Channel, start_revision: i64, event_count: u64) -> Result<u64, Status> {
+    let create_request =
         WatchCreateRequest { key: KEY_RANGE.0.into(), range_end: KEY_RANGE.1.into(), start_revision, prev_kv: true, ..Default::default() };
-    let requests =
-        tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).chain(tokio_stream::pending());
+    let requests = tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create_request)) })
+        .chain(tokio_stream::pending());
     // etcd sends up to 1,000 revisions per response, regardless of their size.
     let mut responses = WatchClient::new(channel).max_decoding_message_size(usize::MAX).watch(requests).await?.into_inner();
-    let (mut seen, mut missing_prev_kv) = (0, 0);
-    while seen < events {
-        let response = responses.message().await?.ok_or_else(|| Status::aborted(format!("the stream ended after {seen} events")))?;
+    let (mut received_count, mut missing_prev_kv_count) = (0, 0);
+    while received_count < event_count {
+        let response =
+            responses.message().await?.ok_or_else(|| Status::aborted(format!("the stream ended after {received_count} events")))?;
         if response.canceled {
-            return Err(Status::aborted(format!("the server cancelled the watch after {seen} events: {}", response.cancel_reason)));
+            return Err(Status::aborted(format!(
+                "the server cancelled the watch after {received_count} events: {}",
+                response.cancel_reason
+            )));
         }
-        seen += response.events.len() as u64;
-        missing_prev_kv += response.events.iter().filter(|event| event.prev_kv.is_none()).count() as u64;
+        received_count += response.events.len() as u64;
+        missing_prev_kv_count += response.events.iter().filter(|event| event.prev_kv.is_none()).count() as u64;
     }
-    Ok(missing_prev_kv)
+    Ok(missing_prev_kv_count)
 }

@@ -55,7 +55,7 @@ const CONNECTIONS_PER_ENDPOINT: usize = 3;
 ///
 /// Returns the process exit code: 0 on success, 1 if the measurement failed, 2 if a server was unreachable, and 3 for invalid arguments.
 pub fn run(args: BenchArgs) -> i32 {
-    let outcome = match &args.command {
+    let result = match &args.command {
         Some(BenchCommand::Compare(compare)) => run_compare(compare),
         Some(BenchCommand::Scale(scale)) => run_scale(scale),
         Some(BenchCommand::Pauses(pauses)) => run_pauses(pauses),
@@ -63,7 +63,7 @@ pub fn run(args: BenchArgs) -> i32 {
         Some(BenchCommand::Large(large)) => run_large(large),
         None => run_load(&args.load),
     };
-    match outcome {
+    match result {
         Ok(()) => 0,
         Err(error) => {
             print_progress(&format!("error: {error}"));
@@ -83,7 +83,7 @@ fn run_load(args: &LoadArgs) -> Result<(), BenchError> {
         OutputFormat::Json => to_json(&report)?,
     })?;
     if report.operations == 0 {
-        return Err(BenchError::Failed("no operation completed within the measurement window".into()));
+        return Err(BenchError::MeasurementFailed("no operation completed within the measurement window".into()));
     }
     Ok(())
 }
@@ -111,15 +111,15 @@ fn run_large(args: &LargeArgs) -> Result<(), BenchError> {
 /// Writes a suite's report to stdout and, if requested, to a JSON file.
 fn write_report<R: serde::Serialize>(
     report: &R,
-    table: impl Fn(&R) -> String,
+    format_table: impl Fn(&R) -> String,
     file: Option<&Path>,
     output: OutputFormat,
 ) -> Result<(), BenchError> {
     if let Some(file) = file {
-        std::fs::write(file, to_json(report)?).map_err(|error| BenchError::Failed(format!("{}: {error}", file.display())))?;
+        std::fs::write(file, to_json(report)?).map_err(|error| BenchError::MeasurementFailed(format!("{}: {error}", file.display())))?;
     }
     write_stdout(&match output {
-        OutputFormat::Table => table(report),
+        OutputFormat::Table => format_table(report),
         OutputFormat::Json => to_json(report)?,
     })
 }
@@ -134,30 +134,30 @@ pub fn compare(args: &CompareArgs) -> Result<Comparison, BenchError> {
     comparison::run(args, print_progress).map(|pairings| pairings.first.closed_loop)
 }
 
-fn build_plan(args: &LoadArgs) -> Result<load::Plan, BenchError> {
+fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
     let server_pids = match &args.server_name {
         Some(name) => resource_usage::find_pids_by_name(name)?,
         None => args.server_pids.clone(),
     };
     let connections = args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len());
-    Ok(load::Plan {
+    Ok(load::LoadPlan {
         endpoints: args.endpoints.clone(),
-        clients: args.clients,
-        connections: connections.min(args.clients),
-        threads: args.threads.min(args.clients),
+        client_count: args.clients,
+        connection_count: connections.min(args.clients),
+        thread_count: args.threads.min(args.clients),
         workload: args.workload,
         read_ratio: args.read_ratio,
         value_bytes: args.value_bytes,
-        keys: args.keys,
+        key_count: args.keys,
         key_prefix: args.key_prefix.clone(),
         seed: args.seed,
-        until: args.operations.map_or(load::StopCondition::Elapsed(args.duration), load::StopCondition::Operations),
+        stop_condition: args.operations.map_or(load::StopCondition::Elapsed(args.duration), load::StopCondition::Operations),
         warm_up: args.warm_up,
         rate: args.rate,
         timeout: args.timeout,
         server_pids,
         populate_keys: args.workload.has_reads() && !args.no_fill,
-        progress: true,
+        show_progress: true,
     })
 }
 
@@ -167,13 +167,13 @@ fn print_progress(message: &str) {
 }
 
 fn write_stdout(text: &str) -> Result<(), BenchError> {
-    let written = std::io::stdout().write_all(text.as_bytes()).and_then(|()| std::io::stdout().flush());
-    written.map_err(|error| BenchError::Failed(format!("cannot write the report: {error}")))
+    let write_result = std::io::stdout().write_all(text.as_bytes()).and_then(|()| std::io::stdout().flush());
+    write_result.map_err(|error| BenchError::MeasurementFailed(format!("cannot write the report: {error}")))
 }
 
 fn to_json(report: &impl serde::Serialize) -> Result<String, BenchError> {
     let text = serde_json::to_string_pretty(report)
-        .map_err(|error| BenchError::Failed(format!("cannot serialise the report as JSON: {error}")))?;
+        .map_err(|error| BenchError::MeasurementFailed(format!("cannot serialise the report as JSON: {error}")))?;
     Ok(text + "\n")
 }
 
@@ -196,9 +196,9 @@ mod tests {
     #[test]
     fn default_is_a_closed_loop_of_puts() {
         let plan = build_plan(&parse("").unwrap().load).unwrap();
-        assert_eq!((plan.workload, plan.clients, plan.connections, plan.rate), (Workload::Put, 64, 3, None));
-        assert_eq!((plan.value_bytes, plan.keys, plan.populate_keys), (256, 10_000, false));
-        assert_eq!(plan.until, load::StopCondition::Elapsed(Duration::from_secs(10)));
+        assert_eq!((plan.workload, plan.client_count, plan.connection_count, plan.rate), (Workload::Put, 64, 3, None));
+        assert_eq!((plan.value_bytes, plan.key_count, plan.populate_keys), (256, 10_000, false));
+        assert_eq!(plan.stop_condition, load::StopCondition::Elapsed(Duration::from_secs(10)));
     }
 
     #[test]
@@ -207,8 +207,8 @@ mod tests {
         let args = parse(line).unwrap().load;
         assert_eq!((args.output, args.server_pids.as_slice()), (OutputFormat::Json, [7, 8].as_slice()));
         let plan = build_plan(&args).unwrap();
-        assert_eq!((plan.endpoints.len(), plan.connections, plan.rate, plan.populate_keys), (2, 4, Some(1500.5), true));
-        assert_eq!(plan.until, load::StopCondition::Operations(100));
+        assert_eq!((plan.endpoints.len(), plan.connection_count, plan.rate, plan.populate_keys), (2, 4, Some(1500.5), true));
+        assert_eq!(plan.stop_condition, load::StopCondition::Operations(100));
     }
 
     #[test]
@@ -219,13 +219,15 @@ mod tests {
         assert_eq!((compare.clients, compare.rounds), (vec![1, 1000], 7));
         assert_eq!(compare.workloads, [Workload::Put, Workload::Get]);
         assert_eq!((compare.binaries.etcd, compare.binaries.concur_args), (Some("/bin/etcd".into()), vec!["--insecure".to_owned()]));
-        let Some(BenchCommand::Compare(defaults)) = parse("compare").unwrap().command else { panic!("no subcommand") };
+        let Some(BenchCommand::Compare(defaults)) = parse("compare").unwrap().command else {
+            panic!("`compare` parses as the compare subcommand")
+        };
         assert_eq!((defaults.clients, defaults.rounds, defaults.workloads), (vec![1, 64, 256], 5, vec![Workload::Put]));
     }
 
     #[test]
     fn invalid_flags_are_rejected() {
-        let invalid = [
+        let invalid_command_lines = [
             "--clients 0",
             "--keys 0",
             "--read-ratio 1.5",
@@ -246,7 +248,7 @@ mod tests {
             "pauses --rate 0",
             "large --nodes 2",
         ];
-        for line in invalid {
+        for line in invalid_command_lines {
             assert!(parse(line).is_err(), "{line}");
         }
     }

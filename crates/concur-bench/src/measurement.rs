@@ -20,70 +20,73 @@ pub(crate) const LATENCY_NS_MAX: u64 = 120_000_000_000;
 #[derive(Debug)]
 pub(crate) struct Recorder {
     latencies: BTreeMap<OperationKind, Histogram<u64>>,
-    errors: BTreeMap<CallError, u64>,
+    error_counts: BTreeMap<CallError, u64>,
     /// Operations that completed within the window.
-    pub(crate) completed: u64,
+    pub(crate) completed_count: u64,
     /// Gets whose key did not exist.
-    pub(crate) missing: u64,
+    pub(crate) miss_count: u64,
     /// Open-loop operations that no client was free to send before the window closed.
-    pub(crate) unsent: u64,
+    pub(crate) unsent_count: u64,
 }
 
 impl Recorder {
     pub(crate) fn new() -> Recorder {
-        Recorder { latencies: BTreeMap::new(), errors: BTreeMap::new(), completed: 0, missing: 0, unsent: 0 }
+        Recorder { latencies: BTreeMap::new(), error_counts: BTreeMap::new(), completed_count: 0, miss_count: 0, unsent_count: 0 }
     }
 
-    pub(crate) fn record_latency(&mut self, action: OperationKind, latency: Duration) {
+    pub(crate) fn record_latency(&mut self, operation_kind: OperationKind, latency: Duration) {
         let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(LATENCY_NS_MAX);
-        self.latencies.entry(action).or_insert_with(histogram).saturating_record(latency_ns.max(1));
+        self.latencies.entry(operation_kind).or_insert_with(new_histogram).saturating_record(latency_ns.max(1));
     }
 
-    pub(crate) fn record_error(&mut self, failure: CallError) {
-        *self.errors.entry(failure).or_default() += 1;
+    pub(crate) fn record_error(&mut self, error: CallError) {
+        *self.error_counts.entry(error).or_default() += 1;
     }
 
     /// Adds another thread's measurements.
     pub(crate) fn merge(&mut self, other: Recorder) {
-        for (action, latencies) in other.latencies {
-            self.latencies.entry(action).or_insert_with(histogram).add(latencies).expect("all histograms have the same bounds");
+        for (operation_kind, latencies) in other.latencies {
+            self.latencies.entry(operation_kind).or_insert_with(new_histogram).add(latencies).expect("all histograms have the same bounds");
         }
-        for (failure, count) in other.errors {
-            *self.errors.entry(failure).or_default() += count;
+        for (error, count) in other.error_counts {
+            *self.error_counts.entry(error).or_default() += count;
         }
-        self.completed += other.completed;
-        self.missing += other.missing;
-        self.unsent += other.unsent;
+        self.completed_count += other.completed_count;
+        self.miss_count += other.miss_count;
+        self.unsent_count += other.unsent_count;
     }
 
     /// Returns the latency over all operations.
-    pub(crate) fn overall(&self) -> Latency {
-        let mut all = histogram();
+    pub(crate) fn overall_latency(&self) -> Latency {
+        let mut combined = new_histogram();
         for latencies in self.latencies.values() {
-            all.add(latencies).expect("all histograms have the same bounds");
+            combined.add(latencies).expect("all histograms have the same bounds");
         }
-        Latency::from_histogram(&all)
+        Latency::from_histogram(&combined)
     }
 
     /// Returns the latency per kind of operation; empty unless there are several kinds.
-    pub(crate) fn by_action(&self) -> BTreeMap<String, Latency> {
+    pub(crate) fn latency_by_kind(&self) -> BTreeMap<String, Latency> {
         if self.latencies.len() < 2 {
             return BTreeMap::new();
         }
-        self.latencies.iter().map(|(action, latencies)| (action.name().to_owned(), Latency::from_histogram(latencies))).collect()
+        self.latencies
+            .iter()
+            .map(|(operation_kind, latencies)| (operation_kind.name().to_owned(), Latency::from_histogram(latencies)))
+            .collect()
     }
 
     /// Returns the failure counts by label.
-    pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn error_counts(&self) -> BTreeMap<String, u64> {
         let mut by_label = BTreeMap::new();
-        for (failure, count) in &self.errors {
-            *by_label.entry(failure.label().to_owned()).or_default() += count;
+        for (error, count) in &self.error_counts {
+            *by_label.entry(error.label().to_owned()).or_default() += count;
         }
         by_label
     }
 }
 
-pub(crate) fn histogram() -> Histogram<u64> {
+pub(crate) fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the histogram's bounds and precision are valid")
 }
 
@@ -108,14 +111,14 @@ pub struct Latency {
 
 impl Latency {
     pub(crate) fn from_histogram(latencies: &Histogram<u64>) -> Latency {
-        let at = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
+        let quantile_us = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
         Latency {
             count: latencies.len(),
             mean_us: latencies.mean() / 1e3,
-            p50_us: at(0.50),
-            p90_us: at(0.90),
-            p99_us: at(0.99),
-            p999_us: at(0.999),
+            p50_us: quantile_us(0.50),
+            p90_us: quantile_us(0.90),
+            p99_us: quantile_us(0.99),
+            p999_us: quantile_us(0.999),
             max_us: latencies.max() as f64 / 1e3,
         }
     }
@@ -189,7 +192,7 @@ mod tests {
     fn percentiles_have_three_significant_digits() {
         let mut recorder = Recorder::new();
         (1..=10_000).for_each(|us| recorder.record_latency(OperationKind::Put, Duration::from_micros(us)));
-        let latency = recorder.overall();
+        let latency = recorder.overall_latency();
         assert_eq!(latency.count, 10_000);
         assert!(is_close(latency.mean_us, 5_000.5), "{latency:?}");
         assert!(is_close(latency.p50_us, 5_000.0), "{latency:?}");
@@ -201,20 +204,20 @@ mod tests {
 
     #[test]
     fn merge_combines_latencies_errors_and_counts() {
-        let (mut one, mut other) = (Recorder::new(), Recorder::new());
-        (0..500).for_each(|us| one.record_latency(OperationKind::Put, Duration::from_micros(us * 2)));
+        let (mut first, mut other) = (Recorder::new(), Recorder::new());
+        (0..500).for_each(|us| first.record_latency(OperationKind::Put, Duration::from_micros(us * 2)));
         (0..500).for_each(|us| other.record_latency(OperationKind::Get, Duration::from_micros(us * 2 + 1)));
-        one.record_error(CallError::Timeout);
+        first.record_error(CallError::Timeout);
         other.record_error(CallError::Timeout);
         other.record_error(CallError::Status(14));
-        one.completed = 3;
-        other.completed = 4;
-        one.merge(other);
-        assert_eq!(one.overall().count, 1_000);
-        assert!(is_close(one.overall().p50_us, 499.0), "{:?}", one.overall());
-        assert_eq!(one.by_action().keys().collect::<Vec<_>>(), ["get", "put"]);
-        assert_eq!(one.errors(), BTreeMap::from([("timeout".to_owned(), 2), ("unavailable".to_owned(), 1)]));
-        assert_eq!(one.completed, 7);
+        first.completed_count = 3;
+        other.completed_count = 4;
+        first.merge(other);
+        assert_eq!(first.overall_latency().count, 1_000);
+        assert!(is_close(first.overall_latency().p50_us, 499.0), "{:?}", first.overall_latency());
+        assert_eq!(first.latency_by_kind().keys().collect::<Vec<_>>(), ["get", "put"]);
+        assert_eq!(first.error_counts(), BTreeMap::from([("timeout".to_owned(), 2), ("unavailable".to_owned(), 1)]));
+        assert_eq!(first.completed_count, 7);
     }
 
     #[test]
@@ -222,7 +225,7 @@ mod tests {
         let mut recorder = Recorder::new();
         recorder.record_latency(OperationKind::Put, Duration::from_secs(1_000_000));
         recorder.record_latency(OperationKind::Put, Duration::ZERO);
-        assert!(is_close(recorder.overall().max_us, 120e6), "{:?}", recorder.overall());
-        assert!(recorder.by_action().is_empty());
+        assert!(is_close(recorder.overall_latency().max_us, 120e6), "{:?}", recorder.overall_latency());
+        assert!(recorder.latency_by_kind().is_empty());
     }
 }

@@ -8,19 +8,19 @@ use bytes::Bytes;
 use concur_proto::etcdserverpb::{PutRequest, PutResponse};
 use hdrhistogram::Histogram;
 use tokio::task::LocalSet;
-use tonic::transport::{Channel, Endpoint as Dial};
+use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
 use crate::comparison::CONNECTIONS_MAX;
 use crate::disk_probe::DiskProbe;
 use crate::grpc_client::{RpcMethod, SharedConnection, UnaryClient};
-use crate::measurement::{LATENCY_NS_MAX, Latency, histogram};
+use crate::measurement::{LATENCY_NS_MAX, Latency, new_histogram};
 use crate::{BenchError, Endpoint};
 
 /// The measurements of one step.
 pub(crate) struct StepStats {
     pub(crate) elapsed: Duration,
     pub(crate) latency: Latency,
-    pub(crate) errors: u64,
+    pub(crate) error_count: u64,
 }
 
 /// The rate and contents of paced puts.
@@ -29,31 +29,33 @@ pub(crate) struct PaceConfig {
     pub(crate) rate: f64,
     pub(crate) value_bytes: usize,
     /// The key prefix.
-    pub(crate) prefix: &'static str,
-    pub(crate) keys: u64,
+    pub(crate) key_prefix: &'static str,
+    pub(crate) key_count: u64,
 }
 
 /// The timeout of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The distance between consecutive keys, so that consecutive puts do not hit adjacent keys in the store.
-const STRIDE: u64 = 7919;
+const KEY_STRIDE: u64 = 7919;
 
 /// The results of a series of paced puts.
 pub(crate) struct PacedPuts {
     elapsed: Duration,
     /// The maximum latency, excluding disk stalls that the probe observed during the put.
-    pub(crate) unstalled_max: Duration,
+    pub(crate) latency_without_stalls_max: Duration,
     latencies: Histogram<u64>,
-    errors: u64,
+    error_count: u64,
 }
 
 impl PacedPuts {
-    /// Sends puts until `end` completes, then waits for the outstanding responses.
-    pub(crate) async fn run(endpoints: &[Endpoint], config: &PaceConfig, probe: &DiskProbe, end: impl Future<Output = ()>) -> Self {
+    /// Sends puts until `stop_signal` completes, then waits for the outstanding responses.
+    pub(crate) async fn run(endpoints: &[Endpoint], config: &PaceConfig, probe: &DiskProbe, stop_signal: impl Future<Output = ()>) -> Self {
         let value = Bytes::from(vec![b'v'; config.value_bytes]);
-        let key = |number: u64| Bytes::from(format!("{}{:08}", config.prefix, number.wrapping_mul(STRIDE) % config.keys));
-        Self::run_with(endpoints, config.rate, probe, end, |number| (key(number), value.clone()), |_, _| {}).await
+        let key = |sequence_number: u64| {
+            Bytes::from(format!("{}{:08}", config.key_prefix, sequence_number.wrapping_mul(KEY_STRIDE) % config.key_count))
+        };
+        Self::run_with(endpoints, config.rate, probe, stop_signal, |sequence_number| (key(sequence_number), value.clone()), |_, _| {}).await
     }
 
     /// Like [`run`](Self::run), but takes each key and value from `make_entry` and calls `on_sent` as each put is sent.
@@ -61,52 +63,57 @@ impl PacedPuts {
         endpoints: &[Endpoint],
         rate: f64,
         probe: &DiskProbe,
-        end: impl Future<Output = ()>,
+        stop_signal: impl Future<Output = ()>,
         make_entry: impl Fn(u64) -> (Bytes, Bytes),
         mut on_sent: impl FnMut(u64, Instant),
     ) -> Self {
-        let results =
-            Rc::new(RefCell::new(Self { elapsed: Duration::ZERO, unstalled_max: Duration::ZERO, latencies: histogram(), errors: 0 }));
-        let links: Vec<_> =
+        let results = Rc::new(RefCell::new(Self {
+            elapsed: Duration::ZERO,
+            latency_without_stalls_max: Duration::ZERO,
+            latencies: new_histogram(),
+            error_count: 0,
+        }));
+        let connections: Vec<_> =
             endpoints.iter().cycle().take(CONNECTIONS_MAX).map(|endpoint| SharedConnection::new(endpoint.clone(), CALL_TIMEOUT)).collect();
-        let (local, interval, start) = (LocalSet::new(), Duration::from_secs_f64(1.0 / rate), Instant::now());
-        let send = async {
-            for number in 0u64.. {
-                let due = start + interval.mul_f64(number as f64);
-                tokio::time::sleep_until(due.into()).await;
-                let (key, value) = make_entry(number);
-                let mut caller = UnaryClient::new(links[number as usize % links.len()].clone(), CALL_TIMEOUT);
-                let (results, probe, stalled) = (results.clone(), probe.clone(), probe.total_stall_time());
-                on_sent(number, Instant::now());
-                local.spawn_local(async move {
-                    let response = caller.call::<PutResponse>(RpcMethod::Put, &PutRequest { key, value, ..PutRequest::default() }).await;
+        let (local_set, interval, start) = (LocalSet::new(), Duration::from_secs_f64(1.0 / rate), Instant::now());
+        let send_loop = async {
+            for sequence_number in 0u64.. {
+                let due_at = start + interval.mul_f64(sequence_number as f64);
+                tokio::time::sleep_until(due_at.into()).await;
+                let (key, value) = make_entry(sequence_number);
+                let mut client = UnaryClient::new(connections[sequence_number as usize % connections.len()].clone(), CALL_TIMEOUT);
+                let (results, probe, stall_time_at_send) = (results.clone(), probe.clone(), probe.total_stall_time());
+                on_sent(sequence_number, Instant::now());
+                local_set.spawn_local(async move {
+                    let response = client.call::<PutResponse>(RpcMethod::Put, &PutRequest { key, value, ..PutRequest::default() }).await;
                     let mut results = results.borrow_mut();
-                    results.errors += u64::from(response.is_err());
-                    let latency = due.elapsed();
+                    results.error_count += u64::from(response.is_err());
+                    let latency = due_at.elapsed();
                     record_latency(&mut results.latencies, latency);
-                    results.unstalled_max = results.unstalled_max.max(latency.saturating_sub(probe.total_stall_time() - stalled));
+                    results.latency_without_stalls_max =
+                        results.latency_without_stalls_max.max(latency.saturating_sub(probe.total_stall_time() - stall_time_at_send));
                 });
             }
         };
-        local
+        local_set
             .run_until(async {
-                tokio::select! { () = end => {} () = send => {} }
+                tokio::select! { () = stop_signal => {} () = send_loop => {} }
             })
             .await;
-        local.await;
+        local_set.await;
         Self { elapsed: start.elapsed(), ..Rc::into_inner(results).expect("no put is in flight").into_inner() }
     }
 
     pub(crate) fn stats(&self) -> StepStats {
-        StepStats { elapsed: self.elapsed, latency: Latency::from_histogram(&self.latencies), errors: self.errors }
+        StepStats { elapsed: self.elapsed, latency: Latency::from_histogram(&self.latencies), error_count: self.error_count }
     }
 
-    pub(crate) fn succeeded(&self) -> u64 {
-        self.latencies.len() - self.errors
+    pub(crate) fn success_count(&self) -> u64 {
+        self.latencies.len() - self.error_count
     }
 
-    pub(crate) fn errors(&self) -> u64 {
-        self.errors
+    pub(crate) fn error_count(&self) -> u64 {
+        self.error_count
     }
 }
 
@@ -116,10 +123,10 @@ pub(crate) fn record_latency(latencies: &mut Histogram<u64>, latency: Duration) 
 
 /// Opens a pool of connections, distributed across the endpoints.
 pub(crate) fn open_channels(endpoints: &[Endpoint]) -> Result<Vec<Channel>, BenchError> {
-    let dial = |at: usize| {
-        let dial = Dial::from_shared(format!("http://{}", endpoints[at % endpoints.len()]));
-        let dial = dial.map_err(|error| BenchError::Failed(error.to_string()))?;
-        Ok(dial.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy())
+    let endpoint_for = |index: usize| {
+        let endpoint_for = TonicEndpoint::from_shared(format!("http://{}", endpoints[index % endpoints.len()]));
+        let endpoint_for = endpoint_for.map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
+        Ok(endpoint_for.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy())
     };
-    (0..CONNECTIONS_MAX).map(dial).collect()
+    (0..CONNECTIONS_MAX).map(endpoint_for).collect()
 }

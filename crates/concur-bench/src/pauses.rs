@@ -12,9 +12,9 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::cluster::{Cluster, ClusterOptions, EventTiming, NODES, SystemUnderTest};
+use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, EventTiming, SystemUnderTest};
 use crate::comparison::{baseline_system, concur_system, durable_filesystem, with_scratch_dir};
-use crate::disk_probe::{DiskProbe, wait_for_disk_to_settle};
+use crate::disk_probe::{DiskProbe, wait_for_stall_free_disk};
 use crate::measurement::Latency;
 use crate::number_format::format_thousands;
 use crate::paced_puts::{PaceConfig, PacedPuts, StepStats};
@@ -25,7 +25,7 @@ const KEY_PREFIX: &str = "pauses/";
 /// How long puts continue after an event.
 const POST_EVENT_DURATION: Duration = Duration::from_secs(3);
 /// The longest steady-state measurement on a busy machine.
-const BUSY_STEADY_MAX: Duration = Duration::from_secs(30);
+const BUSY_STEADY_DURATION_MAX: Duration = Duration::from_secs(30);
 
 /// The report of `concur bench pauses`.
 #[derive(Debug, Serialize)]
@@ -98,8 +98,8 @@ fn run_system(
     dir: &Path,
     log_progress: &mut impl FnMut(&str),
 ) -> Result<SystemPauses, BenchError> {
-    let options = ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &[] };
-    let mut run = SystemRun { args, options, cluster: Cluster::start(options)?, busy: 0, events: Vec::new(), log_progress };
+    let options = ClusterOptions { system, dir, trace_syncs: false, keep_data: args.keep, node_args: &[] };
+    let mut run = SystemRun { args, options, cluster: Cluster::start(options)?, busy_process_count: 0, events: Vec::new(), log_progress };
     bulk_load::load_keys(
         &run.cluster.endpoints(),
         &WorkloadSpec::new(Workload::Put, 0.0, KEY_PREFIX, args.keys, args.value_bytes, 1),
@@ -108,7 +108,7 @@ fn run_system(
     (run.log_progress)(&format!("{} · {} keys loaded", system.name, format_thousands(args.keys)));
     run.measure_all_events(0, args.steady)?;
     if args.busy > 0 && !args.steady_only {
-        run.measure_all_events(usize::from(args.busy), args.steady.min(BUSY_STEADY_MAX))?;
+        run.measure_all_events(usize::from(args.busy), args.steady.min(BUSY_STEADY_DURATION_MAX))?;
     }
     Ok(SystemPauses { system: SystemInfo::of(system), moments: run.events })
 }
@@ -118,32 +118,34 @@ struct SystemRun<'a, S> {
     options: ClusterOptions<'a>,
     cluster: Cluster,
     /// The number of competing CPU-bound processes.
-    busy: usize,
+    busy_process_count: usize,
     events: Vec<PauseEvent>,
     log_progress: &'a mut S,
 }
 
 impl<S: FnMut(&str)> SystemRun<'_, S> {
     /// Measures every event with this many busy processes.
-    fn measure_all_events(&mut self, busy: usize, steady: Duration) -> Result<(), BenchError> {
-        self.busy = busy;
-        self.cluster.set_busy_processes(busy)?;
+    fn measure_all_events(&mut self, busy_process_count: usize, steady_duration: Duration) -> Result<(), BenchError> {
+        self.busy_process_count = busy_process_count;
+        self.cluster.set_busy_processes(busy_process_count)?;
         self.measure_event("nothing", None, |_| {
-            std::thread::sleep(steady);
-            Ok(steady.into())
+            std::thread::sleep(steady_duration);
+            Ok(steady_duration.into())
         })?;
         if self.args.steady_only {
             return Ok(());
         }
         let options = self.options;
         for _ in 0..self.args.joins {
-            self.measure_event("a member joins", None, |cluster| cluster.join(options))?;
+            self.measure_event("a member joins", None, |cluster| cluster.add_member(options))?;
             self.cluster.remove_last_member()?;
         }
         for _ in 0..self.args.restarts {
-            let leader = self.cluster.leader()?;
-            let follower = (0..NODES).rev().find(|index| leader != Some(*index)).expect("at most one node is the leader");
-            self.measure_event("a member comes back", Some(follower), |cluster| cluster.restart(options, follower).map(EventTiming::from))?;
+            let leader = self.cluster.find_leader()?;
+            let follower = (0..DEFAULT_NODE_COUNT).rev().find(|index| leader != Some(*index)).expect("at most one node is the leader");
+            self.measure_event("a member restarts", Some(follower), |cluster| {
+                cluster.restart_node(options, follower).map(EventTiming::from)
+            })?;
         }
         Ok(())
     }
@@ -151,68 +153,69 @@ impl<S: FnMut(&str)> SystemRun<'_, S> {
     /// Sends paced puts to all nodes except `excluded_node`, during an event and for a while after it.
     fn measure_event(
         &mut self,
-        what: &str,
+        description: &str,
         excluded_node: Option<usize>,
-        action: impl FnOnce(&mut Cluster) -> Result<EventTiming, BenchError> + Send,
+        run_event: impl FnOnce(&mut Cluster) -> Result<EventTiming, BenchError> + Send,
     ) -> Result<(), BenchError> {
-        wait_for_disk_to_settle(self.options.dir, self.args.calm).map_err(probe_error)?;
-        let (args, cluster, runtime) = (self.args, &mut self.cluster, load::runtime()?);
+        wait_for_stall_free_disk(self.options.dir, self.args.calm).map_err(probe_error)?;
+        let (args, cluster, runtime) = (self.args, &mut self.cluster, load::build_runtime()?);
         let endpoints = cluster.endpoints().into_iter().enumerate().filter(|(index, _)| Some(*index) != excluded_node);
         let endpoints: Vec<_> = endpoints.map(|(_, endpoint)| endpoint).collect();
-        let pace = PaceConfig { rate: args.rate, value_bytes: args.value_bytes, prefix: KEY_PREFIX, keys: args.keys };
+        let pace_config = PaceConfig { rate: args.rate, value_bytes: args.value_bytes, key_prefix: KEY_PREFIX, key_count: args.keys };
         let probe = &DiskProbe::default();
-        let (action_result, paced, probe_result) = std::thread::scope(|scope| {
+        let (event_result, paced_puts, probe_result) = std::thread::scope(|scope| {
             let ((end, keep_probing), dir) = (oneshot::channel::<()>(), self.options.dir);
             let probe_thread = scope.spawn(move || probe.run(dir, |_| !end.is_closed()));
-            let (done, is_done) = oneshot::channel::<()>();
-            let action_thread = scope.spawn(|| {
-                let action_result = action(cluster);
-                drop(done);
-                action_result
+            let (event_done_tx, event_done_rx) = oneshot::channel::<()>();
+            let event_thread = scope.spawn(|| {
+                let event_result = run_event(cluster);
+                drop(event_done_tx);
+                event_result
             });
-            let paced = runtime.block_on(async {
+            let paced_puts = runtime.block_on(async {
                 let end = async {
-                    drop(is_done.await);
+                    drop(event_done_rx.await);
                     tokio::time::sleep(POST_EVENT_DURATION).await;
                 };
-                PacedPuts::run(&endpoints, &pace, probe, end).await
+                PacedPuts::run(&endpoints, &pace_config, probe, end).await
             });
             drop(keep_probing);
             (
-                action_thread.join().expect("the event thread does not panic"),
-                paced,
+                event_thread.join().expect("the event thread does not panic"),
+                paced_puts,
                 probe_thread.join().expect("the probe thread does not panic"),
             )
         });
         let disk_max_us = probe_result.map_err(probe_error)?.as_secs_f64() * 1e6;
-        let (EventTiming { elapsed: took, promoted, given_up }, StepStats { latency, errors, .. }) = (action_result?, paced.stats());
+        let (EventTiming { elapsed, time_to_promotion, has_timed_out }, StepStats { latency, error_count, .. }) =
+            (event_result?, paced_puts.stats());
         self.cluster.check_alive()?;
         (self.log_progress)(&format!(
-            "{} · {what}, {} busy processes · {}{:.1} s · put p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms · disk {:.1} ms · errors {errors}",
+            "{} · {description}, {} busy processes · {}{:.1} s · put p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms · disk {:.1} ms · errors {error_count}",
             self.options.system.name,
-            self.busy,
-            if given_up { "over " } else { "" },
-            took.as_secs_f64(),
+            self.busy_process_count,
+            if has_timed_out { "over " } else { "" },
+            elapsed.as_secs_f64(),
             latency.p50_us / 1e3,
             latency.p99_us / 1e3,
             latency.max_us / 1e3,
             disk_max_us / 1e3
         ));
         self.events.push(PauseEvent {
-            what: what.into(),
-            busy: self.busy,
-            took_seconds: took.as_secs_f64(),
-            given_up,
-            promoted_seconds: promoted.map(|promoted| promoted.as_secs_f64()),
+            what: description.into(),
+            busy: self.busy_process_count,
+            took_seconds: elapsed.as_secs_f64(),
+            given_up: has_timed_out,
+            promoted_seconds: time_to_promotion.map(|time_to_promotion| time_to_promotion.as_secs_f64()),
             latency,
             disk_max_us,
-            unstalled_max_us: paced.unstalled_max.as_secs_f64() * 1e6,
-            errors,
+            unstalled_max_us: paced_puts.latency_without_stalls_max.as_secs_f64() * 1e6,
+            errors: error_count,
         });
         Ok(())
     }
 }
 
 fn probe_error(error: std::io::Error) -> BenchError {
-    BenchError::Failed(format!("the disk probe failed: {error}"))
+    BenchError::MeasurementFailed(format!("the disk probe failed: {error}"))
 }

@@ -19,25 +19,25 @@ impl PreciseTimer {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         use tokio::net::unix::pipe::Receiver;
 
-        let created = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
-        let timer = created.map_err(std::io::Error::from).and_then(Receiver::from_owned_fd_unchecked).map_err(timer_error)?;
+        let create_result = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
+        let timer = create_result.map_err(std::io::Error::from).and_then(Receiver::from_owned_fd_unchecked).map_err(timer_error)?;
         Ok(PreciseTimer { timer })
     }
 
     /// Waits until the given time, or only yields if it has passed.
-    pub(crate) async fn wait_until(&mut self, instant: Instant) -> Result<(), BenchError> {
+    pub(crate) async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         use tokio::io::AsyncReadExt;
 
-        let wait = instant.saturating_duration_since(Instant::now());
+        let wait = deadline.saturating_duration_since(Instant::now());
         if wait.is_zero() {
             // Yield so that the clients can still run.
             tokio::task::yield_now().await;
             return Ok(());
         }
         let it_value = Timespec { tv_sec: wait.as_secs().min(i32::MAX as u64) as _, tv_nsec: wait.subsec_nanos() as _ };
-        let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once).map_err(|error| timer_error(error.into()))?;
+        let one_shot = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
+        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &one_shot).map_err(|error| timer_error(error.into()))?;
         // A `timerfd` read returns eight bytes. The short read into a larger buffer tells Tokio that the descriptor is drained.
         let mut expirations = [0; 16];
         self.timer.read(&mut expirations).await.map_err(timer_error)?;
@@ -47,7 +47,7 @@ impl PreciseTimer {
 
 #[cfg(target_os = "linux")]
 fn timer_error(error: std::io::Error) -> BenchError {
-    BenchError::Failed(format!("timerfd failed: {error}"))
+    BenchError::MeasurementFailed(format!("timerfd failed: {error}"))
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -60,8 +60,8 @@ impl PreciseTimer {
     }
 
     /// Waits until the given time, with millisecond resolution.
-    pub(crate) async fn wait_until(&mut self, moment: Instant) -> Result<(), BenchError> {
-        tokio::time::sleep_until(moment.into()).await;
+    pub(crate) async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
+        tokio::time::sleep_until(deadline.into()).await;
         Ok(())
     }
 }
@@ -80,9 +80,9 @@ mod tests {
             let started_at = Instant::now();
             timer.wait_until(started_at).await.unwrap();
             for tick in 1..=20 {
-                let due = started_at + Duration::from_micros(300 * tick);
-                timer.wait_until(due).await.unwrap();
-                assert!(Instant::now() >= due);
+                let due_at = started_at + Duration::from_micros(300 * tick);
+                timer.wait_until(due_at).await.unwrap();
+                assert!(Instant::now() >= due_at);
             }
         });
     }

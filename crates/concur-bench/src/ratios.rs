@@ -6,8 +6,8 @@
 use serde::Serialize;
 
 /// Returns the order in which the systems run in a round. Rounds and systems are numbered from 0.
-pub(crate) fn run_order(round: usize, systems: usize) -> impl Iterator<Item = usize> {
-    (0..systems).map(move |index| if round.is_multiple_of(2) { index } else { systems - 1 - index })
+pub(crate) fn run_order(round: usize, system_count: usize) -> impl Iterator<Item = usize> {
+    (0..system_count).map(move |index| if round.is_multiple_of(2) { index } else { system_count - 1 - index })
 }
 
 /// One metric of both systems over all rounds, with its ratios.
@@ -46,8 +46,8 @@ pub(crate) fn pair_metric(rounds: impl IntoIterator<Item = (Option<f64>, Option<
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
-    let upper = *values.get(values.len() / 2)?;
-    if values.len().is_multiple_of(2) { Some((values[values.len() / 2 - 1] + upper) / 2.0) } else { Some(upper) }
+    let upper_middle = *values.get(values.len() / 2)?;
+    if values.len().is_multiple_of(2) { Some((values[values.len() / 2 - 1] + upper_middle) / 2.0) } else { Some(upper_middle) }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint as Dial};
+use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 use tonic::{Request, Response};
 
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
@@ -64,83 +64,85 @@ pub(crate) fn run(args: &RegionsArgs, mut log_progress: impl FnMut(&str)) -> Res
 
 fn run_in_dir(args: &RegionsArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<RegionsReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let (program, strategy) = (args.concur.clone(), args.strategy.clone());
-    let mut system: SystemUnderTest = concur_system(&BinaryArgs { etcd: None, concur: program, strategy, concur_args: Vec::new() })?;
+    let (binary, strategy) = (args.concur.clone(), args.strategy.clone());
+    let mut system: SystemUnderTest = concur_system(&BinaryArgs { etcd: None, concur: binary, strategy, concur_args: Vec::new() })?;
     // The default timeouts suit one data centre and are too short for a 202 ms round trip.
     system.trailing_args.extend(["--lead", "n1", "--heartbeat-interval", "300ms", "--election-timeout", "3s"].map(String::from));
     let node_regions: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
-    let node_args: Vec<Vec<String>> = node_regions.iter().map(|node_region| distance_flag(*node_region, &node_regions)).collect();
+    let node_args: Vec<Vec<String>> = node_regions.iter().map(|node_region| emulated_rtt_flag(*node_region, &node_regions)).collect();
     let cluster = Cluster::start(ClusterOptions {
         system: &system,
         dir: &dir.join(&system.name),
-        traced: false,
-        keep: false,
+        trace_syncs: false,
+        keep_data: false,
         node_args: &node_args,
     })?;
     log_progress("five nodes in three regions are ready");
     let endpoints = cluster.endpoints();
-    let nearest = |region: usize| {
+    let nearest_endpoint = |region: usize| {
         endpoints[node_regions.iter().position(|node_region| *node_region == region).expect("every region has a node")].clone()
     };
-    let measured = load::runtime()?.block_on(async {
-        let [a, b, c] = [0, 1, 2].map(|region| Session::new(nearest(region), region));
+    let histograms = load::build_runtime()?.block_on(async {
+        let [a, b, c] = [0, 1, 2].map(|region| RegionClient::new(nearest_endpoint(region), region));
         tokio::try_join!(a?.measure(args.reads), b?.measure(args.reads), c?.measure(args.reads))
     })?;
-    let region = |(index, (put, reads)): (usize, SessionHistograms)| {
+    let region = |(index, (put, reads)): (usize, ClientHistograms)| {
         let (name, nodes) = REGIONS[index];
         let reads = reads.iter().map(|(level, latencies)| (*level, Latency::from_histogram(latencies))).collect();
         RegionLatencies { name, nodes, apart_ms: ROUND_TRIPS_MS[index], put: Latency::from_histogram(&put), reads }
     };
-    let regions = [measured.0, measured.1, measured.2].into_iter().enumerate().map(region).collect();
+    let regions = [histograms.0, histograms.1, histograms.2].into_iter().enumerate().map(region).collect();
     Ok(RegionsReport { machine: MachineInfo::detect(filesystem), system: SystemInfo::of(&system), regions })
 }
 
 /// Returns the `--distance` flag for a node in the given region.
-fn distance_flag(node_region: usize, node_regions: &[usize]) -> Vec<String> {
-    let remote = node_regions.iter().enumerate().filter(|(_, other)| **other != node_region);
-    let remote: Vec<String> = remote.map(|(node, other)| format!("n{}={}ms", node + 1, ROUND_TRIPS_MS[node_region][*other])).collect();
-    vec!["--distance".into(), remote.join(",")]
+fn emulated_rtt_flag(node_region: usize, node_regions: &[usize]) -> Vec<String> {
+    let remote_nodes = node_regions.iter().enumerate().filter(|(_, other)| **other != node_region);
+    let remote_nodes: Vec<String> =
+        remote_nodes.map(|(node, other)| format!("n{}={}ms", node + 1, ROUND_TRIPS_MS[node_region][*other])).collect();
+    vec!["--distance".into(), remote_nodes.join(",")]
 }
 
 /// The put latencies, and the read latencies by level.
-type SessionHistograms = (Histogram<u64>, Vec<(&'static str, Histogram<u64>)>);
+type ClientHistograms = (Histogram<u64>, Vec<(&'static str, Histogram<u64>)>);
 
 /// A client in a region.
-struct Session {
+struct RegionClient {
     kv: KvClient<Channel>,
     key: Bytes,
     token: Option<MetadataValue<Ascii>>,
 }
 
-impl Session {
+impl RegionClient {
     fn new(server: Endpoint, region: usize) -> Result<Self, BenchError> {
-        let endpoint = Dial::from_shared(format!("http://{server}")).map_err(|error| BenchError::Failed(error.to_string()))?;
+        let endpoint =
+            TonicEndpoint::from_shared(format!("http://{server}")).map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
         let channel = endpoint.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy();
         Ok(Self { kv: KvClient::new(channel), key: format!("regions/{}", REGIONS[region].0).into(), token: None })
     }
 
-    async fn measure(mut self, reads: u32) -> Result<SessionHistograms, BenchError> {
-        let mut puts = histogram();
-        let mut levels: Vec<_> = READ_LEVELS.into_iter().map(|level| (level, histogram())).collect();
+    async fn measure(mut self, reads: u32) -> Result<ClientHistograms, BenchError> {
+        let mut put_latencies = new_histogram();
+        let mut read_latencies: Vec<_> = READ_LEVELS.into_iter().map(|level| (level, new_histogram())).collect();
         for _ in 0..reads.div_ceil(READS_PER_PUT) {
-            for (level, latencies) in &mut levels {
+            for (level, latencies) in &mut read_latencies {
                 let value = Bytes::from_static(level.as_bytes());
                 let put = self.build_request("causal", PutRequest { key: self.key.clone(), value: value.clone(), ..PutRequest::default() });
                 let started_at = Instant::now();
                 let response = self.kv.put(put).await;
-                self.record_response(response, started_at, &mut puts)?;
+                self.record_response(response, started_at, &mut put_latencies)?;
                 for _ in 0..READS_PER_PUT {
                     let range = self.build_request(level, RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
                     let started_at = Instant::now();
                     let response = self.kv.range(range).await;
-                    let found = self.record_response(response, started_at, latencies)?;
-                    if found.kvs.first().is_none_or(|kv| kv.value != value) && *level != "eventual" {
-                        return Err(BenchError::Failed(format!("a {level} read missed its own client's write")));
+                    let range_response = self.record_response(response, started_at, latencies)?;
+                    if range_response.kvs.first().is_none_or(|kv| kv.value != value) && *level != "eventual" {
+                        return Err(BenchError::MeasurementFailed(format!("a {level} read missed its own client's write")));
                     }
                 }
             }
         }
-        Ok((puts, levels))
+        Ok((put_latencies, read_latencies))
     }
 
     fn build_request<T>(&self, level: &'static str, message: T) -> Request<T> {
@@ -158,13 +160,13 @@ impl Session {
         started_at: Instant,
         latencies: &mut Histogram<u64>,
     ) -> Result<T, BenchError> {
-        let response = response.map_err(|status| BenchError::Failed(format!("a call failed: {}", status.message())))?;
+        let response = response.map_err(|status| BenchError::MeasurementFailed(format!("a call failed: {}", status.message())))?;
         latencies.saturating_record(started_at.elapsed().as_nanos() as u64);
         self.token = response.metadata().get("concur-token").cloned().or(self.token.take());
         Ok(response.into_inner())
     }
 }
 
-fn histogram() -> Histogram<u64> {
+fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("the histogram's bounds are valid")
 }

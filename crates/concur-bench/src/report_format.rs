@@ -39,8 +39,8 @@ pub(crate) fn format_load(report: &LoadReport) -> String {
         format_errors(report)
     );
     _ = writeln!(text, "latency     {}", format_latency(&report.latency));
-    for (action, action_latency) in &report.by_action {
-        _ = writeln!(text, "  {action:<10}{}", format_latency(action_latency));
+    for (operation_kind, kind_latency) in &report.by_action {
+        _ = writeln!(text, "  {operation_kind:<10}{}", format_latency(kind_latency));
     }
     if report.missing > 0 {
         _ = writeln!(text, "missing     {} gets found no key", format_thousands(report.missing));
@@ -70,8 +70,8 @@ fn format_errors(report: &LoadReport) -> String {
     if report.errors.is_empty() {
         return "0".into();
     }
-    let kinds: Vec<String> = report.errors.iter().map(|(kind, count)| format!("{kind} {}", format_thousands(*count))).collect();
-    format!("{} ({})", format_thousands(report.errors_total()), kinds.join(", "))
+    let counts_by_kind: Vec<String> = report.errors.iter().map(|(kind, count)| format!("{kind} {}", format_thousands(*count))).collect();
+    format!("{} ({})", format_thousands(report.errors_total()), counts_by_kind.join(", "))
 }
 
 fn format_latency(latency: &Latency) -> String {
@@ -158,16 +158,16 @@ pub(crate) fn format_scaling(scaling: &ScaleReport) -> String {
     _ = writeln!(text, "| step | duration | latency of | p50 | p99 | max | resident, largest node | on disk, largest node | errors |");
     _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
     for (ours, theirs) in ours.steps.iter().zip(&theirs.steps) {
-        let both = |format_value: &dyn Fn(&ScaleStep) -> String| format!("{} / {}", format_value(ours), format_value(theirs));
+        let format_both = |format_value: &dyn Fn(&ScaleStep) -> String| format!("{} / {}", format_value(ours), format_value(theirs));
         let cells = [
-            both(&|step| format!("{:.1} s", step.took_seconds)),
+            format_both(&|step| format!("{:.1} s", step.took_seconds)),
             ours.measured.clone(),
-            both(&|step| format_micros(step.latency.p50_us)),
-            both(&|step| format_micros(step.latency.p99_us)),
-            both(&|step| format_micros(step.latency.max_us)),
-            both(&|step| format!("{:.0} MiB", step.resident_mib)),
-            both(&|step| format!("{:.0} MiB", step.disk_mib)),
-            both(&|step| format_thousands(step.errors)),
+            format_both(&|step| format_micros(step.latency.p50_us)),
+            format_both(&|step| format_micros(step.latency.p99_us)),
+            format_both(&|step| format_micros(step.latency.max_us)),
+            format_both(&|step| format!("{:.0} MiB", step.resident_mib)),
+            format_both(&|step| format!("{:.0} MiB", step.disk_mib)),
+            format_both(&|step| format_thousands(step.errors)),
         ];
         _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
     }
@@ -178,9 +178,9 @@ pub(crate) fn format_scaling(scaling: &ScaleReport) -> String {
 pub(crate) fn format_pauses(pauses: &PausesReport) -> String {
     let (ours, theirs) = (&pauses.ours, pauses.theirs.as_ref());
     let mut text = format_setup(&pauses.machine, THREE_NODES, &ours.system, theirs.map(|theirs| &theirs.system));
-    let cell = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
+    let cell_note = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
     let (keys, value_bytes, rate) = (format_thousands(pauses.keys), pauses.value_bytes, format_thousands(pauses.rate as u64));
-    _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, overwritten at {rate} puts per second.{cell}\n");
+    _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, overwritten at {rate} puts per second.{cell_note}\n");
     _ = writeln!(
         text,
         "| event | busy processes | duration | promoted after | put p50 | p99 | max | slowest single-block sync | max excluding disk stalls | failed |"
@@ -188,20 +188,20 @@ pub(crate) fn format_pauses(pauses: &PausesReport) -> String {
     _ = writeln!(text, "|{}", " --- |".repeat(10));
     for (index, ours) in ours.moments.iter().enumerate() {
         let theirs = theirs.and_then(|theirs| theirs.moments.get(index));
-        let both = |format_value: &dyn Fn(&PauseEvent) -> String| match theirs {
+        let format_both = |format_value: &dyn Fn(&PauseEvent) -> String| match theirs {
             Some(theirs) => format!("{} / {}", format_value(ours), format_value(theirs)),
             None => format_value(ours),
         };
         let cells = [
-            both(&|instant| format!("{}{:.1} s", if instant.given_up { "over " } else { "" }, instant.took_seconds)),
+            format_both(&|event| format!("{}{:.1} s", if event.given_up { "over " } else { "" }, event.took_seconds)),
             ours.promoted_seconds
-                .map_or(String::new(), |_| both(&|instant| format!("{:.1} s", instant.promoted_seconds.unwrap_or_default()))),
-            both(&|instant| format_micros(instant.latency.p50_us)),
-            both(&|instant| format_micros(instant.latency.p99_us)),
-            both(&|instant| format_micros(instant.latency.max_us)),
-            both(&|instant| format_micros(instant.disk_max_us)),
-            both(&|instant| format_micros(instant.unstalled_max_us)),
-            both(&|instant| format_thousands(instant.errors)),
+                .map_or(String::new(), |_| format_both(&|event| format!("{:.1} s", event.promoted_seconds.unwrap_or_default()))),
+            format_both(&|event| format_micros(event.latency.p50_us)),
+            format_both(&|event| format_micros(event.latency.p99_us)),
+            format_both(&|event| format_micros(event.latency.max_us)),
+            format_both(&|event| format_micros(event.disk_max_us)),
+            format_both(&|event| format_micros(event.unstalled_max_us)),
+            format_both(&|event| format_thousands(event.errors)),
         ];
         _ = writeln!(text, "| {} | {} | {} |", ours.what, ours.busy, cells.join(" | "));
     }
@@ -212,23 +212,23 @@ pub(crate) fn format_pauses(pauses: &PausesReport) -> String {
 pub(crate) fn format_large_store(large: &LargeStoreReport) -> String {
     let (ours, theirs) = (&large.ours, large.theirs.as_ref());
     let mut text = format_setup(&large.machine, &pluralise(large.nodes, "durable node"), &ours.system, theirs.map(|theirs| &theirs.system));
-    let cell = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
-    _ = writeln!(text, "One run; {}-byte values; memory and disk use of the largest node.{cell}\n", large.value_bytes);
+    let cell_note = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
+    _ = writeln!(text, "One run; {}-byte values; memory and disk use of the largest node.{cell_note}\n", large.value_bytes);
     _ = writeln!(text, "| step | duration | p50 | p99 | peak resident | resident after, without mapped files | on disk | errors |");
     _ = writeln!(text, "|{}", " --- |".repeat(8));
     for (index, ours) in ours.steps.iter().enumerate() {
         let steps = [Some(ours), theirs.and_then(|theirs| theirs.steps.get(index))];
-        let both = |format_value: fn(&large_store::Step) -> Option<String>| {
+        let format_both = |format_value: fn(&large_store::Step) -> Option<String>| {
             steps.into_iter().flatten().filter_map(format_value).collect::<Vec<_>>().join(" / ")
         };
         let cells = [
-            both(|step| Some(format!("{:.1} s", step.took_seconds))),
-            both(|step| step.latency.map(|latency| format_micros(latency.p50_us))),
-            both(|step| step.latency.map(|latency| format_micros(latency.p99_us))),
-            both(|step| Some(format!("{:.0} MiB", step.peak_resident_mib))),
-            both(|step| Some(format!("{:.0} MiB", step.anonymous_mib))),
-            both(|step| Some(format!("{:.0} MiB", step.disk_mib))),
-            both(|step| Some(format_thousands(step.errors))),
+            format_both(|step| Some(format!("{:.1} s", step.took_seconds))),
+            format_both(|step| step.latency.map(|latency| format_micros(latency.p50_us))),
+            format_both(|step| step.latency.map(|latency| format_micros(latency.p99_us))),
+            format_both(|step| Some(format!("{:.0} MiB", step.peak_resident_mib))),
+            format_both(|step| Some(format!("{:.0} MiB", step.anonymous_mib))),
+            format_both(|step| Some(format!("{:.0} MiB", step.disk_mib))),
+            format_both(|step| Some(format_thousands(step.errors))),
         ];
         _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
     }
@@ -268,12 +268,12 @@ pub(crate) fn format_regions(regions: &RegionsReport) -> String {
 
 /// Describes the benchmarked systems and the machine.
 fn format_setup(machine: &MachineInfo, nodes: &str, ours: &SystemInfo, theirs: Option<&SystemInfo>) -> String {
-    let versus = theirs.map_or(String::new(), |theirs| format!(" against {} {}", theirs.name, theirs.version));
+    let baseline_suffix = theirs.map_or(String::new(), |theirs| format!(" against {} {}", theirs.name, theirs.version));
     let (processor, cores, kernel, filesystem) =
         (&machine.processor, pluralise(machine.cores, "core"), &machine.kernel, &machine.filesystem);
-    let each = if theirs.is_some() { " each" } else { "" };
+    let each_suffix = if theirs.is_some() { " each" } else { "" };
     format!(
-        "{} {}{versus}, {nodes}{each}, on the same machine as the load generator: {processor}, {cores}, Linux {kernel}, data on {filesystem}.\n",
+        "{} {}{baseline_suffix}, {nodes}{each_suffix}, on the same machine as the load generator: {processor}, {cores}, Linux {kernel}, data on {filesystem}.\n",
         ours.name, ours.version
     )
 }
@@ -300,7 +300,7 @@ fn append_notes(text: &mut String, comparison: &Comparison, open_loop: &[CaseRes
 }
 
 fn format_row(result: &CaseResult) -> String {
-    let index = match result.case.placement {
+    let placement_suffix = match result.case.placement {
         Placement::Spread => "",
         Placement::Leader => " at the leader",
         Placement::Follower => " at a follower",
@@ -314,7 +314,7 @@ fn format_row(result: &CaseResult) -> String {
     ];
     let clients = match result.ours.first().and_then(|report| report.rate) {
         Some(rate) => format!("open loop, {}/s", format_thousands(rate as u64)),
-        None => format!("{}{index}", result.case.clients),
+        None => format!("{}{placement_suffix}", result.case.clients),
     };
     format!("| {} | {clients} | {} |", result.case.workload.name(), cells.join(" | "))
 }
@@ -346,8 +346,8 @@ mod tests {
 
     #[test]
     fn cell_shows_both_medians_and_the_ratio_range() {
-        let figures = pair_metric([(Some(300.0), Some(600.0)), (Some(240.0), Some(600.0)), (Some(330.0), Some(600.0))]);
-        assert_eq!(format_cell(&figures, format_micros), "300 µs / 600 µs · **0.50×** (0.40–0.55)");
+        let metric = pair_metric([(Some(300.0), Some(600.0)), (Some(240.0), Some(600.0)), (Some(330.0), Some(600.0))]);
+        assert_eq!(format_cell(&metric, format_micros), "300 µs / 600 µs · **0.50×** (0.40–0.55)");
         assert_eq!(format_cell(&None, format_micros), "not measured");
     }
 }

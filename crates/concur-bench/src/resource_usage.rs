@@ -47,10 +47,10 @@ impl CpuSample {
     }
 }
 
-/// Returns the processes' usage between two samples, during which `operations` operations completed.
-pub(crate) fn usage_between(pids: &[u32], earlier: &CpuSample, later: &CpuSample, operations: u64) -> Result<ServerUsage, BenchError> {
+/// Returns the processes' usage between two samples, during which `operation_count` operations completed.
+pub(crate) fn usage_between(pids: &[u32], earlier: &CpuSample, later: &CpuSample, operation_count: u64) -> Result<ServerUsage, BenchError> {
     let cpu_seconds = later.seconds_since(earlier);
-    let cpu_us_per_op = cpu_seconds * 1e6 / operations.max(1) as f64;
+    let cpu_us_per_op = cpu_seconds * 1e6 / operation_count.max(1) as f64;
     Ok(ServerUsage { pids: pids.to_vec(), cpu_seconds, cpu_us_per_op, resident_mib: resident_mib(pids)? })
 }
 
@@ -62,26 +62,27 @@ pub(crate) fn resident_mib(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
 /// Resets the kernel's peak resident memory counter of each process.
 pub(crate) fn reset_peak_rss(pids: &[u32]) -> Result<(), BenchError> {
     pids.iter().map(|pid| format!("/proc/{pid}/clear_refs")).try_for_each(|path| {
-        fs::write(&path, "5").map_err(|error| BenchError::Failed(format!("cannot reset the peak memory counter: {path}: {error}")))
+        fs::write(&path, "5")
+            .map_err(|error| BenchError::MeasurementFailed(format!("cannot reset the peak memory counter: {path}: {error}")))
     })
 }
 
 /// Returns the maximum of a `/proc/PID/status` field over the processes.
-pub(crate) fn largest_mib(pids: &[u32], label: &str) -> Result<f64, BenchError> {
+pub(crate) fn max_status_field_mib(pids: &[u32], field_name: &str) -> Result<f64, BenchError> {
     pids.iter().try_fold(0.0, |largest, pid| {
-        Ok(f64::max(largest, read_proc_file(*pid, "status", |text| status_field_kib(text, label))? as f64 / 1024.0))
+        Ok(f64::max(largest, read_proc_file(*pid, "status", |text| status_field_kib(text, field_name))? as f64 / 1024.0))
     })
 }
 
 /// Returns the IDs of the processes with this executable name.
 pub(crate) fn find_pids_by_name(name: &str) -> Result<Vec<u32>, BenchError> {
-    let entries = fs::read_dir("/proc").map_err(|error| BenchError::Failed(format!("cannot read /proc: {error}")))?;
-    let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let mut pids: Vec<u32> = numbers.filter(|pid| executable_name(*pid).as_deref() == Some(name)).collect();
+    let entries = fs::read_dir("/proc").map_err(|error| BenchError::MeasurementFailed(format!("cannot read /proc: {error}")))?;
+    let all_pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let mut pids: Vec<u32> = all_pids.filter(|pid| executable_name(*pid).as_deref() == Some(name)).collect();
     pids.retain(|pid| *pid != std::process::id());
     pids.sort_unstable();
     if pids.is_empty() {
-        return Err(BenchError::Invalid(format!("no running process is named `{name}`")));
+        return Err(BenchError::InvalidArgument(format!("no running process is named `{name}`")));
     }
     Ok(pids)
 }
@@ -89,16 +90,17 @@ pub(crate) fn find_pids_by_name(name: &str) -> Result<Vec<u32>, BenchError> {
 /// Returns the file name in a process's `argv[0]`.
 fn executable_name(pid: u32) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let first = line.split(|byte| *byte == 0).next().filter(|first| !first.is_empty())?;
-    Some(Path::new(std::str::from_utf8(first).ok()?).file_name()?.to_str()?.to_owned())
+    let argv0 = line.split(|byte| *byte == 0).next().filter(|argv0| !argv0.is_empty())?;
+    Some(Path::new(std::str::from_utf8(argv0).ok()?).file_name()?.to_str()?.to_owned())
 }
 
 fn read_proc_file<T>(pid: u32, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, BenchError> {
     let path = format!("/proc/{pid}/{file}");
-    let text =
-        fs::read_to_string(&path).map_err(|error| BenchError::Failed(format!("cannot measure server process {pid}: {path}: {error}")))?;
-    parse(&text)
-        .ok_or_else(|| BenchError::Failed(format!("cannot measure server process {pid}: {path} does not match the format in proc(5)")))
+    let text = fs::read_to_string(&path)
+        .map_err(|error| BenchError::MeasurementFailed(format!("cannot measure server process {pid}: {path}: {error}")))?;
+    parse(&text).ok_or_else(|| {
+        BenchError::MeasurementFailed(format!("cannot measure server process {pid}: {path} does not match the format in proc(5)"))
+    })
 }
 
 /// Returns user plus system time. The parenthesised process name may contain any character, so fields are counted from its end.
@@ -111,8 +113,8 @@ fn resident_kib(status: &str) -> Option<u64> {
     status_field_kib(status, "VmRSS:")
 }
 
-fn status_field_kib(status: &str, label: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(label))?;
+fn status_field_kib(status: &str, field_name: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field_name))?;
     line.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 

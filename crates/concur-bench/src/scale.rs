@@ -26,8 +26,8 @@ use tonic::transport::Channel;
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
 use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::disk_probe::DiskProbe;
-use crate::load::{self, Plan, StopCondition};
-use crate::measurement::{Latency, histogram};
+use crate::load::{self, LoadPlan, StopCondition};
+use crate::measurement::{Latency, new_histogram};
 use crate::number_format::format_thousands;
 use crate::paced_puts::{CALL_TIMEOUT, PaceConfig, PacedPuts, StepStats, open_channels, record_latency};
 use crate::resource_usage;
@@ -95,8 +95,8 @@ pub(crate) fn run(args: &ScaleArgs, mut log_progress: impl FnMut(&str)) -> Resul
 fn run_in_dir(args: &ScaleArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<ScaleReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
     let (ours, theirs) = (concur_system(&args.binaries)?, baseline_system(&args.binaries)?);
-    let mut turn = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
-    let (ours, theirs) = (turn(&ours)?, turn(&theirs)?);
+    let mut run_one_system = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
+    let (ours, theirs) = (run_one_system(&ours)?, run_one_system(&theirs)?);
     let machine = MachineInfo::detect(filesystem);
     let (value_bytes, seconds, rate) = (args.value_bytes, args.duration.as_secs_f64(), args.rate);
     Ok(ScaleReport { machine, value_bytes, seconds, rate, ours, theirs })
@@ -108,28 +108,28 @@ fn run_system(
     dir: &Path,
     log_progress: &mut impl FnMut(&str),
 ) -> Result<SystemScaling, BenchError> {
-    let mut cluster = Cluster::start(ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &[] })?;
-    let runtime = load::runtime()?;
+    let mut cluster = Cluster::start(ClusterOptions { system, dir, trace_syncs: false, keep_data: args.keep, node_args: &[] })?;
+    let runtime = load::build_runtime()?;
     let mut steps: Vec<ScaleStep> = Vec::new();
-    let mut record_step = |cluster: &mut Cluster, what: String, measured: &str, stats: StepStats| {
+    let mut record_step = |cluster: &mut Cluster, description: String, measured_operation: &str, stats: StepStats| {
         cluster.check_alive()?;
         let resident_mib = resource_usage::resident_mib(&cluster.pids())?.into_iter().fold(0.0, f64::max);
         let disk_mib =
             (1..=cluster.pids().len()).map(|node| dir_size_bytes(&dir.join(format!("n{node}")))).max().unwrap_or(0) as f64 / 1048576.0;
-        let StepStats { elapsed, latency, errors } = stats;
+        let StepStats { elapsed, latency, error_count } = stats;
         log_progress(&format!(
-            "{} · {what} · {:.1} s · {measured} p50 {:.0} µs, p99 {:.0} µs · {resident_mib:.0} MiB · errors {errors}",
+            "{} · {description} · {:.1} s · {measured_operation} p50 {:.0} µs, p99 {:.0} µs · {resident_mib:.0} MiB · errors {error_count}",
             system.name,
             elapsed.as_secs_f64(),
             latency.p50_us,
             latency.p99_us
         ));
         steps.push(ScaleStep {
-            what,
+            what: description,
             took_seconds: elapsed.as_secs_f64(),
-            measured: measured.into(),
+            measured: measured_operation.into(),
             latency,
-            errors,
+            errors: error_count,
             resident_mib,
             disk_mib,
         });
@@ -137,18 +137,18 @@ fn run_system(
     };
 
     let stats = measure_clients(args, &cluster)?;
-    record_step(&mut cluster, format!("{} clients putting at once", format_thousands(args.clients as u64)), "a put", stats)?;
+    record_step(&mut cluster, format!("{} concurrent writers", format_thousands(args.clients as u64)), "put", stats)?;
 
     let channels = runtime.block_on(async { open_channels(&cluster.endpoints()) })?;
     let (watchers, stats) = runtime.block_on(watchers::open_and_measure(args, &cluster.endpoints(), &channels))?;
     record_step(&mut cluster, format!("{} watchers", format_thousands(args.watchers as u64)), "put to event", stats)?;
     runtime.block_on(watchers.close());
 
-    let granted_at = Instant::now();
+    let first_grant_at = Instant::now();
     let stats = runtime.block_on(measure_lease_grants(args, &channels))?;
-    record_step(&mut cluster, format!("{} leases with a key each", format_thousands(args.leases as u64)), "a grant", stats)?;
-    let stats = runtime.block_on(measure_lease_expiry(args, &cluster.endpoints(), &channels, granted_at + args.lease_ttl))?;
-    record_step(&mut cluster, format!("{} leases ending", format_thousands(args.leases as u64)), "a put meanwhile", stats)?;
+    record_step(&mut cluster, format!("{} leases with a key each", format_thousands(args.leases as u64)), "lease grant", stats)?;
+    let stats = runtime.block_on(measure_lease_expiry(args, &cluster.endpoints(), &channels, first_grant_at + args.lease_ttl))?;
+    record_step(&mut cluster, format!("{} leases expiring", format_thousands(args.leases as u64)), "concurrent put", stats)?;
 
     let started_at = Instant::now();
     load::populate_keys(&build_plan(args, &cluster, CONNECTIONS_MAX, CONNECTIONS_MAX))?;
@@ -156,40 +156,40 @@ fn run_system(
     let stats = runtime.block_on(async {
         PacedPuts::run(&cluster.endpoints(), &pace_config(args), &DiskProbe::default(), tokio::time::sleep(args.duration)).await.stats()
     });
-    record_step(&mut cluster, format!("{} keys", format_thousands(args.keys)), "a put after", StepStats { elapsed, ..stats })?;
+    record_step(&mut cluster, format!("{} keys", format_thousands(args.keys)), "put after loading", StepStats { elapsed, ..stats })?;
     Ok(SystemScaling { system: SystemInfo::of(system), steps })
 }
 
-fn build_plan(args: &ScaleArgs, cluster: &Cluster, clients: usize, connections: usize) -> Plan {
-    Plan {
+fn build_plan(args: &ScaleArgs, cluster: &Cluster, client_count: usize, connection_count: usize) -> LoadPlan {
+    LoadPlan {
         endpoints: cluster.endpoints(),
-        clients,
-        connections,
-        threads: 1,
+        client_count,
+        connection_count,
+        thread_count: 1,
         workload: Workload::Put,
         read_ratio: 0.0,
         value_bytes: args.value_bytes,
-        keys: args.keys,
+        key_count: args.keys,
         key_prefix: "scale/key/".into(),
         seed: 1,
-        until: StopCondition::Elapsed(args.duration),
+        stop_condition: StopCondition::Elapsed(args.duration),
         warm_up: Duration::from_secs(1),
         rate: None,
         timeout: CALL_TIMEOUT,
         server_pids: Vec::new(),
         populate_keys: false,
-        progress: false,
+        show_progress: false,
     }
 }
 
 fn measure_clients(args: &ScaleArgs, cluster: &Cluster) -> Result<StepStats, BenchError> {
     // Use few keys, so that this step barely grows the store for the later steps.
-    let report = load::run(&Plan { keys: 1000, ..build_plan(args, cluster, args.clients, args.clients) })?;
-    Ok(StepStats { elapsed: Duration::from_secs_f64(report.seconds), latency: report.latency, errors: report.errors_total() })
+    let report = load::run(&LoadPlan { key_count: 1000, ..build_plan(args, cluster, args.clients, args.clients) })?;
+    Ok(StepStats { elapsed: Duration::from_secs_f64(report.seconds), latency: report.latency, error_count: report.errors_total() })
 }
 
 fn pace_config(args: &ScaleArgs) -> PaceConfig {
-    PaceConfig { rate: args.rate, value_bytes: args.value_bytes, prefix: "scale/paced/", keys: 1000 }
+    PaceConfig { rate: args.rate, value_bytes: args.value_bytes, key_prefix: "scale/paced/", key_count: 1000 }
 }
 
 fn lease_key(number: usize) -> String {
@@ -199,32 +199,33 @@ fn lease_key(number: usize) -> String {
 /// Grants the leases and attaches one key to each.
 async fn measure_lease_grants(args: &ScaleArgs, channels: &[Channel]) -> Result<StepStats, BenchError> {
     let (started_at, ttl) = (Instant::now(), args.lease_ttl.as_secs().max(1) as i64);
-    let mut granters = JoinSet::new();
+    let mut grant_tasks = JoinSet::new();
     for granter in 0..GRANT_CONCURRENCY {
         let (channel, leases) = (channels[granter % channels.len()].clone(), args.leases);
-        granters.spawn(async move {
-            let (mut latencies, mut errors) = (histogram(), 0);
+        grant_tasks.spawn(async move {
+            let (mut latencies, mut errors) = (new_histogram(), 0);
             for number in (granter..leases).step_by(GRANT_CONCURRENCY) {
                 let sent_at = Instant::now();
-                let granted = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
+                let grant_response = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
                 record_latency(&mut latencies, sent_at.elapsed());
-                let Ok(granted) = granted else {
+                let Ok(grant_response) = grant_response else {
                     errors += 1;
                     continue;
                 };
-                let put = PutRequest { key: lease_key(number).into(), lease: granted.into_inner().id, ..PutRequest::default() };
+                let put = PutRequest { key: lease_key(number).into(), lease: grant_response.into_inner().id, ..PutRequest::default() };
                 errors += u64::from(KvClient::new(channel.clone()).put(put).await.is_err());
             }
             (latencies, errors)
         });
     }
-    let (mut latencies, mut errors) = (histogram(), 0);
-    while let Some(granter) = granters.join_next().await {
-        let (task_latencies, failed) = granter.map_err(|_| BenchError::Failed("a load generator client panicked".into()))?;
+    let (mut latencies, mut error_count) = (new_histogram(), 0);
+    while let Some(granter) = grant_tasks.join_next().await {
+        let (task_latencies, task_errors) =
+            granter.map_err(|_| BenchError::MeasurementFailed("a load generator client panicked".into()))?;
         latencies.add(task_latencies).expect("all histograms have the same bounds");
-        errors += failed;
+        error_count += task_errors;
     }
-    Ok(StepStats { elapsed: started_at.elapsed(), latency: Latency::from_histogram(&latencies), errors })
+    Ok(StepStats { elapsed: started_at.elapsed(), latency: Latency::from_histogram(&latencies), error_count })
 }
 
 /// Sends paced puts from the first lease's expiry until all leased keys are deleted.
@@ -232,16 +233,16 @@ async fn measure_lease_expiry(
     args: &ScaleArgs,
     endpoints: &[Endpoint],
     channels: &[Channel],
-    due: Instant,
+    first_expiry_at: Instant,
 ) -> Result<StepStats, BenchError> {
-    tokio::time::sleep_until(due.into()).await;
+    tokio::time::sleep_until(first_expiry_at.into()).await;
     let (started_at, channel) = (Instant::now(), channels[0].clone());
     let all_expired = async {
         while started_at.elapsed() < LEASE_EXPIRY_TIMEOUT {
             let (key, range_end) = (LEASE_KEY_RANGE.0.into(), LEASE_KEY_RANGE.1.into());
             let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-            let remaining = KvClient::new(channel.clone()).range(range).await;
-            if remaining.is_ok_and(|remaining| remaining.into_inner().count == 0) {
+            let count_response = KvClient::new(channel.clone()).range(range).await;
+            if count_response.is_ok_and(|count_response| count_response.into_inner().count == 0) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -249,7 +250,10 @@ async fn measure_lease_expiry(
     };
     let stats = PacedPuts::run(endpoints, &pace_config(args), &DiskProbe::default(), all_expired).await.stats();
     if started_at.elapsed() >= LEASE_EXPIRY_TIMEOUT {
-        return Err(BenchError::Failed(format!("the leases were not removed within {} s of their expiry", LEASE_EXPIRY_TIMEOUT.as_secs())));
+        return Err(BenchError::MeasurementFailed(format!(
+            "the leases were not removed within {} s of their expiry",
+            LEASE_EXPIRY_TIMEOUT.as_secs()
+        )));
     }
     Ok(StepStats { elapsed: started_at.elapsed(), ..stats })
 }

@@ -52,12 +52,18 @@ struct SyncCall {
 
 /// Counts the syncs within the window in the traces of a cluster's nodes.
 pub(crate) fn count_in_window<'a>(traces: impl IntoIterator<Item = &'a str>, window: (f64, f64), puts: u64) -> SyncCount {
-    let mut nodes = 0;
-    let lines = traces.into_iter().inspect(|_| nodes += 1).flat_map(str::lines);
-    let all = lines.filter_map(parse_line);
-    let took_us: Vec<f64> = all.filter(|sync| (window.0..window.1).contains(&sync.timestamp_s)).map(|sync| sync.duration_us).collect();
-    let syncs = took_us.len() as u64;
-    SyncCount { puts, syncs, puts_per_sync: (puts * nodes) as f64 / syncs.max(1) as f64, sync_p50_us: median(took_us).unwrap_or(0.0) }
+    let mut node_count = 0;
+    let lines = traces.into_iter().inspect(|_| node_count += 1).flat_map(str::lines);
+    let sync_calls = lines.filter_map(parse_line);
+    let durations_us: Vec<f64> =
+        sync_calls.filter(|sync| (window.0..window.1).contains(&sync.timestamp_s)).map(|sync| sync.duration_us).collect();
+    let syncs = durations_us.len() as u64;
+    SyncCount {
+        puts,
+        syncs,
+        puts_per_sync: (puts * node_count) as f64 / syncs.max(1) as f64,
+        sync_p50_us: median(durations_us).unwrap_or(0.0),
+    }
 }
 
 /// Parses a line such as `4121  1700000000.000100 fdatasync(7) = 0 <0.000123>` or
@@ -88,12 +94,12 @@ mod tests {
 
     #[test]
     fn only_successful_syncs_within_the_window_count() {
-        let counted = count_in_window([TRACE], (1_700_000_000.0, 1_700_000_002.0), 30);
-        assert_eq!((counted.syncs, counted.puts), (3, 30));
-        assert_eq!(counted.puts_per_sync, 10.0);
-        assert!((counted.sync_p50_us - 300.0).abs() < 1e-6, "{counted:?}");
-        let both = count_in_window([TRACE, TRACE], (1_700_000_001.0, 1_700_000_002.0), 30);
-        assert_eq!((both.syncs, both.puts_per_sync), (4, 15.0));
+        let sync_count = count_in_window([TRACE], (1_700_000_000.0, 1_700_000_002.0), 30);
+        assert_eq!((sync_count.syncs, sync_count.puts), (3, 30));
+        assert_eq!(sync_count.puts_per_sync, 10.0);
+        assert!((sync_count.sync_p50_us - 300.0).abs() < 1e-6, "{sync_count:?}");
+        let two_node_count = count_in_window([TRACE, TRACE], (1_700_000_001.0, 1_700_000_002.0), 30);
+        assert_eq!((two_node_count.syncs, two_node_count.puts_per_sync), (4, 15.0));
     }
 
     #[test]

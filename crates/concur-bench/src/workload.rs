@@ -68,38 +68,45 @@ pub(crate) struct WorkloadSpec {
     /// The fraction of reads in a mixed workload, from 0 to 1.
     pub(crate) read_ratio: f64,
     pub(crate) key_prefix: String,
-    pub(crate) keys: u64,
+    pub(crate) key_count: u64,
     pub(crate) value_bytes: usize,
     /// Random bytes, of which each value is a slice.
-    pub(crate) block: Bytes,
+    pub(crate) random_block: Bytes,
 }
 
 impl WorkloadSpec {
-    pub(crate) fn new(workload: Workload, read_ratio: f64, key_prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> WorkloadSpec {
-        assert!(keys > 0, "the key space must not be empty");
+    pub(crate) fn new(
+        workload: Workload,
+        read_ratio: f64,
+        key_prefix: &str,
+        key_count: u64,
+        value_bytes: usize,
+        seed: u64,
+    ) -> WorkloadSpec {
+        assert!(key_count > 0, "the key space must not be empty");
         let mut random = SplitMix64::new(seed, u64::MAX);
         let mut block = vec![0; value_bytes + BLOCK_EXTRA_BYTES];
         for chunk in block.chunks_mut(8) {
             chunk.copy_from_slice(&random.next().to_le_bytes()[..chunk.len()]);
         }
-        WorkloadSpec { workload, read_ratio, key_prefix: key_prefix.to_owned(), keys, value_bytes, block: block.into() }
+        WorkloadSpec { workload, read_ratio, key_prefix: key_prefix.to_owned(), key_count, value_bytes, random_block: block.into() }
     }
 
     /// Returns the key with the given index.
-    pub(crate) fn key(&self, number: u64) -> Bytes {
-        format!("{}{number:08}", self.key_prefix).into()
+    pub(crate) fn key(&self, key_index: u64) -> Bytes {
+        format!("{}{key_index:08}", self.key_prefix).into()
     }
 
     fn value(&self, random: &mut SplitMix64) -> Bytes {
-        let offset = random.below(BLOCK_EXTRA_BYTES as u64) as usize;
-        self.block.slice(offset..offset + self.value_bytes)
+        let offset = random.next_below(BLOCK_EXTRA_BYTES as u64) as usize;
+        self.random_block.slice(offset..offset + self.value_bytes)
     }
 }
 
 /// An operation that is ready to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
-    pub(crate) action: OperationKind,
+    pub(crate) kind: OperationKind,
     pub(crate) key: Bytes,
     /// Empty unless it is a put.
     pub(crate) value: Bytes,
@@ -109,30 +116,30 @@ pub(crate) struct Operation {
 #[derive(Debug, Clone)]
 pub(crate) struct OperationGenerator {
     spec: WorkloadSpec,
-    random: SplitMix64,
+    rng: SplitMix64,
 }
 
 impl OperationGenerator {
     pub(crate) fn new(spec: &WorkloadSpec, seed: u64, client: u64) -> OperationGenerator {
-        OperationGenerator { spec: spec.clone(), random: SplitMix64::new(seed, client) }
+        OperationGenerator { spec: spec.clone(), rng: SplitMix64::new(seed, client) }
     }
 
     pub(crate) fn next(&mut self) -> Operation {
-        let action = match self.spec.workload {
+        let operation_kind = match self.spec.workload {
             Workload::Put => OperationKind::Put,
             Workload::Get => OperationKind::Get,
             Workload::GetSerializable => OperationKind::GetSerializable,
-            Workload::Mixed if self.random.fraction() < self.spec.read_ratio => OperationKind::Get,
+            Workload::Mixed if self.rng.next_fraction() < self.spec.read_ratio => OperationKind::Get,
             Workload::Mixed => OperationKind::Put,
         };
-        let key = self.spec.key(self.random.below(self.spec.keys));
-        let value = if action == OperationKind::Put { self.spec.value(&mut self.random) } else { Bytes::new() };
-        Operation { action, key, value }
+        let key = self.spec.key(self.rng.next_below(self.spec.key_count));
+        let value = if operation_kind == OperationKind::Put { self.spec.value(&mut self.rng) } else { Bytes::new() };
+        Operation { kind: operation_kind, key, value }
     }
 
     /// Returns the put that populates the key with the given index.
-    pub(crate) fn fill_operation(&mut self, number: u64) -> Operation {
-        Operation { action: OperationKind::Put, key: self.spec.key(number), value: self.spec.value(&mut self.random) }
+    pub(crate) fn populate_operation(&mut self, key_index: u64) -> Operation {
+        Operation { kind: OperationKind::Put, key: self.spec.key(key_index), value: self.spec.value(&mut self.rng) }
     }
 }
 
@@ -144,8 +151,8 @@ pub(crate) struct SplitMix64 {
 
 impl SplitMix64 {
     pub(crate) fn new(seed: u64, stream: u64) -> SplitMix64 {
-        let mut mixed = SplitMix64 { state: seed };
-        let state = mixed.next() ^ stream.wrapping_mul(0xd134_2543_de82_ef95);
+        let mut seed_rng = SplitMix64 { state: seed };
+        let state = seed_rng.next() ^ stream.wrapping_mul(0xd134_2543_de82_ef95);
         SplitMix64 { state }
     }
 
@@ -158,12 +165,12 @@ impl SplitMix64 {
     }
 
     /// Returns a number in `0..bound`.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn next_below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
     /// Returns a number in `0.0..1.0`.
-    fn fraction(&mut self) -> f64 {
+    fn next_fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
@@ -187,20 +194,20 @@ mod tests {
 
     #[test]
     fn random_keys_cover_the_whole_key_space_evenly() {
-        let mut seen = std::collections::BTreeMap::<Bytes, u32>::new();
+        let mut counts_by_key = std::collections::BTreeMap::<Bytes, u32>::new();
         for operation in generate(Workload::Get, 0.0, 1, 0, 20_000) {
-            *seen.entry(operation.key).or_default() += 1;
+            *counts_by_key.entry(operation.key).or_default() += 1;
         }
-        assert_eq!(seen.len(), 100);
-        assert_eq!(seen.first_key_value().unwrap().0, "bench/00000000");
-        assert!(seen.values().all(|count| (120..280).contains(count)), "{seen:?}");
+        assert_eq!(counts_by_key.len(), 100);
+        assert_eq!(counts_by_key.first_key_value().unwrap().0, "bench/00000000");
+        assert!(counts_by_key.values().all(|count| (120..280).contains(count)), "{counts_by_key:?}");
     }
 
     #[test]
     fn mixed_workload_follows_read_ratio_and_only_puts_have_values() {
         let operations = generate(Workload::Mixed, 0.75, 3, 0, 20_000);
-        let reads = operations.iter().filter(|operation| operation.action == OperationKind::Get).count();
-        assert!((14_600..15_400).contains(&reads), "{reads}");
-        assert!(operations.iter().all(|operation| operation.value.len() == if operation.action == OperationKind::Put { 256 } else { 0 }));
+        let read_count = operations.iter().filter(|operation| operation.kind == OperationKind::Get).count();
+        assert!((14_600..15_400).contains(&read_count), "{read_count}");
+        assert!(operations.iter().all(|operation| operation.value.len() == if operation.kind == OperationKind::Put { 256 } else { 0 }));
     }
 }

@@ -18,7 +18,7 @@ use prost::Message;
 struct ServerCounters {
     puts: AtomicU64,
     gets: AtomicU64,
-    serializable: AtomicU64,
+    serializable_gets: AtomicU64,
     connections: AtomicU64,
 }
 
@@ -38,7 +38,7 @@ fn start_mock_server(behaviour: PutBehaviour) -> (u16, Arc<ServerCounters>) {
     listener.set_nonblocking(true).unwrap();
     let port = listener.local_addr().unwrap().port();
     let counters = Arc::new(ServerCounters::default());
-    let shared = counters.clone();
+    let server_counters = counters.clone();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -46,8 +46,8 @@ fn start_mock_server(behaviour: PutBehaviour) -> (u16, Arc<ServerCounters>) {
             loop {
                 let (socket, _) = listener.accept().await.unwrap();
                 socket.set_nodelay(true).unwrap();
-                shared.connections.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(serve_connection(socket, shared.clone(), behaviour));
+                server_counters.connections.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(serve_connection(socket, server_counters.clone(), behaviour));
             }
         });
     });
@@ -56,40 +56,40 @@ fn start_mock_server(behaviour: PutBehaviour) -> (u16, Arc<ServerCounters>) {
 
 async fn serve_connection(socket: tokio::net::TcpStream, counters: Arc<ServerCounters>, behaviour: PutBehaviour) {
     let Ok(mut connection) = h2::server::handshake(socket).await else { return };
-    while let Some(Ok((request, respond))) = connection.accept().await {
+    while let Some(Ok((request, responder))) = connection.accept().await {
         let is_put = request.uri().path().ends_with("/Put");
-        let number =
+        let request_number =
             if is_put { counters.puts.fetch_add(1, Ordering::Relaxed) + 1 } else { counters.gets.fetch_add(1, Ordering::Relaxed) + 1 };
         match behaviour {
-            PutBehaviour::DisconnectEveryHundredth if is_put && number.is_multiple_of(100) => return,
-            PutBehaviour::RejectEveryTenth if is_put && number.is_multiple_of(10) => reject(respond),
-            _ => drop(tokio::spawn(handle_request(request, respond, counters.clone()))),
+            PutBehaviour::DisconnectEveryHundredth if is_put && request_number.is_multiple_of(100) => return,
+            PutBehaviour::RejectEveryTenth if is_put && request_number.is_multiple_of(10) => reject(responder),
+            _ => drop(tokio::spawn(handle_request(request, responder, counters.clone()))),
         }
     }
 }
 
-fn reject(mut respond: SendResponse<Bytes>) {
+fn reject(mut responder: SendResponse<Bytes>) {
     let rejection = Response::builder().header("content-type", "application/grpc").header("grpc-status", "14").body(()).unwrap();
-    respond.send_response(rejection, true).unwrap();
+    responder.send_response(rejection, true).unwrap();
 }
 
-async fn handle_request(request: Request<h2::RecvStream>, mut respond: SendResponse<Bytes>, counters: Arc<ServerCounters>) {
+async fn handle_request(request: Request<h2::RecvStream>, mut responder: SendResponse<Bytes>, counters: Arc<ServerCounters>) {
     let is_put = request.uri().path() == "/etcdserverpb.KV/Put";
     let mut body = request.into_body();
-    let mut received = BytesMut::new();
+    let mut body_bytes = BytesMut::new();
     while let Some(chunk) = body.data().await {
         let Ok(chunk) = chunk else { return };
         drop(body.flow_control().release_capacity(chunk.len()));
-        received.extend_from_slice(&chunk);
+        body_bytes.extend_from_slice(&chunk);
     }
-    let message = received.split_off(5).freeze();
+    let message = body_bytes.split_off(5).freeze();
     let response = if is_put { handle_put(message) } else { handle_range(message, &counters) };
     let mut frame = BytesMut::new();
     frame.put_u8(0);
     frame.put_u32(response.len() as u32);
     frame.extend_from_slice(&response);
     let head = Response::builder().header("content-type", "application/grpc").body(()).unwrap();
-    let Ok(mut stream) = respond.send_response(head, false) else { return };
+    let Ok(mut stream) = responder.send_response(head, false) else { return };
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     drop(stream.send_data(frame.freeze(), false));
@@ -106,10 +106,10 @@ fn handle_put(message: Bytes) -> Vec<u8> {
 /// Only odd-numbered keys exist. Their values are large enough to span several frames.
 fn handle_range(message: Bytes, counters: &ServerCounters) -> Vec<u8> {
     let request = RangeRequest::decode(message).unwrap();
-    counters.serializable.fetch_add(u64::from(request.serializable), Ordering::Relaxed);
-    let odd = request.key.last().is_some_and(|digit| digit % 2 == 1);
-    let found = KeyValue { key: request.key, value: vec![7; 40_000].into(), ..KeyValue::default() };
-    RangeResponse { kvs: if odd { vec![found] } else { Vec::new() }, ..RangeResponse::default() }.encode_to_vec()
+    counters.serializable_gets.fetch_add(u64::from(request.serializable), Ordering::Relaxed);
+    let is_odd_key = request.key.last().is_some_and(|digit| digit % 2 == 1);
+    let key_value = KeyValue { key: request.key, value: vec![7; 40_000].into(), ..KeyValue::default() };
+    RangeResponse { kvs: if is_odd_key { vec![key_value] } else { Vec::new() }, ..RangeResponse::default() }.encode_to_vec()
 }
 
 #[derive(Parser)]
@@ -157,19 +157,19 @@ fn read_workload_populates_keys_and_counts_misses() {
     let (port, counters) = start_mock_server(PutBehaviour::AlwaysSucceed);
     let report = measure(port, "--clients 4 --operations 300 --keys 10 --workload get-serializable");
     assert_eq!(counters.puts.load(Ordering::Relaxed), 10);
-    assert_eq!(counters.serializable.load(Ordering::Relaxed), counters.gets.load(Ordering::Relaxed));
+    assert_eq!(counters.serializable_gets.load(Ordering::Relaxed), counters.gets.load(Ordering::Relaxed));
     assert!((60..240).contains(&report.missing), "{}", report.missing);
     assert!(report.errors.is_empty(), "{:?}", report.errors);
-    let strong = measure(port, "--clients 4 --operations 300 --workload mixed --read-ratio 0.5 --no-fill");
-    assert_eq!(strong.by_action.keys().collect::<Vec<_>>(), ["get", "put"]);
+    let mixed_report = measure(port, "--clients 4 --operations 300 --workload mixed --read-ratio 0.5 --no-fill");
+    assert_eq!(mixed_report.by_action.keys().collect::<Vec<_>>(), ["get", "put"]);
 }
 
 #[test]
 fn open_loop_accounts_for_every_scheduled_operation() {
     let (port, counters) = start_mock_server(PutBehaviour::AlwaysSucceed);
     let report = measure(port, "--clients 64 --rate 2000 --duration 200ms");
-    let sent = counters.puts.load(Ordering::Relaxed);
+    let sent_count = counters.puts.load(Ordering::Relaxed);
     // Operations are scheduled at 0, 0.5, … 199.5 ms. Some may still be unsent when the window closes.
-    assert!(sent <= 401, "{sent}");
-    assert_eq!(sent + report.unsent, report.latency.count, "every scheduled operation was either sent or counted as unsent");
+    assert!(sent_count <= 401, "{sent_count}");
+    assert_eq!(sent_count + report.unsent, report.latency.count, "every scheduled operation was either sent or counted as unsent");
 }

@@ -20,7 +20,7 @@
 //! reads untrusted files. It validates every number before use, visits no more pages than the file has, and reports the page in its errors.
 //! [`Trailer`] and [`HashingWriter`](trailer::HashingWriter) handle the SHA-256 that etcd appends to a snapshot.
 //!
-//! Not here: in-place updates, free pages, nested buckets (etcd has none), and the meaning of the buckets.
+//! Out of scope: in-place updates, free pages, nested buckets (etcd has none), and the meaning of the buckets.
 
 mod reader;
 pub mod trailer;

@@ -1,5 +1,4 @@
-//! The SHA-256 trailer that etcd appends to a snapshot. A copied database file has none, which shows in its size: a whole number of
-//! sectors.
+//! The SHA-256 trailer that etcd appends to a snapshot. A copied database file has no trailer, so its size is a whole number of sectors.
 
 use crate::BoltError;
 use sha2::{Digest, Sha256};
@@ -9,7 +8,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 pub const HASH_BYTES: usize = 32;
 /// A database is a whole number of sectors.
 const SECTOR_BYTES: u64 = 512;
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// Describes whether a file has a hash trailer, and where its database ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,12 +32,12 @@ impl Trailer {
             return Err(BoltError::HashMissing);
         }
         file.seek(SeekFrom::Start(0))?;
-        let (mut hash, mut remaining, mut buffer) = (Sha256::new(), self.database_bytes, vec![0; READ_BYTES]);
-        while remaining > 0 {
-            let chunk = &mut buffer[..usize::try_from(remaining).unwrap_or(READ_BYTES).min(READ_BYTES)];
+        let (mut hash, mut remaining_bytes, mut buffer) = (Sha256::new(), self.database_bytes, vec![0; READ_BUFFER_BYTES]);
+        while remaining_bytes > 0 {
+            let chunk = &mut buffer[..usize::try_from(remaining_bytes).unwrap_or(READ_BUFFER_BYTES).min(READ_BUFFER_BYTES)];
             file.read_exact(chunk)?;
             hash.update(&*chunk);
-            remaining -= chunk.len() as u64;
+            remaining_bytes -= chunk.len() as u64;
         }
         let mut trailer = [0; HASH_BYTES];
         file.read_exact(&mut trailer)?;
@@ -67,9 +66,9 @@ impl<W: Write> HashingWriter<W> {
 
 impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let count = self.out.write(bytes)?;
-        self.hash.update(&bytes[..count]);
-        Ok(count)
+        let written_bytes = self.out.write(bytes)?;
+        self.hash.update(&bytes[..written_bytes]);
+        Ok(written_bytes)
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -91,10 +90,10 @@ mod tests {
         let trailer = Trailer::from_file_size(file.len() as u64);
         assert_eq!(trailer, Trailer { database_bytes: 4096, has_hash: true });
         trailer.verify(&mut Cursor::new(&file)).unwrap();
-        for at in [0, 4095, 4096, 4127] {
-            let mut damaged = file.clone();
-            damaged[at] ^= 1;
-            assert!(matches!(trailer.verify(&mut Cursor::new(damaged)), Err(BoltError::HashMismatch)), "{at}");
+        for offset in [0, 4095, 4096, 4127] {
+            let mut damaged_file = file.clone();
+            damaged_file[offset] ^= 1;
+            assert!(matches!(trailer.verify(&mut Cursor::new(damaged_file)), Err(BoltError::HashMismatch)), "{offset}");
         }
         assert!(matches!(Trailer::from_file_size(4096).verify(&mut Cursor::new(&file)), Err(BoltError::HashMissing)));
         assert!(matches!(Trailer::from_file_size(8192 + 32).verify(&mut Cursor::new(&file)), Err(BoltError::Io(_))));

@@ -17,14 +17,14 @@ const CHILDREN_MIN: usize = 2;
 /// The contents of the meta pages, which are known only after a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    root: u64,
-    pages: u64,
+    root_page: u64,
+    page_count: u64,
 }
 
 impl Layout {
     /// The size of the file.
     pub fn bytes(self) -> u64 {
-        self.pages * PAGE_BYTES as u64
+        self.page_count * PAGE_BYTES as u64
     }
 }
 
@@ -51,9 +51,9 @@ impl<W: Write> Writer<W> {
     pub fn new(mut out: W, layout: Layout) -> Result<Self, BoltError> {
         out.write_all(&encode_meta(0, 1, layout))?;
         out.write_all(&encode_meta(1, 0, layout))?;
-        let mut free = encode_header(2, FREE_LIST_PAGE, 0, 0).to_vec();
-        free.resize(PAGE_BYTES, 0);
-        out.write_all(&free)?;
+        let mut free_list_page = encode_header(2, FREE_LIST_PAGE, 0, 0).to_vec();
+        free_list_page.resize(PAGE_BYTES, 0);
+        out.write_all(&free_list_page)?;
         Ok(Self { out, next_page: RESERVED_PAGES, layout: Some(layout), buckets: BTreeMap::new() })
     }
 
@@ -68,25 +68,25 @@ impl<W: Write> Writer<W> {
         for (name, bucket) in std::mem::take(&mut self.buckets) {
             tree.put(&mut self, BUCKET_FLAG, &name, &bucket)?;
         }
-        let root = tree.finish(&mut self)?;
-        let layout = Layout { root, pages: self.next_page };
-        if self.layout.is_some_and(|measured| measured != layout) {
+        let root_page = tree.finish(&mut self)?;
+        let layout = Layout { root_page, page_count: self.next_page };
+        if self.layout.is_some_and(|measured_layout| measured_layout != layout) {
             return Err(BoltError::InvalidInput("the contents differ from the dry run"));
         }
         Ok((layout, self.out))
     }
 
     /// Writes a page with any overflow pages, and returns its number.
-    fn write_page(&mut self, kind: u16, count: usize, contents: &[&[u8]]) -> Result<u64, BoltError> {
-        let bytes = PAGE_HEADER_BYTES + contents.iter().map(|part| part.len()).sum::<usize>();
-        let pages = bytes.div_ceil(PAGE_BYTES);
+    fn write_page(&mut self, kind: u16, element_count: usize, contents: &[&[u8]]) -> Result<u64, BoltError> {
+        let bytes = PAGE_HEADER_BYTES + contents.iter().map(|section| section.len()).sum::<usize>();
+        let page_count = bytes.div_ceil(PAGE_BYTES);
         let number = self.next_page;
-        let count = u16::try_from(count).map_err(|_| BoltError::InvalidInput("a page has too many elements"))?;
-        self.next_page += pages as u64;
-        let mut page = Vec::with_capacity(pages * PAGE_BYTES);
-        page.extend_from_slice(&encode_header(number, kind, count, pages as u32 - 1));
-        contents.iter().for_each(|part| page.extend_from_slice(part));
-        page.resize(pages * PAGE_BYTES, 0);
+        let element_count = u16::try_from(element_count).map_err(|_| BoltError::InvalidInput("a page has too many elements"))?;
+        self.next_page += page_count as u64;
+        let mut page = Vec::with_capacity(page_count * PAGE_BYTES);
+        page.extend_from_slice(&encode_header(number, kind, element_count, page_count as u32 - 1));
+        contents.iter().for_each(|section| page.extend_from_slice(section));
+        page.resize(page_count * PAGE_BYTES, 0);
         self.out.write_all(&page)?;
         Ok(number)
     }
@@ -104,13 +104,13 @@ pub struct BucketWriter<'w, W: Write> {
 impl<W: Write> BucketWriter<'_, W> {
     /// Adds an entry. Its key must be above all previous keys.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
-        if self.last_key.as_ref().is_some_and(|last| &last[..] >= key) {
+        if self.last_key.as_ref().is_some_and(|last_key| &last_key[..] >= key) {
             return Err(BoltError::InvalidInput("the keys are not in order"));
         }
         self.tree.put(self.writer, 0, key, value)?;
-        let last = self.last_key.get_or_insert_default();
-        last.clear();
-        last.extend_from_slice(key);
+        let last_key = self.last_key.get_or_insert_default();
+        last_key.clear();
+        last_key.extend_from_slice(key);
         Ok(())
     }
 
@@ -118,8 +118,8 @@ impl<W: Write> BucketWriter<'_, W> {
     pub fn finish(mut self) -> Result<(), BoltError> {
         let mut bucket = vec![0; BUCKET_HEADER_BYTES];
         if self.tree.fits_inline() {
-            bucket.extend_from_slice(&encode_header(0, LEAF_PAGE, self.tree.leaf.count() as u16, 0));
-            self.tree.leaf.contents().iter().for_each(|part| bucket.extend_from_slice(part));
+            bucket.extend_from_slice(&encode_header(0, LEAF_PAGE, self.tree.leaf.element_count() as u16, 0));
+            self.tree.leaf.contents().iter().for_each(|section| bucket.extend_from_slice(section));
         } else {
             let root = self.tree.finish(self.writer)?;
             bucket[..8].copy_from_slice(&root.to_le_bytes());
@@ -135,7 +135,7 @@ impl<W: Write> BucketWriter<'_, W> {
 #[derive(Debug, Default)]
 struct TreeBuilder {
     leaf: Leaf,
-    leaves: usize,
+    leaf_count: usize,
     /// The open branch of each level, lowest first.
     branches: Vec<Branch>,
 }
@@ -148,7 +148,7 @@ impl TreeBuilder {
         if value.len() > VALUE_BYTES_MAX {
             return Err(BoltError::InvalidInput("a value is too long"));
         }
-        if self.leaf.count() > 0 && self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len() > PAGE_BYTES {
+        if self.leaf.element_count() > 0 && self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len() > PAGE_BYTES {
             self.write_leaf(writer)?;
         }
         self.leaf.put(flags, key, value);
@@ -157,14 +157,14 @@ impl TreeBuilder {
 
     /// Whether the tree is a single leaf that can be stored inline.
     fn fits_inline(&self) -> bool {
-        self.leaves == 0 && self.leaf.bytes() <= INLINE_BYTES_MAX
+        self.leaf_count == 0 && self.leaf.bytes() <= INLINE_BYTES_MAX
     }
 
     fn write_leaf<W: Write>(&mut self, writer: &mut Writer<W>) -> Result<u64, BoltError> {
         let leaf = std::mem::take(&mut self.leaf);
-        let parts = leaf.contents();
-        let number = writer.write_page(LEAF_PAGE, leaf.count(), &[&parts[0], &parts[1]])?;
-        self.leaves += 1;
+        let sections = leaf.contents();
+        let number = writer.write_page(LEAF_PAGE, leaf.element_count(), &[&sections[0], &sections[1]])?;
+        self.leaf_count += 1;
         self.add_child(writer, 0, leaf.first_key, number)?;
         Ok(number)
     }
@@ -176,18 +176,18 @@ impl TreeBuilder {
         }
         let branch = &mut self.branches[level];
         branch.children.push((first_key, page));
-        let per_page = branch.children_per_page();
-        if branch.children.len() < per_page + CHILDREN_MIN {
+        let children_per_page = branch.children_per_page();
+        if branch.children.len() < children_per_page + CHILDREN_MIN {
             return Ok(());
         }
-        self.write_branch(writer, level, per_page).map(drop)
+        self.write_branch(writer, level, children_per_page).map(drop)
     }
 
     fn write_branch<W: Write>(&mut self, writer: &mut Writer<W>, level: usize, count: usize) -> Result<u64, BoltError> {
         let branch = &mut self.branches[level];
         let rest = branch.children.split_off(count);
         let children = std::mem::replace(&mut branch.children, rest);
-        branch.pages_written += 1;
+        branch.written_page_count += 1;
         let (mut elements, mut keys) = (Vec::with_capacity(children.len() * ELEMENT_BYTES), Vec::new());
         for (i, (key, page)) in children.iter().enumerate() {
             let offset = (children.len() - i) * ELEMENT_BYTES + keys.len();
@@ -204,23 +204,23 @@ impl TreeBuilder {
 
     /// Writes the remaining pages, and returns the root's page number.
     fn finish<W: Write>(&mut self, writer: &mut Writer<W>) -> Result<u64, BoltError> {
-        if self.leaves == 0 || self.leaf.count() > 0 {
+        if self.leaf_count == 0 || self.leaf.element_count() > 0 {
             self.write_leaf(writer)?;
         }
         let mut level = 0;
         loop {
-            let Branch { children, pages_written } = &self.branches[level];
-            if let ([(_, only)], 0) = (&children[..], pages_written) {
-                return Ok(*only);
+            let Branch { children, written_page_count } = &self.branches[level];
+            if let ([(_, only_child)], 0) = (&children[..], written_page_count) {
+                return Ok(*only_child);
             }
             // Split evenly if one page is not enough and both halves get enough children.
-            let (count, per_page) = (children.len(), self.branches[level].children_per_page());
-            if count > per_page && count >= 2 * CHILDREN_MIN {
+            let (count, children_per_page) = (children.len(), self.branches[level].children_per_page());
+            if count > children_per_page && count >= 2 * CHILDREN_MIN {
                 self.write_branch(writer, level, count / 2)?;
             }
-            let rest = self.branches[level].children.len();
-            if rest > 0 {
-                self.write_branch(writer, level, rest)?;
+            let remaining_count = self.branches[level].children.len();
+            if remaining_count > 0 {
+                self.write_branch(writer, level, remaining_count)?;
             }
             level += 1;
         }
@@ -236,7 +236,7 @@ struct Leaf {
 }
 
 impl Leaf {
-    fn count(&self) -> usize {
+    fn element_count(&self) -> usize {
         self.elements.len()
     }
 
@@ -256,12 +256,12 @@ impl Leaf {
     /// The encoded elements, and the keys and values that follow them.
     fn contents(&self) -> [Vec<u8>; 2] {
         let (mut elements, mut data_offset) = (Vec::with_capacity(self.elements.len() * ELEMENT_BYTES), 0);
-        for (i, &(flags, key, value)) in self.elements.iter().enumerate() {
+        for (i, &(flags, key_bytes, value_bytes)) in self.elements.iter().enumerate() {
             let offset = ((self.elements.len() - i) * ELEMENT_BYTES) as u32 + data_offset;
-            for number in [flags, offset, key, value] {
+            for number in [flags, offset, key_bytes, value_bytes] {
                 elements.extend_from_slice(&number.to_le_bytes());
             }
-            data_offset += key + value;
+            data_offset += key_bytes + value_bytes;
         }
         [elements, self.data.clone()]
     }
@@ -271,18 +271,18 @@ impl Leaf {
 #[derive(Debug, Default)]
 struct Branch {
     children: Vec<(Vec<u8>, u64)>,
-    pages_written: usize,
+    written_page_count: usize,
 }
 
 impl Branch {
     /// How many of the children fit into one page, but at least `CHILDREN_MIN`.
     fn children_per_page(&self) -> usize {
         let mut bytes = PAGE_HEADER_BYTES;
-        let fits = |(key, _): &&(Vec<u8>, u64)| {
+        let fits_in_page = |(key, _): &&(Vec<u8>, u64)| {
             bytes += ELEMENT_BYTES + key.len();
             bytes <= PAGE_BYTES
         };
-        self.children.iter().take_while(fits).count().max(CHILDREN_MIN)
+        self.children.iter().take_while(fits_in_page).count().max(CHILDREN_MIN)
     }
 }
 
@@ -300,7 +300,7 @@ fn encode_meta(number: u64, transaction: u64, layout: Layout) -> Vec<u8> {
     for word in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
         page.extend_from_slice(&word.to_le_bytes());
     }
-    for number in [layout.root, 0, 2, layout.pages, transaction] {
+    for number in [layout.root_page, 0, 2, layout.page_count, transaction] {
         page.extend_from_slice(&number.to_le_bytes());
     }
     let checksum = fnv1a(&page[PAGE_HEADER_BYTES..]);

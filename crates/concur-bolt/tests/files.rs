@@ -31,8 +31,8 @@ fn read(file: &[u8]) -> Result<Buckets, BoltError> {
     let mut buckets = Buckets::new();
     for name in reader.buckets()? {
         let Some(entries) = reader.bucket(&name)? else { continue };
-        let pair = |entry: Result<(Bytes, Bytes), BoltError>| entry.map(|(key, value)| (key.to_vec(), value.to_vec()));
-        buckets.insert(name.to_vec(), entries.map(pair).collect::<Result<_, _>>()?);
+        let to_pair = |entry: Result<(Bytes, Bytes), BoltError>| entry.map(|(key, value)| (key.to_vec(), value.to_vec()));
+        buckets.insert(name.to_vec(), entries.map(to_pair).collect::<Result<_, _>>()?);
     }
     Ok(buckets)
 }
@@ -55,8 +55,8 @@ fn random_buckets(seed: u64) -> Buckets {
         let entry = |rng: &mut Lcg, i: u64| {
             let mut key = i.to_be_bytes().to_vec();
             key.resize(8 + rng.below(key_bytes) as usize, 7);
-            let large = rng.below(200) == 0;
-            (key, vec![i as u8; if large { 20_000 } else { rng.below(value_bytes) as usize }])
+            let is_large = rng.below(200) == 0;
+            (key, vec![i as u8; if is_large { 20_000 } else { rng.below(value_bytes) as usize }])
         };
         buckets.insert(vec![b'a' + name as u8], (0..entries).map(|i| entry(&mut rng, i)).collect());
     }
@@ -87,12 +87,13 @@ fn no_branch_has_a_single_child() {
         for entries in [entries, entries + 1, entries + 2] {
             let buckets = Buckets::from([(b"b".to_vec(), (0..entries).map(|i| (key(i), vec![1; 30])).collect())]);
             let file = encode_file(&buckets);
-            let mut at = 0;
-            while at < file.len() {
-                let field =
-                    |from: usize, bytes: usize| file[at + from..at + from + bytes].iter().rev().fold(0, |n, &b| n << 8 | u64::from(b));
-                assert!(field(8, 2) != 1 || field(10, 2) >= 2, "a branch with {} at {at}", field(10, 2));
-                at += PAGE_BYTES * (1 + field(12, 4) as usize);
+            let mut offset = 0;
+            while offset < file.len() {
+                let field = |from: usize, bytes: usize| {
+                    file[offset + from..offset + from + bytes].iter().rev().fold(0, |n, &b| n << 8 | u64::from(b))
+                };
+                assert!(field(8, 2) != 1 || field(10, 2) >= 2, "the branch at offset {offset} has only {} children", field(10, 2));
+                offset += PAGE_BYTES * (1 + field(12, 4) as usize);
             }
             assert_eq!(read(&file).unwrap(), buckets);
         }
@@ -109,9 +110,9 @@ fn invalid_input_is_rejected() {
     let mut bucket = writer.bucket(b"b");
     assert!(bucket.put(b"", b"").is_err());
     assert!(bucket.put(&[0; 40_000], b"").is_err());
-    let other = Buckets::from([(b"b".to_vec(), BTreeMap::new())]);
+    let other_buckets = Buckets::from([(b"b".to_vec(), BTreeMap::new())]);
     let (layout, _) = write_buckets(Writer::measure(), &random_buckets(3)).unwrap();
-    assert!(write_buckets(Writer::new(Vec::new(), layout).unwrap(), &other).is_err(), "the contents differ from the dry run");
+    assert!(write_buckets(Writer::new(Vec::new(), layout).unwrap(), &other_buckets).is_err(), "the contents differ from the dry run");
 }
 
 /// With flipped bits, overwritten fields or truncation, reading must terminate, with or without an error.
@@ -120,27 +121,27 @@ fn corruption_is_rejected_or_harmless() {
     let mut rng = Lcg(5);
     let file = encode_file(&random_buckets(8));
     assert!((20..200).contains(&(file.len() / PAGE_BYTES)), "{} pages", file.len() / PAGE_BYTES);
-    let (mut rejected, mut rounds) = (0, 0);
+    let (mut rejected_count, mut round_count) = (0, 0);
     for round in 0..500 {
-        let mut damaged = file.clone();
+        let mut damaged_file = file.clone();
         for _ in 0..=rng.below(3) {
             // Mostly corrupt the start of a page, where the header fields are.
             let page = rng.below((file.len() / PAGE_BYTES) as u64) as usize;
-            let at = page * PAGE_BYTES + rng.below(if round % 4 == 0 { PAGE_BYTES as u64 } else { 128 }) as usize;
+            let offset = page * PAGE_BYTES + rng.below(if round % 4 == 0 { PAGE_BYTES as u64 } else { 128 }) as usize;
             match rng.below(4) {
-                0 => damaged[at] ^= 1 << rng.below(8),
-                1 => damaged[at..(at + 8).min(file.len())].fill(0xff),
-                2 => damaged[at] = rng.below(256) as u8,
-                _ => damaged[at..(at + 4).min(file.len())].fill(0),
+                0 => damaged_file[offset] ^= 1 << rng.below(8),
+                1 => damaged_file[offset..(offset + 8).min(file.len())].fill(0xff),
+                2 => damaged_file[offset] = rng.below(256) as u8,
+                _ => damaged_file[offset..(offset + 4).min(file.len())].fill(0),
             }
         }
         if round % 16 == 0 {
-            damaged.truncate(rng.below(file.len() as u64) as usize);
+            damaged_file.truncate(rng.below(file.len() as u64) as usize);
         }
-        rounds += 1;
-        rejected += u32::from(read(&damaged).is_err());
+        round_count += 1;
+        rejected_count += u32::from(read(&damaged_file).is_err());
     }
-    assert!(rejected > rounds / 4, "{rejected} of {rounds} rejected");
+    assert!(rejected_count > round_count / 4, "{rejected_count} of {round_count} rejected");
 }
 
 #[test]
@@ -151,10 +152,10 @@ fn cyclic_tree_terminates() {
     let branches: Vec<usize> = (3..file.len() / PAGE_BYTES).filter(|&page| kind(page) == 1).collect();
     assert!(branches.len() > 2);
     for (&from, &to) in branches.iter().flat_map(|from| branches.iter().map(move |to| (from, to))) {
-        let mut damaged = file.clone();
-        let at = from * PAGE_BYTES + 16 + 8;
-        damaged[at..at + 8].copy_from_slice(&(to as u64).to_le_bytes());
-        if let Ok(buckets) = read(&damaged) {
+        let mut damaged_file = file.clone();
+        let offset = from * PAGE_BYTES + 16 + 8;
+        damaged_file[offset..offset + 8].copy_from_slice(&(to as u64).to_le_bytes());
+        if let Ok(buckets) = read(&damaged_file) {
             assert!(buckets[&b"b"[..]].len() <= 20_000);
         }
     }
@@ -176,13 +177,13 @@ fn invalid_lengths_do_not_allocate() {
 #[test]
 fn one_valid_meta_page_is_enough() {
     let buckets = random_buckets(4);
-    let intact = encode_file(&buckets);
+    let intact_file = encode_file(&buckets);
     for page in [0, 1] {
-        let mut file = intact.clone();
+        let mut file = intact_file.clone();
         file[page * PAGE_BYTES + 40] ^= 1;
         assert_eq!(read(&file).unwrap(), buckets);
     }
-    let mut file = intact;
+    let mut file = intact_file;
     file[40] ^= 1;
     file[PAGE_BYTES + 40] ^= 1;
     assert!(matches!(read(&file), Err(BoltError::NotDatabase)));

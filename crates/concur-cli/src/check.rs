@@ -1,10 +1,10 @@
-//! `concur check`: runs a simulator sweep and prints its report.
+//! `concur check`: runs a *sweep*, one simulation for each seed in a range, and prints its report.
 
 mod latency;
 mod replay;
 pub(crate) mod topology;
 
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::serve::parse_strategy;
 use clap::{Args, ValueEnum};
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 /// Each seed is one run of 3 to 7 replicas with clients and faults. The exit code is 0 if all runs pass, 1 if a checker found a violation
 /// (the replay command is printed) or the sweep missed a coverage goal, and 2 if a checker ran out of budget.
 #[derive(Debug, Args)]
-pub(crate) struct Check {
+pub(crate) struct CheckArgs {
     /// Strategy to test (see `concur strategies`) [default: the default strategy]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -71,11 +71,11 @@ enum Order {
     PerKey,
 }
 
-impl Check {
-    pub(crate) fn run(self) -> Outcome {
+impl CheckArgs {
+    pub(crate) fn run(self) -> CliResult {
         if self.latency {
-            let selected = self.strategy.is_some().then(|| self.strategy()).transpose()?;
-            let strategies = selected.map_or_else(|| concur::registry().to_vec(), |strategy| vec![strategy]);
+            let selected_strategy = self.strategy.is_some().then(|| self.strategy()).transpose()?;
+            let strategies = selected_strategy.map_or_else(|| concur::registry().to_vec(), |strategy| vec![strategy]);
             return latency::run(&strategies, self.topology.as_deref(), &self.regions, &self.output);
         }
         if let Some(seed) = self.seed
@@ -83,15 +83,15 @@ impl Check {
         {
             let suggestion = format!("--first {seed} --seeds {}", self.seeds);
             let message = format!("--seed cannot be used with --seeds; to start a sweep at seed {seed}, use `{suggestion}`");
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
-        let options = self.options()?;
+        let options = self.simulation_options()?;
         if let (Some(file), Some(seed)) = (&self.replay, self.seed) {
-            replay::write(&options, seed, file)?;
+            replay::write_replay(&options, seed, file)?;
         }
         let report = match self.seed {
             Some(seed) => Report::of_seed(&options, seed),
-            None => self.sweep(options),
+            None => self.run_sweep(options),
         };
         self.output.print(&report_json(&report), |_| report.text.clone())?;
         crate::exit::from_exit_code(report.exit_code.into())
@@ -101,24 +101,24 @@ impl Check {
         Ok(parse_strategy(self.strategy.as_deref())?.0)
     }
 
-    fn options(&self) -> Result<Options, Failure> {
-        let invalid = |message| Failure::new(Exit::Invalid, message);
+    fn simulation_options(&self) -> Result<Options, Failure> {
+        let invalid_input = |message| Failure::new(ExitStatus::InvalidInput, message);
         let mut options = Options::new(self.strategy()?);
         options.replicas = self.replicas.map(usize::from);
         options.groups = self.groups.into();
         options.ordering = match self.order {
-            Some(Order::Total) => Options::ordering_named("total"),
-            Some(Order::PerKey) => Options::ordering_named("per-key"),
+            Some(Order::Total) => Options::parse_ordering("total"),
+            Some(Order::PerKey) => Options::parse_ordering("per-key"),
             None => None,
         };
-        options.faults = Fault::parse(&self.faults).map_err(|word| {
+        options.faults = Fault::parse(&self.faults).map_err(|name| {
             let names: Vec<&str> = Fault::ALL.iter().map(|fault| fault.name()).collect();
-            invalid(format!("unknown fault `{word}`: expected a fault group or one of {}", names.join(", ")))
+            invalid_input(format!("unknown fault `{name}`: expected a fault group or one of {}", names.join(", ")))
         })?;
         Ok(options)
     }
 
-    fn sweep(&self, options: Options) -> Report {
+    fn run_sweep(&self, options: Options) -> Report {
         let mut sweep = SweepConfig::new(options, self.first, self.seeds);
         if let Some(threads) = self.threads {
             sweep.threads = threads.into();
@@ -148,9 +148,9 @@ fn is_on_command_line(flag: &str) -> bool {
 fn print_progress(progress: Progress) {
     let Progress { done, seeds, failures, took } = progress;
     let rate = done as f64 / took.as_secs_f64().max(1e-3);
-    let remaining = if done == 0 { String::from("?") } else { format!("{:.0} s", (seeds - done.min(seeds)) as f64 / rate.max(1e-3)) };
-    let failed = if failures == 0 { String::new() } else { format!(" · {failures} failed") };
-    drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of {seeds} seeds · {rate:.0}/s · {remaining} left{failed}"));
+    let remaining_time = if done == 0 { String::from("?") } else { format!("{:.0} s", (seeds - done.min(seeds)) as f64 / rate.max(1e-3)) };
+    let failure_note = if failures == 0 { String::new() } else { format!(" · {failures} failed") };
+    drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of {seeds} seeds · {rate:.0}/s · {remaining_time} left{failure_note}"));
 }
 
 fn report_json(report: &Report) -> Value {

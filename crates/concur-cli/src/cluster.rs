@@ -1,7 +1,7 @@
 //! `concur members` and `concur status`: the membership, and the status of each member.
 
 use crate::connection::{ConnectArgs, Connection, block_on, client};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// List the members with their roles, lag and addresses
 #[derive(Debug, Args)]
-pub(crate) struct Members {
+pub(crate) struct MembersArgs {
     /// Namespace to list [default: default]
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "default", hide_default_value = true, value_name = "NAME")]
     namespace: String,
@@ -38,38 +38,38 @@ struct MemberRow {
     client: String,
 }
 
-impl Members {
-    pub(crate) fn run(self) -> Outcome {
+impl MembersArgs {
+    pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let connection = self.connect_args.connect().await?;
-            let status = native_status(&connection).await;
+            let status = fetch_native_status(&connection).await;
             let group = status.as_ref().and_then(|status| status.groups.iter().find(|group| group.namespace == self.namespace));
             let rows = match (group, &status) {
-                (Some(group), _) => native_member_rows(group, &connection.members().await.unwrap_or_default()),
+                (Some(group), _) => native_member_rows(group, &connection.list_members().await.unwrap_or_default()),
                 (None, Some(status)) if self.namespace != "default" => {
                     let message = format!(
                         "{} has no namespace `{}`: use --endpoints to connect to a member that has it",
                         status.name, self.namespace
                     );
-                    return Err(Failure::new(Exit::Invalid, message));
+                    return Err(Failure::new(ExitStatus::InvalidInput, message));
                 }
-                (None, _) => connection.members().await?.iter().map(MemberRow::from_etcd).collect(),
+                (None, _) => connection.list_members().await?.iter().map(MemberRow::from_etcd).collect(),
             };
-            self.output.print(&Value::Array(rows.iter().map(MemberRow::to_json).collect()), |wide| {
+            self.output.print(&Value::Array(rows.iter().map(MemberRow::to_json).collect()), |is_wide| {
                 let change = group.map(|group| group.change.as_str()).filter(|change| !change.is_empty());
-                members_text(&rows, wide) + &change.map(|change| format!("\nin progress: {change}\n")).unwrap_or_default()
+                members_text(&rows, is_wide) + &change.map(|change| format!("\nin progress: {change}\n")).unwrap_or_default()
             })
         })
     }
 }
 
 /// Lists a group's members. Client addresses missing from the configuration are taken from the etcd API's member list.
-fn native_member_rows(group: &GroupStatus, others: &[pb::Member]) -> Vec<MemberRow> {
-    let rows = |member: &MemberStatus| {
-        let other = others.iter().find(|other| other.id == member.node).map(MemberRow::from_etcd).unwrap_or_default();
+fn native_member_rows(group: &GroupStatus, etcd_members: &[pb::Member]) -> Vec<MemberRow> {
+    let to_row = |member: &MemberStatus| {
+        let etcd_row = etcd_members.iter().find(|etcd_row| etcd_row.id == member.node).map(MemberRow::from_etcd).unwrap_or_default();
         MemberRow {
             id: member.node,
-            name: if member.name == member.peer && !other.name.is_empty() { other.name } else { member.name.clone() },
+            name: if member.name == member.peer && !etcd_row.name.is_empty() { etcd_row.name } else { member.name.clone() },
             role: member.role.clone(),
             weight: Some(member.weight),
             epoch: member.heard.then_some(member.epoch),
@@ -77,21 +77,21 @@ fn native_member_rows(group: &GroupStatus, others: &[pb::Member]) -> Vec<MemberR
             is_connected: Some(member.heard),
             region: member.region.clone(),
             peer: member.peer.clone(),
-            client: if other.client.is_empty() { member.client.clone() } else { other.client },
+            client: if etcd_row.client.is_empty() { member.client.clone() } else { etcd_row.client },
         }
     };
-    group.members.iter().map(rows).collect()
+    group.members.iter().map(to_row).collect()
 }
 
 impl MemberRow {
     fn from_etcd(member: &pb::Member) -> Self {
-        let addresses = |urls: &[String]| urls.iter().map(|url| concur_tls::address(url)).collect::<Vec<_>>().join(",");
+        let join_addresses = |urls: &[String]| urls.iter().map(|url| concur_tls::address(url)).collect::<Vec<_>>().join(",");
         Self {
             id: member.id,
             name: member.name.clone(),
-            role: role(member).into(),
-            peer: addresses(&member.peer_ur_ls),
-            client: addresses(&member.client_ur_ls),
+            role: role_name(member).into(),
+            peer: join_addresses(&member.peer_ur_ls),
+            client: join_addresses(&member.client_ur_ls),
             ..Self::default()
         }
     }
@@ -112,18 +112,18 @@ impl MemberRow {
     }
 
     /// Formats the lag, or the reason that it is unknown.
-    fn lag(&self) -> String {
+    fn format_lag(&self) -> String {
         match (self.is_connected, self.lag) {
-            (Some(false), _) => "not heard".into(),
+            (Some(false), _) => "no contact".into(),
             (_, Some(lag)) => lag.to_string(),
             (_, None) => "-".into(),
         }
     }
 }
 
-fn members_text(rows: &[MemberRow], wide: bool) -> String {
+fn members_text(rows: &[MemberRow], is_wide: bool) -> String {
     let mut headers = vec!["NAME", "ID", "ROLE", "EPOCH", "LAG", "PEER", "CLIENT"];
-    if wide {
+    if is_wide {
         headers.extend(["WEIGHT", "REGION"]);
     }
     let mut table = Table::new(&headers);
@@ -131,22 +131,22 @@ fn members_text(rows: &[MemberRow], wide: bool) -> String {
     for member in rows {
         let MemberRow { name, id, role, peer, client, region, .. } = member;
         let mut cells =
-            vec![name.clone(), format!("{id:x}"), role.clone(), number(member.epoch), member.lag(), peer.clone(), client.clone()];
-        if wide {
+            vec![name.clone(), format!("{id:x}"), role.clone(), number(member.epoch), member.format_lag(), peer.clone(), client.clone()];
+        if is_wide {
             cells.extend([number(member.weight), region.clone()]);
         }
-        table.row(cells);
+        table.add_row(cells);
     }
-    table.text()
+    table.render()
 }
 
-fn role(member: &pb::Member) -> &'static str {
+fn role_name(member: &pb::Member) -> &'static str {
     if member.is_learner { "observer" } else { "voter" }
 }
 
 /// Show the status of each member: role, epoch, lag, disk usage and alarms
 #[derive(Debug, Args)]
-pub(crate) struct Status {
+pub(crate) struct StatusArgs {
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -158,7 +158,7 @@ struct MemberReport {
     member: pb::Member,
     endpoint: String,
     /// The etcd API's status response, or the error.
-    status: Result<pb::StatusResponse, String>,
+    etcd_status: Result<pb::StatusResponse, String>,
     /// The status of the member's groups, if it serves the native API.
     native_status: Option<StatusReply>,
     /// The problems in the member's namespaces.
@@ -168,23 +168,23 @@ struct MemberReport {
 /// The maximum timeout for one member's status request.
 pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Status {
-    pub(crate) fn run(self) -> Outcome {
+impl StatusArgs {
+    pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let mut members = self.connect_args.connect().await?.members().await?;
+            let mut members = self.connect_args.connect().await?.list_members().await?;
             fill_missing_addresses(&self.connect_args, &mut members).await;
-            let (mut tasks, ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
+            let (mut tasks, member_ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
             for member in members {
-                tasks.push(tokio::spawn(fetch_report(self.connect_args.clone(), member, ids.clone())));
+                tasks.push(tokio::spawn(fetch_report(self.connect_args.clone(), member, member_ids.clone())));
             }
             let mut reports = Vec::new();
             for report in tasks {
-                reports.push(report.await.map_err(|error| Failure::new(Exit::Failure, error.to_string()))?);
+                reports.push(report.await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?);
             }
-            self.output.print(&Value::Array(reports.iter().map(|report| report.to_json(&reports)).collect()), |wide| {
-                status_text(&reports, wide)
+            self.output.print(&Value::Array(reports.iter().map(|report| report.to_json(&reports)).collect()), |is_wide| {
+                status_text(&reports, is_wide)
             })?;
-            health_outcome(&reports)
+            check_health(&reports)
         })
     }
 }
@@ -199,112 +199,113 @@ async fn fill_missing_addresses(connect_args: &ConnectArgs, members: &mut [pb::M
             continue;
         }
         let Ok(connection) = connect_args.connect_to(&endpoint).await else { continue };
-        let id = status(&connection).await.ok().and_then(|status| status.header).map(|header| header.member_id);
+        let id = fetch_etcd_status(&connection).await.ok().and_then(|status| status.header).map(|header| header.member_id);
         if let Some(member) = members.iter_mut().find(|member| Some(member.id) == id) {
             member.client_ur_ls = vec![endpoint];
         }
     }
 }
 
-async fn fetch_report(mut connect_args: ConnectArgs, member: pb::Member, ids: Vec<u64>) -> MemberReport {
+async fn fetch_report(mut connect_args: ConnectArgs, member: pb::Member, member_ids: Vec<u64>) -> MemberReport {
     connect_args.timeout = connect_args.timeout.min(MEMBER_STATUS_TIMEOUT);
     let endpoint = member.client_ur_ls.first().map(|url| concur_tls::address(url)).unwrap_or_default();
-    let (status, native) = match connect_args.connect_to(&endpoint).await {
+    let (etcd_status, native) = match connect_args.connect_to(&endpoint).await {
         _ if endpoint.is_empty() => (Err("its client address is not known yet: pass it in --endpoints".into()), None),
-        Ok(connection) => (status(&connection).await, native_status(&connection).await),
+        Ok(connection) => (fetch_etcd_status(&connection).await, fetch_native_status(&connection).await),
         Err(failure) => (Err(failure.into_message()), None),
     };
     let mut namespace_errors: Vec<_> =
-        native.iter().flat_map(|native| &native.groups).flat_map(|group| namespace_errors(group, &ids)).collect();
-    // The etcd API has reported these already.
-    let reported = status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
-    reported.for_each(|(_, alarm)| namespace_errors.retain(|error| *error != format!("{alarm} in namespace default")));
-    MemberReport { member, endpoint, status, native_status: native, namespace_errors }
+        native.iter().flat_map(|native| &native.groups).flat_map(|group| namespace_errors(group, &member_ids)).collect();
+    // The etcd API has already reported the alarms of the default namespace.
+    let etcd_alarms = etcd_status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
+    etcd_alarms.for_each(|(_, alarm)| namespace_errors.retain(|error| *error != format!("{alarm} in namespace default")));
+    MemberReport { member, endpoint, etcd_status, native_status: native, namespace_errors }
 }
 
 /// Returns a namespace's alarms, and its unreachable voters that have no row of their own.
-fn namespace_errors(group: &GroupStatus, rows: &[u64]) -> Vec<String> {
+fn namespace_errors(group: &GroupStatus, listed_member_ids: &[u64]) -> Vec<String> {
     let namespace = &group.namespace;
-    let is_unreachable = |member: &&MemberStatus| member.role == "voter" && !member.heard && !rows.contains(&member.node);
-    let unreachable = group.members.iter().filter(|member| group.role == "voter" && is_unreachable(member));
-    let unreachable = unreachable.map(|member| format!("voter {} of namespace {namespace} is unreachable", member.name));
-    group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(unreachable).collect()
+    let is_unreachable = |member: &&MemberStatus| member.role == "voter" && !member.heard && !listed_member_ids.contains(&member.node);
+    let unreachable_voters = group.members.iter().filter(|member| group.role == "voter" && is_unreachable(member));
+    let unreachable_voters = unreachable_voters.map(|member| format!("voter {} of namespace {namespace} is unreachable", member.name));
+    group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(unreachable_voters).collect()
 }
 
-async fn status(connection: &Connection) -> Result<pb::StatusResponse, String> {
+async fn fetch_etcd_status(connection: &Connection) -> Result<pb::StatusResponse, String> {
     let mut client = client!(MaintenanceClient, connection);
     let response = tokio::time::timeout(connection.timeout, client.status(pb::StatusRequest {})).await;
     Ok(response.map_err(|_| "no response within --timeout")?.map_err(|status| status.message().to_owned())?.into_inner())
 }
 
-pub(crate) async fn native_status(connection: &Connection) -> Option<StatusReply> {
+pub(crate) async fn fetch_native_status(connection: &Connection) -> Option<StatusReply> {
     let mut client = client!(ConcurClient, connection);
     let response = tokio::time::timeout(connection.timeout, client.status(StatusRequest {})).await;
     Some(response.ok()?.ok()?.into_inner())
 }
 
 /// Derives the exit code from the reports.
-fn health_outcome(reports: &[MemberReport]) -> Outcome {
-    let reachable = reports.iter().filter_map(|report| report.status.as_ref().ok());
-    if reachable.clone().next().is_none() {
-        return Err(Failure::new(Exit::Unreachable, "no member responded: check that the nodes are running"));
+fn check_health(reports: &[MemberReport]) -> CliResult {
+    let etcd_statuses = reports.iter().filter_map(|report| report.etcd_status.as_ref().ok());
+    if etcd_statuses.clone().next().is_none() {
+        return Err(Failure::new(ExitStatus::Unreachable, "no member responded: check that the nodes are running"));
     }
-    if reachable.clone().all(|status| status.leader == 0) {
-        return Err(Failure::new(Exit::NoQuorum, "there is no quorum: no member knows a leader"));
+    if etcd_statuses.clone().all(|status| status.leader == 0) {
+        return Err(Failure::new(ExitStatus::NoQuorum, "there is no quorum: no member knows a leader"));
     }
     if reports.iter().any(|report| !report.errors().is_empty()) {
-        return Err(Failure::silent(Exit::Unhealthy));
+        return Err(Failure::without_message(ExitStatus::Unhealthy));
     }
     Ok(())
 }
 
 impl MemberReport {
     fn errors(&self) -> Vec<String> {
-        match &self.status {
+        match &self.etcd_status {
             Ok(status) => status.errors.iter().chain(&self.namespace_errors).map(|error| error.trim().to_owned()).collect(),
             Err(error) => vec![format!("unreachable: {error}")],
         }
     }
 
     /// The status of the group that the etcd API serves.
-    fn group(&self) -> Option<&GroupStatus> {
+    fn etcd_group(&self) -> Option<&GroupStatus> {
         let groups = &self.native_status.as_ref()?.groups;
         groups.iter().find(|group| group.namespace == "default").or(groups.first())
     }
 
     /// The member's epoch; 0 for servers without epochs.
     fn epoch(&self) -> u64 {
-        self.group().map_or(0, |group| group.epoch)
+        self.etcd_group().map_or(0, |group| group.epoch)
     }
 
     /// The number of commands that the member has applied in its epoch.
-    fn applied(&self) -> u64 {
-        let index = || self.status.as_ref().map_or(0, |status| status.raft_applied_index);
-        self.group().map_or_else(index, |group| group.executed)
+    fn applied_count(&self) -> u64 {
+        let etcd_applied_index = || self.etcd_status.as_ref().map_or(0, |status| status.raft_applied_index);
+        self.etcd_group().map_or_else(etcd_applied_index, |group| group.executed)
     }
 
     /// The number of commands that the member is behind; `None` if it is in an earlier epoch.
-    fn lag(&self, all: &[MemberReport]) -> Option<u64> {
-        let newest = all.iter().map(MemberReport::epoch).max().unwrap_or(0);
-        let applied_max = all.iter().filter(|report| report.epoch() == newest).map(MemberReport::applied).max().unwrap_or(0);
-        (self.epoch() == newest).then(|| applied_max.saturating_sub(self.applied()))
+    fn lag(&self, reports: &[MemberReport]) -> Option<u64> {
+        let latest_epoch = reports.iter().map(MemberReport::epoch).max().unwrap_or(0);
+        let applied_max =
+            reports.iter().filter(|report| report.epoch() == latest_epoch).map(MemberReport::applied_count).max().unwrap_or(0);
+        (self.epoch() == latest_epoch).then(|| applied_max.saturating_sub(self.applied_count()))
     }
 
     /// The member's role, unless it is a voter.
     fn non_voter_role(&self) -> Option<&str> {
-        self.group().map(|group| group.role.as_str()).filter(|role| !matches!(*role, "" | "voter"))
+        self.etcd_group().map(|group| group.role.as_str()).filter(|role| !matches!(*role, "" | "voter"))
     }
 
     fn pending_change(&self) -> Option<&str> {
-        self.group().map(|group| group.change.as_str()).filter(|change| !change.is_empty())
+        self.etcd_group().map(|group| group.change.as_str()).filter(|change| !change.is_empty())
     }
 
     fn leader_transfer_blocker(&self) -> Option<&str> {
-        self.group().map(|group| group.lead_waits.as_str()).filter(|waits| !waits.is_empty())
+        self.etcd_group().map(|group| group.lead_waits.as_str()).filter(|blocker| !blocker.is_empty())
     }
 
     fn role(&self) -> &str {
-        match &self.status {
+        match &self.etcd_status {
             Err(_) => "-",
             Ok(_) if self.non_voter_role().is_some() => self.non_voter_role().unwrap_or_default(),
             Ok(status) if status.is_learner => "observer",
@@ -315,12 +316,12 @@ impl MemberReport {
 
     /// Whether the group's strategy has a leader. A server that reports no strategy is etcd, which does.
     fn has_leader(&self) -> bool {
-        let strategy = self.group().and_then(|group| concur::find(&group.strategy));
+        let strategy = self.etcd_group().and_then(|group| concur::find(&group.strategy));
         strategy.is_none_or(|strategy| strategy.traits.has_leader)
     }
 
-    fn to_json(&self, all: &[MemberReport]) -> Value {
-        let status = self.status.as_ref().ok();
+    fn to_json(&self, reports: &[MemberReport]) -> Value {
+        let status = self.etcd_status.as_ref().ok();
         json!({
             "name": self.member.name,
             "id": format!("{:x}", self.member.id),
@@ -330,10 +331,10 @@ impl MemberReport {
             "leader": status.map(|status| format!("{:x}", status.leader)),
             "term": status.map(|status| status.raft_term),
             "revision": status.and_then(|status| status.header.as_ref()).map(|header| header.revision),
-            "executed": status.map(|_| self.applied()), "strategy": self.group().map(|group| &group.strategy),
+            "executed": status.map(|_| self.applied_count()), "strategy": self.etcd_group().map(|group| &group.strategy),
             "epoch": status.map(|_| self.epoch()),
-            "feature_level": self.group().map(|group| group.feature_level),
-            "lag": status.and_then(|_| self.lag(all)),
+            "feature_level": self.etcd_group().map(|group| group.feature_level),
+            "lag": status.and_then(|_| self.lag(reports)),
             "change": self.pending_change(),
             "lead_waits": self.leader_transfer_blocker(),
             "disk_bytes": status.map(|status| status.db_size),
@@ -363,34 +364,34 @@ fn group_json(group: &GroupStatus) -> Value {
     })
 }
 
-fn status_text(reports: &[MemberReport], wide: bool) -> String {
+fn status_text(reports: &[MemberReport], is_wide: bool) -> String {
     let mut table = Table::new(&["NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "ALARMS"]);
     for report in reports {
         let errors = report.errors();
         let alarms = if errors.is_empty() { "-".to_owned() } else { errors.join("; ") };
-        let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.status.as_ref().map_or("-".to_owned(), f);
-        table.row([
+        let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.etcd_status.as_ref().map_or("-".to_owned(), f);
+        table.add_row([
             report.member.name.clone(),
             report.endpoint.clone(),
             report.role().into(),
             cell(&|_| report.epoch().to_string()),
             cell(&|status| status.raft_term.to_string()),
             cell(&|status| status.header.as_ref().map_or(0, |header| header.revision).to_string()),
-            cell(&|_| report.applied().to_string()),
+            cell(&|_| report.applied_count().to_string()),
             cell(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
             cell(&|status| format_size(status.db_size)),
-            report.group().map_or("-", |group| &group.strategy).to_owned(),
+            report.etcd_group().map_or("-", |group| &group.strategy).to_owned(),
             alarms,
         ]);
     }
-    let mut text = table.text();
+    let mut text = table.render();
     for (report, change) in reports.iter().filter_map(|report| Some((report, report.pending_change()?))) {
         text += &format!("in progress at {}: {change}\n", report.member.name);
     }
-    for (report, waits) in reports.iter().filter_map(|report| Some((report, report.leader_transfer_blocker()?))) {
-        text += &format!("{} leads: {waits}\n", report.member.name);
+    for (report, blocker) in reports.iter().filter_map(|report| Some((report, report.leader_transfer_blocker()?))) {
+        text += &format!("{} remains the leader: {blocker}", report.member.name);
     }
-    text + &if wide { groups_text(reports) } else { String::new() }
+    text + &if is_wide { groups_text(reports) } else { String::new() }
 }
 
 /// Formats one row per group and node.
@@ -399,13 +400,13 @@ fn groups_text(reports: &[MemberReport]) -> String {
         Table::new(&["NAME", "NAMESPACE", "STRATEGY", "ROLE", "EPOCH", "TERM", "REVISION", "COMMITTED", "APPLIED", "FEATURE LEVEL"]);
     for report in reports {
         for group in report.native_status.iter().flat_map(|native| &native.groups) {
-            let numbers = [group.epoch, group.term, group.revision, group.decided, group.executed, group.feature_level.into()]
+            let number_cells = [group.epoch, group.term, group.revision, group.decided, group.executed, group.feature_level.into()]
                 .map(|number| number.to_string());
-            let words = [&report.member.name, &group.namespace, &group.strategy, &group.role].map(Clone::clone);
-            table.row(words.into_iter().chain(numbers));
+            let text_cells = [&report.member.name, &group.namespace, &group.strategy, &group.role].map(Clone::clone);
+            table.add_row(text_cells.into_iter().chain(number_cells));
         }
     }
-    format!("\n{}", table.text())
+    format!("\n{}", table.render())
 }
 
 fn format_size(bytes: i64) -> String {

@@ -1,6 +1,6 @@
 //! Commands that inspect system files: `concur validate`, `concur explain` and `concur config explain`.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
 pub(crate) use crate::text_file::read;
 use clap::{Args, Subcommand};
@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 
 /// Validate a system file, and predict its latencies and fault tolerance
 #[derive(Debug, Args)]
-pub(crate) struct Validate {
+pub(crate) struct ValidateArgs {
     /// System file (TOML); `-` reads standard input
     file: PathBuf,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-impl Validate {
-    pub(crate) fn run(self) -> Outcome {
+impl ValidateArgs {
+    pub(crate) fn run(self) -> CliResult {
         let document = Document::read(&read(&self.file)?);
         let (findings, prediction) = (document.findings(), document.prediction());
         let value = json!({ "valid": !document.is_invalid(), "findings": findings, "prediction": prediction });
         self.output.print(&value, |_| validate_text(findings, prediction.as_ref()))?;
-        if document.is_invalid() { Err(Failure::silent(Exit::Invalid)) } else { Ok(()) }
+        if document.is_invalid() { Err(Failure::without_message(ExitStatus::InvalidInput)) } else { Ok(()) }
     }
 }
 
@@ -33,20 +33,20 @@ fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> Strin
     for finding in findings {
         let _ = writeln!(text, "{finding}\n");
     }
-    let errors = findings.iter().filter(|finding| finding.is_error()).count();
-    let warnings = findings.len() - errors;
+    let error_count = findings.iter().filter(|finding| finding.is_error()).count();
+    let warning_count = findings.len() - error_count;
     match prediction {
         None => {
-            let _ = writeln!(text, "invalid: {}, {}", pluralize(errors, "error"), pluralize(warnings, "warning"));
+            let _ = writeln!(text, "invalid: {}, {}", pluralize(error_count, "error"), pluralize(warning_count, "warning"));
         }
-        Some(prediction) => prediction_text(prediction, warnings, &mut text),
+        Some(prediction) => prediction_text(prediction, warning_count, &mut text),
     }
     text
 }
 
-fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) {
+fn prediction_text(prediction: &Prediction, warning_count: usize, text: &mut String) {
     let Prediction { voters, quorum, failures_survived, .. } = prediction;
-    let _ = writeln!(text, "valid: {}", pluralize(warnings, "warning"));
+    let _ = writeln!(text, "valid: {}", pluralize(warning_count, "warning"));
     let _ = writeln!(
         text,
         "a quorum is {quorum} of {}; the system tolerates {}",
@@ -74,11 +74,11 @@ fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) 
         let mut table = Table::new(&["MEMBER", "REGION", "WRITE", "IN CONFLICT"]);
         for latency in &prediction.latencies {
             let cells = [latency.member.clone(), latency.region.clone(), format!("{:?}", latency.usual), format!("{:?}", latency.collided)];
-            table.row(cells);
+            table.add_row(cells);
         }
-        text.push_str(&table.text());
+        text.push_str(&table.render());
     }
-    if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Given) {
+    if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Configured) {
         let _ = writeln!(text, "some round trips were {source}; add `[[link]]` tables to use your own");
     }
 }
@@ -89,22 +89,22 @@ fn pluralize(count: usize, noun: &str) -> String {
 
 /// Explain an error or warning code
 #[derive(Debug, Args)]
-pub(crate) struct Explain {
+pub(crate) struct ExplainArgs {
     /// Code to explain, such as C020 [default: list all codes]
     code: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-impl Explain {
-    pub(crate) fn run(self) -> Outcome {
+impl ExplainArgs {
+    pub(crate) fn run(self) -> CliResult {
         let value = |e: &concur::Explanation| json!({ "code": e.code, "title": e.title, "text": e.text });
         let Some(code) = self.code else {
-            let all = Value::Array(concur::explanations().iter().map(value).collect());
-            return self.output.print(&all, explanations_text);
+            let all_explanations = Value::Array(concur::explanations().iter().map(value).collect());
+            return self.output.print(&all_explanations, explanations_text);
         };
         let Some(explanation) = concur::explain(&code) else {
-            return Err(Failure::new(Exit::Invalid, format!("unknown code `{code}`: `concur explain` lists all codes")));
+            return Err(Failure::new(ExitStatus::InvalidInput, format!("unknown code `{code}`: `concur explain` lists all codes")));
         };
         self.output.print(&value(explanation), |_| explanation_text(explanation))
     }
@@ -114,15 +114,15 @@ fn explanation_text(explanation: &concur::Explanation) -> String {
     format!("{}: {}\n\n{}\n", explanation.code, explanation.title, wrap_text(explanation.text))
 }
 
-fn explanations_text(wide: bool) -> String {
-    if wide {
+fn explanations_text(is_wide: bool) -> String {
+    if is_wide {
         return concur::explanations().iter().map(explanation_text).collect::<Vec<_>>().join("\n");
     }
     let mut table = Table::new(&["CODE", "MEANING"]);
     for explanation in concur::explanations() {
-        table.row([explanation.code.to_owned(), explanation.title.to_owned()]);
+        table.add_row([explanation.code.to_owned(), explanation.title.to_owned()]);
     }
-    table.text()
+    table.render()
 }
 
 /// Wraps text to a readable line width.
@@ -143,13 +143,13 @@ fn wrap_text(text: &str) -> String {
 
 /// Show the configuration
 #[derive(Debug, Subcommand)]
-pub(crate) enum Config {
-    Explain(ConfigExplain),
+pub(crate) enum ConfigCommand {
+    Explain(ConfigExplainArgs),
 }
 
 /// Print every setting with its source (file location or default), and every CONCUR_* variable that is set
 #[derive(Debug, Args)]
-pub(crate) struct ConfigExplain {
+pub(crate) struct ConfigExplainArgs {
     /// System file (TOML); `-` reads standard input
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -158,70 +158,71 @@ pub(crate) struct ConfigExplain {
 }
 
 /// A setting's value and source.
-struct Setting {
+struct SourcedSetting {
     field: String,
     value: String,
     source: String,
     location: Option<Location>,
 }
 
-impl Config {
+impl ConfigCommand {
     /// `root_command` provides the flags whose variables are reported.
-    pub(crate) fn run(self, root_command: &clap::Command) -> Outcome {
+    pub(crate) fn run(self, root_command: &clap::Command) -> CliResult {
         match self {
             Self::Explain(explain) => explain.run(root_command),
         }
     }
 }
 
-impl ConfigExplain {
-    fn run(self, root_command: &clap::Command) -> Outcome {
+impl ConfigExplainArgs {
+    fn run(self, root_command: &clap::Command) -> CliResult {
         let mut settings = match &self.config {
             Some(file) => settings_from_file(file)?,
             None => settings_from_system(&System::default(), |_| None, ""),
         };
         collect_env_settings(root_command, &mut settings);
-        let value = |s: &Setting| json!({ "name": s.field, "value": s.value, "from": s.source, "place": s.location });
+        let value = |s: &SourcedSetting| json!({ "name": s.field, "value": s.value, "from": s.source, "place": s.location });
         self.output.print(&Value::Array(settings.iter().map(value).collect()), |_| settings_text(&settings))
     }
 }
 
-fn settings_text(settings: &[Setting]) -> String {
+fn settings_text(settings: &[SourcedSetting]) -> String {
     let mut table = Table::new(&["NAME", "VALUE", "FROM"]);
     for setting in settings {
-        let from = match setting.location {
+        let source = match setting.location {
             Some(place) => format!("{}:{}:{}", setting.source, place.line, place.column),
             None => setting.source.clone(),
         };
-        table.row([setting.field.clone(), setting.value.clone(), from]);
+        table.add_row([setting.field.clone(), setting.value.clone(), source]);
     }
-    table.text()
+    table.render()
 }
 
-fn settings_from_file(file: &Path) -> Outcome<Vec<Setting>> {
+fn settings_from_file(file: &Path) -> CliResult<Vec<SourcedSetting>> {
     let document = Document::read(&read(file)?);
-    let invalid =
-        |invalid: concur::ValidationError| Failure::new(Exit::Invalid, format!("{} is not a valid system\n{invalid}", file.display()));
-    let system = document.clone().into_system().map_err(invalid)?;
+    let to_failure = |to_failure: concur::ValidationError| {
+        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid system\n{to_failure}", file.display()))
+    };
+    let system = document.clone().into_system().map_err(to_failure)?;
     Ok(settings_from_system(&system, |field| document.place(field), &file.display().to_string()))
 }
 
-fn settings_from_system(system: &System, place: impl Fn(&str) -> Option<Location>, file: &str) -> Vec<Setting> {
+fn settings_from_system(system: &System, place: impl Fn(&str) -> Option<Location>, file: &str) -> Vec<SourcedSetting> {
     let setting = |concur::Setting { path: field, value, .. }| {
         let location = place(&field);
-        let from = if location.is_some() { file } else { "default" };
-        Setting { field, value, source: from.into(), location }
+        let source = if location.is_some() { file } else { "default" };
+        SourcedSetting { field, value, source: source.into(), location }
     };
     system.settings().into_iter().map(setting).collect()
 }
 
 /// Appends every environment variable that is set and corresponds to a flag.
-fn collect_env_settings(command: &clap::Command, settings: &mut Vec<Setting>) {
+fn collect_env_settings(command: &clap::Command, settings: &mut Vec<SourcedSetting>) {
     for argument in command.get_arguments() {
         let Some(name) = argument.get_env().and_then(|name| name.to_str()) else { continue };
         if let Some(value) = std::env::var_os(name).filter(|_| settings.iter().all(|setting| setting.field != name)) {
             let value = value.to_string_lossy().into_owned();
-            settings.push(Setting { field: name.into(), value, source: "environment".into(), location: None });
+            settings.push(SourcedSetting { field: name.into(), value, source: "environment".into(), location: None });
         }
     }
     command.get_subcommands().for_each(|command| collect_env_settings(command, settings));

@@ -1,6 +1,6 @@
 //! Connections to a cluster: endpoints, timeouts, authentication, and exit codes for failed requests.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
 use concur_proto::etcdserverpb as pb;
@@ -63,24 +63,24 @@ impl ClientTlsArgs {
         self.cacert.is_some() || self.cert.is_some() || self.key.is_some() || self.insecure_skip_tls_verify
     }
 
-    fn dialer(&self) -> Outcome<Dialer> {
+    fn dialer(&self) -> CliResult<Dialer> {
         if !self.is_set() {
             return Ok(Dialer::default());
         }
-        let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
+        let path_or_empty = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
         let options = TlsOptions {
-            cert_file: file(&self.cert),
-            key_file: file(&self.key),
-            trusted_ca_file: file(&self.cacert),
+            cert_file: path_or_empty(&self.cert),
+            key_file: path_or_empty(&self.key),
+            trusted_ca_file: path_or_empty(&self.cacert),
             ..TlsOptions::default()
         };
         let dialer = Dialer::new(options, TlsPolicy::default(), self.insecure_skip_tls_verify);
-        dialer.map_err(|error| Failure::new(Exit::Invalid, error.to_string()))
+        dialer.map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
     }
 }
 
 /// Parses an endpoint into `host:port`, or `https://host:port` for TLS.
-pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+pub(crate) fn parse_endpoint(text: &str) -> Result<String, String> {
     let address = concur_tls::address(text);
     if concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty()) {
         return Ok(address);
@@ -103,8 +103,8 @@ pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let max = Duration::from_secs(24 * 3600);
-    let duration = parse_seconds(text).filter(|duration| !duration.is_zero() && *duration <= max);
+    let timeout_max = Duration::from_secs(24 * 3600);
+    let duration = parse_seconds(text).filter(|duration| !duration.is_zero() && *duration <= timeout_max);
     duration.ok_or_else(|| "expected seconds or a duration with a unit, up to one day: 5, 500ms, 2min".into())
 }
 
@@ -118,7 +118,7 @@ impl ConnectArgs {
     }
 
     /// Builds the dialer from the TLS flags.
-    pub(crate) fn dialer(&self) -> Outcome<Dialer> {
+    pub(crate) fn dialer(&self) -> CliResult<Dialer> {
         self.tls.dialer()
     }
 
@@ -128,24 +128,24 @@ impl ConnectArgs {
     }
 
     /// Connects to the first reachable server. An authentication failure is final, since the other servers would fail too.
-    pub(crate) async fn connect(&self) -> Outcome<Connection> {
+    pub(crate) async fn connect(&self) -> CliResult<Connection> {
         let (endpoints, mut last_error) = (self.endpoints(), String::new());
         for endpoint in &endpoints {
             match self.connect_to(endpoint).await {
                 Ok(connection) => return Ok(connection),
-                Err(failure) if failure.is(Exit::Unreachable) => last_error = failure.into_message(),
+                Err(failure) if failure.has_status(ExitStatus::Unreachable) => last_error = failure.into_message(),
                 Err(error) => return Err(error),
             }
         }
-        Err(Failure::new(Exit::Unreachable, format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "))))
+        Err(Failure::new(ExitStatus::Unreachable, format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "))))
     }
 
     /// Connects to one server.
-    pub(crate) async fn connect_to(&self, endpoint: &str) -> Outcome<Connection> {
-        let to = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| unreachable_failure(error.to_string()))?;
-        let to = to.connect_timeout(self.timeout);
+    pub(crate) async fn connect_to(&self, endpoint: &str) -> CliResult<Connection> {
+        let tonic_endpoint = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| unreachable_failure(error.to_string()))?;
+        let tonic_endpoint = tonic_endpoint.connect_timeout(self.timeout);
         let dialer = self.dialer()?;
-        let channel = tokio::time::timeout(self.timeout, to.connect_with_connector(dialer.connector()))
+        let channel = tokio::time::timeout(self.timeout, tonic_endpoint.connect_with_connector(dialer.connector()))
             .await
             .map_err(|_| unreachable_failure(TIMEOUT_MESSAGE))?;
         let channel = channel.map_err(|error| unreachable_failure(root_cause(&error)))?;
@@ -155,7 +155,7 @@ impl ConnectArgs {
     }
 
     /// Returns the auth token for the native API, or an empty string without `--user`.
-    pub(crate) async fn auth_token(&self) -> Outcome<String> {
+    pub(crate) async fn auth_token(&self) -> CliResult<String> {
         if self.user.is_none() {
             return Ok(String::new());
         }
@@ -164,34 +164,34 @@ impl ConnectArgs {
     }
 
     /// Authenticates the user. Returns no token if authentication is disabled.
-    async fn authenticate(&self, channel: Channel) -> Outcome<Option<MetadataValue<Ascii>>> {
+    async fn authenticate(&self, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
         let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         let mut client = AuthClient::new(channel);
         match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner().token.parse().ok()),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(None),
-            Ok(Err(status)) => Err(Failure::new(exit_for_code(status.code()), status.message())),
+            Ok(Err(status)) => Err(Failure::new(exit_status_for_code(status.code()), status.message())),
             Err(_) => Err(unreachable_failure(TIMEOUT_MESSAGE)),
         }
     }
 }
 
 /// The start of the status message for a write that was applied but whose response is too large.
-const APPLIED_PREFIX: &str = "concur: the write was applied";
+const WRITE_APPLIED_PREFIX: &str = "concur: the write was applied";
 const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
 const CONNECT_HINT: &str = "Check that the cluster is running, or set --endpoints";
 
 fn unreachable_failure(reason: impl Into<String>) -> Failure {
-    Failure::new(Exit::Unreachable, reason)
+    Failure::new(ExitStatus::Unreachable, reason)
 }
 
-/// Maps a gRPC status code to an exit code.
-fn exit_for_code(code: Code) -> Exit {
+/// Maps a gRPC status code to an exit status.
+fn exit_status_for_code(code: Code) -> ExitStatus {
     match code {
-        Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => Exit::Invalid,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => Exit::Unreachable,
-        _ => Exit::Failure,
+        Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => ExitStatus::InvalidInput,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => ExitStatus::Unreachable,
+        _ => ExitStatus::Failure,
     }
 }
 
@@ -205,9 +205,9 @@ fn root_cause(error: &dyn Error) -> String {
 }
 
 /// Runs a command's future on a new single-threaded runtime.
-pub(crate) fn block_on(future: impl Future<Output = Outcome>) -> Outcome {
+pub(crate) fn block_on(future: impl Future<Output = CliResult>) -> CliResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?.block_on(future)
+    runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?.block_on(future)
 }
 
 /// Whether a request that got no response may have had an effect.
@@ -243,15 +243,15 @@ pub(crate) struct Connection {
 
 /// Creates a generated gRPC client on a connection, with the response size limit raised.
 macro_rules! client {
-    ($client:ident, $link:expr) => {
-        $client::new($link.channel.clone()).max_decoding_message_size($crate::connection::RESPONSE_BYTES_MAX)
+    ($client:ident, $connection:expr) => {
+        $client::new($connection.channel.clone()).max_decoding_message_size($crate::connection::RESPONSE_BYTES_MAX)
     };
 }
 pub(crate) use client;
 
 impl Connection {
     /// Awaits a call, subject to the timeout. If no response arrives, diagnoses the cause.
-    pub(crate) async fn call<T>(&self, kind: RequestKind, call: impl Future<Output = Result<Response<T>, Status>>) -> Outcome<T> {
+    pub(crate) async fn call<T>(&self, kind: RequestKind, call: impl Future<Output = Result<Response<T>, Status>>) -> CliResult<T> {
         self.call_with_metadata(kind, call).await.map(Response::into_inner)
     }
 
@@ -260,35 +260,37 @@ impl Connection {
         &self,
         kind: RequestKind,
         call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Outcome<Response<T>> {
+    ) -> CliResult<Response<T>> {
         match tokio::time::timeout(self.timeout, call).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(status)) => Err(self.failure(kind, &status).await),
-            Err(_) => Err(self.failure(kind, &Status::deadline_exceeded("no response within --timeout")).await),
+            Ok(Err(status)) => Err(self.to_failure(kind, &status).await),
+            Err(_) => Err(self.to_failure(kind, &Status::deadline_exceeded("no response within --timeout")).await),
         }
     }
 
     /// Converts the status of a failed request into a message and an exit code.
-    pub(crate) async fn failure(&self, kind: RequestKind, status: &Status) -> Failure {
-        match exit_for_code(status.code()) {
-            Exit::Unreachable => self.diagnose_no_response(kind, status).await,
+    pub(crate) async fn to_failure(&self, kind: RequestKind, status: &Status) -> Failure {
+        match exit_status_for_code(status.code()) {
+            ExitStatus::Unreachable => self.diagnose_no_response(kind, status).await,
             // The input was valid and only the response is missing, so use the exit code of any write without a response.
-            Exit::Invalid if status.message().starts_with(APPLIED_PREFIX) => Failure::new(Exit::Unreachable, status.message()),
-            exit => Failure::new(exit, status.message()),
+            ExitStatus::InvalidInput if status.message().starts_with(WRITE_APPLIED_PREFIX) => {
+                Failure::new(ExitStatus::Unreachable, status.message())
+            }
+            exit_status => Failure::new(exit_status, status.message()),
         }
     }
 
     async fn diagnose_no_response(&self, kind: RequestKind, status: &Status) -> Failure {
         let cause = if status.source().is_some() { root_cause(status) } else { status.message().to_owned() };
-        let at = &self.endpoint;
+        let endpoint = &self.endpoint;
         let outcome_note = match kind {
             RequestKind::Read => "",
             RequestKind::Write => "; it is not known whether the write was or will be applied",
         };
         if self.is_leaderless().await {
-            return Failure::new(Exit::NoQuorum, format!("{at} has no leader or no quorum: {cause}{outcome_note}"));
+            return Failure::new(ExitStatus::NoQuorum, format!("{endpoint} has no leader or no quorum: {cause}{outcome_note}"));
         }
-        Failure::new(Exit::Unreachable, format!("no response from {at}: {cause}{outcome_note}"))
+        Failure::new(ExitStatus::Unreachable, format!("no response from {endpoint}: {cause}{outcome_note}"))
     }
 
     /// Whether the server reports no leader, which in a leaderless strategy means no quorum.
@@ -299,15 +301,15 @@ impl Connection {
     }
 
     /// Returns this server's member list.
-    pub(crate) async fn members(&self) -> Outcome<Vec<pb::Member>> {
+    pub(crate) async fn list_members(&self) -> CliResult<Vec<pb::Member>> {
         let mut client = client!(ClusterClient, self);
-        let list = pb::MemberListRequest { linearizable: false };
-        Ok(self.call(RequestKind::Read, client.member_list(list)).await?.members)
+        let request = pb::MemberListRequest { linearizable: false };
+        Ok(self.call(RequestKind::Read, client.member_list(request)).await?.members)
     }
 
     /// Returns a member's name, or its hexadecimal ID if it has none.
     pub(crate) async fn member_name(&self, id: u64) -> String {
-        let members = self.members().await.unwrap_or_default();
+        let members = self.list_members().await.unwrap_or_default();
         members.into_iter().find(|member| member.id == id && !member.name.is_empty()).map_or(format!("{id:x}"), |member| member.name)
     }
 }
@@ -329,11 +331,11 @@ mod tests {
     #[test]
     fn endpoints_accept_addresses_and_urls() {
         for (text, address) in [("127.0.0.1:2379", "127.0.0.1:2379"), ("http://a:1/", "a:1"), ("https://a:1/", "https://a:1")] {
-            assert_eq!(endpoint(text).as_deref(), Ok(address), "{text}");
+            assert_eq!(parse_endpoint(text).as_deref(), Ok(address), "{text}");
         }
-        assert_eq!(endpoint("[::1]:2379").as_deref(), Ok("[::1]:2379"));
+        assert_eq!(parse_endpoint("[::1]:2379").as_deref(), Ok("[::1]:2379"));
         for text in ["ftp://a:1", "a", ":1", "a:b", "a:70000", ""] {
-            assert!(endpoint(text).is_err(), "{text}");
+            assert!(parse_endpoint(text).is_err(), "{text}");
         }
     }
 }

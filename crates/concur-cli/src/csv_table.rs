@@ -22,19 +22,19 @@ pub(crate) struct CsvTable {
 
 /// Splits a text into rows and cells. Rows that start with `#` are comments.
 pub(crate) fn parse(text: &str) -> Result<CsvTable, String> {
-    let separator = separator(text);
+    let separator = detect_separator(text);
     let mut builder = ReaderBuilder::new();
     builder.delimiter(separator as u8).has_headers(false).flexible(true).trim(Trim::All);
     let mut reader = builder.from_reader(text.as_bytes());
-    let (mut rows, mut lines) = (Vec::new(), LineCounter { text, at: 0, line: 1 });
+    let (mut rows, mut lines) = (Vec::new(), LineCounter { text, offset: 0, line: 1 });
     for record in reader.records() {
         let record = record.map_err(|error| error.to_string())?;
         let cells: Vec<String> = record.iter().map(str::to_owned).collect();
         let is_comment = cells[0].starts_with('#');
         let is_separator_hint = rows.is_empty() && cells[0].to_lowercase().starts_with("sep=");
         if !is_comment && !is_separator_hint && cells.iter().any(|cell| !cell.is_empty()) {
-            let from = record.position().map_or(0, csv::Position::byte);
-            rows.push(Row { line: lines.record_line(usize::try_from(from).unwrap_or(0)), cells });
+            let record_offset = record.position().map_or(0, csv::Position::byte);
+            rows.push(Row { line: lines.record_line(usize::try_from(record_offset).unwrap_or(0)), cells });
         }
     }
     Ok(CsvTable { rows, separator })
@@ -43,30 +43,30 @@ pub(crate) fn parse(text: &str) -> Result<CsvTable, String> {
 /// Maps increasing byte offsets to line numbers in one pass.
 struct LineCounter<'t> {
     text: &'t str,
-    at: usize,
-    /// The line of `at`.
+    offset: usize,
+    /// The line that contains `offset`.
     line: usize,
 }
 
 impl LineCounter<'_> {
     /// Returns the line on which a record starts. Offsets must not decrease. The CSV reader includes preceding empty lines in a record, so
     /// they are skipped.
-    fn record_line(&mut self, from: usize) -> usize {
-        let rest = self.text.get(from..).unwrap_or_default();
-        let begin = self.text.len() - rest.trim_start_matches(['\r', '\n']).len();
-        self.line += self.text.get(self.at..begin).map_or(0, |passed| passed.matches('\n').count());
-        self.at = self.at.max(begin);
+    fn record_line(&mut self, record_offset: usize) -> usize {
+        let rest = self.text.get(record_offset..).unwrap_or_default();
+        let start_offset = self.text.len() - rest.trim_start_matches(['\r', '\n']).len();
+        self.line += self.text.get(self.offset..start_offset).map_or(0, |skipped_text| skipped_text.matches('\n').count());
+        self.offset = self.offset.max(start_offset);
         self.line
     }
 }
 
 /// Detects the separator: Excel's `sep=` hint, or else a semicolon or tab that most lines contain. The comma is the fallback, because it
 /// also occurs in numbers and text.
-fn separator(text: &str) -> char {
+fn detect_separator(text: &str) -> char {
     let lines = || text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
-    let declared = lines().next().and_then(|line| line.trim().to_lowercase().strip_prefix("sep=")?.chars().next());
+    let declared_separator = lines().next().and_then(|line| line.trim().to_lowercase().strip_prefix("sep=")?.chars().next());
     let is_common = |candidate: char| 2 * lines().filter(|line| line.contains(candidate)).count() > lines().count();
-    declared.filter(char::is_ascii).or([';', '\t'].into_iter().find(|candidate| is_common(*candidate))).unwrap_or(',')
+    declared_separator.filter(char::is_ascii).or([';', '\t'].into_iter().find(|candidate| is_common(*candidate))).unwrap_or(',')
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     fn separator_is_detected() {
         for (text, separator) in [("a;1,5\nb;2,5", ';'), ("a\t1\nb\t2", '\t'), ("sep=|\na|1", '|'), ("a,\"x;y\"\nb,1\nc,2", ','), ("", ',')]
         {
-            assert_eq!(parse(text).map(|sheet| sheet.separator), Ok(separator), "{text}");
+            assert_eq!(parse(text).map(|table| table.separator), Ok(separator), "{text}");
         }
     }
 }

@@ -1,27 +1,28 @@
 //! `concur demo`: runs a cluster of local processes, kills one and shows the recovery.
 //!
-//! Every line of the tour reports a measurement or a check. A failed check is marked, and with `--once` it sets the exit code. The nodes
-//! are child processes that run `concur serve` in a temporary directory. Each exits when its standard input closes, so none outlives this
-//! process, however it ends. If a demo is killed, the next one removes its directory.
+//! The *tour* is the scripted sequence of writes, kill and restart. Every line of it reports a measurement or a check. A failed check is
+//! marked, and with `--once` it sets the exit code. The nodes are child processes that run `concur serve` in a temporary directory. Each
+//! exits when its standard input closes, so none outlives this process, however it ends. If a demo is killed, the next one removes its
+//! directory.
 
 mod client;
 mod control;
 mod nodes;
 mod tour;
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::serve::parse_strategy;
 use clap::Args;
-use nodes::Nodes;
+use nodes::DemoCluster;
 use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use control::{Kill, Start, endpoints};
+pub(crate) use control::{KillArgs, StartArgs, endpoints};
 
 /// Run a demo cluster, kill a node, and check that no acknowledged write is lost
 #[derive(Debug, Args)]
-pub(crate) struct Demo {
+pub(crate) struct DemoArgs {
     /// Strategy to run (see `concur strategies`)
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -33,32 +34,36 @@ pub(crate) struct Demo {
     once: bool,
 }
 
-impl Demo {
-    pub(crate) fn run(self) -> Outcome {
+impl DemoArgs {
+    pub(crate) fn run(self) -> CliResult {
         let strategy = parse_strategy(self.strategy.as_deref())?.0;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
-        let local = tokio::task::LocalSet::new();
-        local.block_on(&runtime, async {
+        let runtime = runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?;
+        let local_set = tokio::task::LocalSet::new();
+        local_set.block_on(&runtime, async {
             nodes::remove_stale_directories();
-            let nodes = Rc::new(RefCell::new(Nodes::start(strategy, usize::from(self.nodes))?));
-            let outcome = tokio::select! {
-                outcome = self.run_tour(&nodes, strategy) => outcome,
+            let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, usize::from(self.nodes))?));
+            let result = tokio::select! {
+                result = self.run_tour(&nodes, strategy) => result,
                 name = shutdown_signal() => {
-                    if self.once { Err(Failure::new(Exit::Failure, format!("interrupted by {name} before the tour finished"))) } else { Ok(()) }
+                    if self.once { Err(Failure::new(ExitStatus::Failure, format!("interrupted by {name} before the tour finished"))) } else { Ok(()) }
                 }
             };
             nodes::stop(&nodes).await;
-            outcome
+            result
         })
     }
 
-    async fn run_tour(&self, nodes: &Rc<RefCell<Nodes>>, strategy: concur::Strategy) -> Outcome {
+    async fn run_tour(&self, nodes: &Rc<RefCell<DemoCluster>>, strategy: concur::Strategy) -> CliResult {
         let control_server = tokio::task::spawn_local(control::serve(nodes.clone())?);
-        let passed = tour::run(nodes, strategy).await?;
+        let all_checks_passed = tour::run(nodes, strategy).await?;
         if self.once {
             control_server.abort();
-            return if passed { Ok(()) } else { Err(Failure::new(Exit::Failure, "a check failed; see the line marked ✗")) };
+            return if all_checks_passed {
+                Ok(())
+            } else {
+                Err(Failure::new(ExitStatus::Failure, "a check failed; see the line marked ✗"))
+            };
         }
         tour::print_next_steps(&nodes.borrow());
         std::future::pending().await

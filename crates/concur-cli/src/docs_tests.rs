@@ -8,26 +8,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Returns the name and text of each user-facing page.
-fn pages() -> Vec<(String, String)> {
+fn read_pages() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root.join(name));
+    let top_level_pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root.join(name));
     let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
     let read = |path: std::path::PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();
         (path.file_name().unwrap().to_string_lossy().into_owned(), text)
     };
-    docs.chain(top).map(read).collect()
+    docs.chain(top_level_pages).map(read).collect()
 }
 
-fn page(name: &str) -> String {
-    pages().into_iter().find(|(page, _)| page == name).unwrap().1
+fn read_page(name: &str) -> String {
+    read_pages().into_iter().find(|(page, _)| page == name).unwrap().1
 }
 
 /// Splits a page into its fenced blocks, as language and text, and the prose between them.
 fn split_fenced_blocks(page: &str) -> (Vec<(&str, &str)>, Vec<&str>) {
     let parts: Vec<&str> = page.split("```").collect();
-    let fenced = parts.iter().skip(1).step_by(2).map(|part| part.split_once('\n').unwrap());
-    (fenced.collect(), parts.iter().copied().step_by(2).collect())
+    let fenced_blocks = parts.iter().skip(1).step_by(2).map(|part| part.split_once('\n').unwrap());
+    (fenced_blocks.collect(), parts.iter().copied().step_by(2).collect())
 }
 
 /// Splits a shell line into simple commands of unquoted words, at pipes, separators and redirections. Comments are dropped.
@@ -57,27 +57,27 @@ fn split_shell_commands(line: &str) -> Vec<Vec<String>> {
 
 /// Returns the command's words if it runs `concur`.
 fn concur_arguments(mut words: Vec<String>) -> Option<Vec<String>> {
-    let variables = words.iter().take_while(|word| word.contains('=') && !word.starts_with('-')).count();
-    words.drain(..variables);
+    let variable_count = words.iter().take_while(|word| word.contains('=') && !word.starts_with('-')).count();
+    words.drain(..variable_count);
     for cargo in [&["cargo", "run", "--"][..], &["cargo", "run", "--release", "--"]] {
         if words.iter().take(cargo.len()).eq(cargo) {
             words.splice(..cargo.len(), ["concur".to_owned()]);
         }
     }
-    words.first().is_some_and(|program| program == "concur" || program == "target/release/concur").then_some(words)
+    words.first().is_some_and(|binary| binary == "concur" || binary == "target/release/concur").then_some(words)
 }
 
 #[test]
 fn documented_commands_parse() {
-    let (mut seen, mut failures) = (0, Vec::new());
-    for (name, text) in pages() {
-        let (fenced, prose) = split_fenced_blocks(&text);
-        for (_, block) in fenced.iter().filter(|(language, _)| *language == "console") {
+    let (mut command_count, mut failures) = (0, Vec::new());
+    for (name, text) in read_pages() {
+        let (fenced_blocks, prose) = split_fenced_blocks(&text);
+        for (_, block) in fenced_blocks.iter().filter(|(language, _)| *language == "console") {
             let lines = block.replace("\\\n", "");
             for command in
                 lines.lines().filter_map(|line| line.strip_prefix("$ ")).flat_map(split_shell_commands).filter_map(concur_arguments)
             {
-                seen += 1;
+                command_count += 1;
                 if let Err(error) = Cli::try_parse_from(&command) {
                     failures.push(format!("{name}: {}\n{error}", command.join(" ")));
                 }
@@ -87,7 +87,7 @@ fn documented_commands_parse() {
         let spans = prose.iter().flat_map(|part| part.split('`').skip(1).step_by(2));
         for span in spans.filter(|span| span.starts_with("concur ") && !span.contains('…')) {
             let command = split_shell_commands(span).swap_remove(0);
-            seen += 1;
+            command_count += 1;
             if let Err(error) = Cli::try_parse_from(&command)
                 && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
             {
@@ -95,22 +95,22 @@ fn documented_commands_parse() {
             }
         }
     }
-    assert!(seen >= 100, "only {seen} commands");
+    assert!(command_count >= 100, "expected at least 100 documented commands, found {command_count}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
 fn documented_systems_are_valid() {
-    let mut seen = 0;
-    for (name, text) in pages() {
+    let mut system_count = 0;
+    for (name, text) in read_pages() {
         for (_, block) in split_fenced_blocks(&text).0.iter().filter(|(language, text)| *language == "toml" && text.contains("[[members]]"))
         {
-            seen += 1;
+            system_count += 1;
             let errors: Vec<_> = Document::read(block).findings().iter().filter(|finding| finding.is_error()).cloned().collect();
             assert!(errors.is_empty(), "{name}: {errors:?}\n{block}");
         }
     }
-    assert!(seen >= 3, "only {seen} systems");
+    assert!(system_count >= 3, "expected at least 3 documented system files, found {system_count}");
 }
 
 /// Returns each key in the reference tables as `table.key`, with its default if that is a literal value.
@@ -122,8 +122,8 @@ fn documented_keys(page: &str) -> Vec<(String, Option<&str>)> {
         } else if let Some((key, rest)) = line.strip_prefix("| `").and_then(|line| line.split_once("` | ")) {
             let default = rest.strip_prefix('`').and_then(|rest| rest.split_once('`')).map(|(default, _)| default);
             // Under a heading that covers different tables, rows give the full key path.
-            let full = |table: &&str| if key.contains('.') { key.to_owned() } else { format!("{table}.{key}") };
-            keys.extend(tables.iter().map(|table| (full(table), default)));
+            let full_key = |table: &&str| if key.contains('.') { key.to_owned() } else { format!("{table}.{key}") };
+            keys.extend(tables.iter().map(|table| (full_key(table), default)));
         }
     }
     keys
@@ -131,7 +131,7 @@ fn documented_keys(page: &str) -> Vec<(String, Option<&str>)> {
 
 #[test]
 fn every_key_and_default_is_documented() {
-    let text = page("configuration.md");
+    let text = read_page("configuration.md");
     let keys = documented_keys(&text);
     // This example uses every kind of list entry.
     let example = split_fenced_blocks(&text).0.into_iter().find(|(_, block)| block.starts_with("# regions.toml")).unwrap().1;
@@ -155,18 +155,18 @@ fn every_key_and_default_is_documented() {
 
 #[test]
 fn every_serve_flag_and_default_is_documented() {
-    let text = page("configuration.md");
-    let program = Cli::command();
-    let serve = program.find_subcommand("serve").unwrap();
-    let mentioned: BTreeSet<&str> = text.split('`').skip(1).step_by(2).map(|span| span.split(' ').next().unwrap()).collect();
+    let text = read_page("configuration.md");
+    let root_command = Cli::command();
+    let serve = root_command.find_subcommand("serve").unwrap();
+    let documented_flags: BTreeSet<&str> = text.split('`').skip(1).step_by(2).map(|span| span.split(' ').next().unwrap()).collect();
     for argument in serve.get_arguments() {
-        let Some(long) = argument.get_long().filter(|long| !["help", "version"].contains(long)) else { continue };
-        assert!(mentioned.contains(format!("--{long}").as_str()), "docs/configuration.md lacks --{long}");
-        let variable = format!("CONCUR_{}", long.to_uppercase().replace('-', "_"));
+        let Some(flag) = argument.get_long().filter(|flag| !["help", "version"].contains(flag)) else { continue };
+        assert!(documented_flags.contains(format!("--{flag}").as_str()), "docs/configuration.md lacks --{flag}");
+        let variable = format!("CONCUR_{}", flag.to_uppercase().replace('-', "_"));
         assert_eq!(argument.get_env().unwrap(), variable.as_str());
-        let row = text.lines().find(|line| line.starts_with("| `--") && line.contains(&format!("`--{long}"))).unwrap();
+        let row = text.lines().find(|line| line.starts_with("| `--") && line.contains(&format!("`--{flag}"))).unwrap();
         for default in argument.get_default_values().iter().filter(|_| argument.get_action().takes_values()) {
-            assert!(row.contains(&format!("| `{}` |", default.to_string_lossy())), "--{long} has the default {default:?}: {row}");
+            assert!(row.contains(&format!("| `{}` |", default.to_string_lossy())), "--{flag} has the default {default:?}: {row}");
         }
     }
 }

@@ -42,11 +42,11 @@ pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
     match args::parse(&arguments) {
         Ok(Invocation::Help) => {
-            println!("{USAGE}\n{}", flags::help());
+            println!("{USAGE}\n{}", flags::help_text());
             ExitCode::SUCCESS
         }
         Ok(Invocation::Version) => {
-            print!("{}", version());
+            print!("{}", version_text());
             ExitCode::SUCCESS
         }
         Ok(Invocation::Flags(flags)) => run(flags),
@@ -58,10 +58,10 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// Returns the version lines that scripts expect from etcd, followed by Concur's version.
-fn version() -> String {
-    let (os, machine) = (std::env::consts::OS, if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
+fn version_text() -> String {
+    let (os, arch) = (std::env::consts::OS, if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
     format!(
-        "etcd Version: {}\nGit SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{machine}\nConcur Version: {}\n",
+        "etcd Version: {}\nGit SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{arch}\nConcur Version: {}\n",
         concur::ETCD_VERSION,
         crate::version::COMMIT,
         env!("CARGO_PKG_VERSION")
@@ -69,7 +69,7 @@ fn version() -> String {
 }
 
 fn run(flags: Vec<(String, String)>) -> ExitCode {
-    match env_variables().and_then(|variables| Settings::merge(flags, variables)).and_then(|settings| start(&settings)) {
+    match env_variables().and_then(|variables| Settings::merge(flags, variables)).and_then(|settings| start_node(&settings)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if tracing::dispatcher::has_been_set() {
@@ -93,22 +93,22 @@ fn env_variables() -> Result<Vec<(String, String)>, String> {
     Ok(variables)
 }
 
-fn start(settings: &Settings) -> Result<(), String> {
+fn start_node(settings: &Settings) -> Result<(), String> {
     logs::init(settings)?;
     for warning in settings.warnings() {
         tracing::warn!("{warning}");
     }
-    let launch = node::node_spec(settings)?;
-    serve::run_node(&launch).map_err(|error| error.to_string())
+    let spec = node::node_spec(settings)?;
+    serve::run_node(&spec).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn version_output_matches_etcd_format() {
-        let version = super::version();
-        let first = version.lines().next().unwrap();
-        let number = first.strip_prefix("etcd Version: ").unwrap();
+        let version = super::version_text();
+        let first_line = version.lines().next().unwrap();
+        let number = first_line.strip_prefix("etcd Version: ").unwrap();
         assert!(number.starts_with("3.7.") && number.split('.').count() == 3, "{number}");
         for line in ["Git SHA: ", "Go Version: ", "Go OS/Arch: "] {
             assert!(version.contains(line), "{line}");

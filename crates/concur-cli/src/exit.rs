@@ -3,9 +3,9 @@
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-/// The exit code.
+/// The exit status of a command. Each discriminant is the process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub(crate) enum ExitStatus {
     /// The command succeeded.
     Ok = 0,
     /// The command failed.
@@ -13,17 +13,17 @@ pub(crate) enum Exit {
     /// No server responded, or a write got no response and may have been applied.
     Unreachable = 2,
     /// The input is invalid.
-    Invalid = 3,
+    InvalidInput = 3,
     /// A server responded, but the cluster has no quorum.
     NoQuorum = 4,
     /// The cluster is available, but a member is unhealthy.
     Unhealthy = 5,
     /// The command line is invalid.
-    Usage = 64,
+    UsageError = 64,
 }
 
-impl Exit {
-    pub(crate) fn code(self) -> ExitCode {
+impl ExitStatus {
+    pub(crate) fn to_exit_code(self) -> ExitCode {
         ExitCode::from(self as u8)
     }
 }
@@ -37,28 +37,28 @@ pub(crate) struct Failure {
 }
 
 /// The result of a command.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type CliResult<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { code: exit as u8, message: message.into() }
+    pub(crate) fn new(status: ExitStatus, message: impl Into<String>) -> Self {
+        Self { code: status as u8, message: message.into() }
     }
 
     /// Creates a failure without a message, for commands whose output already explains it.
-    pub(crate) fn silent(exit: Exit) -> Self {
-        Self::new(exit, "")
+    pub(crate) fn without_message(status: ExitStatus) -> Self {
+        Self::new(status, "")
     }
 
-    /// Whether the failure has this exit code.
-    pub(crate) fn is(&self, exit: Exit) -> bool {
-        self.code == exit as u8
+    /// Whether the failure has this exit status.
+    pub(crate) fn has_status(&self, status: ExitStatus) -> bool {
+        self.code == status as u8
     }
 
     pub(crate) fn into_message(self) -> String {
         self.message
     }
 
-    pub(crate) fn report(self) -> ExitCode {
+    pub(crate) fn print_and_exit_code(self) -> ExitCode {
         if !self.message.is_empty() {
             print_message(MessageKind::Error, &self.message);
         }
@@ -67,11 +67,11 @@ impl Failure {
 }
 
 /// Converts the exit code of a component that prints its own messages.
-pub(crate) fn from_exit_code(code: i32) -> Outcome {
+pub(crate) fn from_exit_code(code: i32) -> CliResult {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
         Ok(code) => Err(Failure { code, message: String::new() }),
-        Err(_) => Err(Failure::silent(Exit::Failure)),
+        Err(_) => Err(Failure::without_message(ExitStatus::Failure)),
     }
 }
 
@@ -87,8 +87,8 @@ pub(crate) enum MessageKind {
 /// Writes a message to standard error, ignoring write errors.
 pub(crate) fn print_message(kind: MessageKind, message: &str) {
     let mut stderr = std::io::stderr().lock();
-    let coloured = stderr.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    drop(match (kind, coloured) {
+    let use_colour = stderr.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    drop(match (kind, use_colour) {
         (MessageKind::Error, true) => writeln!(stderr, "\x1b[1;31merror:\x1b[0m {message}"),
         (MessageKind::Error, false) => writeln!(stderr, "error: {message}"),
         (MessageKind::Note, _) => writeln!(stderr, "{message}"),

@@ -1,6 +1,6 @@
-//! `concur import …`: creates a cluster from the data directories of another, stopped system.
+//! `concur import …`: creates a cluster from the data directories of another, stopped store.
 
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::snapshot::{BumpRevisionArgs, NewMemberArgs, RestoredMember};
 use clap::{Args, Subcommand};
@@ -10,17 +10,17 @@ use std::path::PathBuf;
 
 /// Import data from another system
 #[derive(Debug, Subcommand)]
-pub(crate) enum Import {
+pub(crate) enum ImportCommand {
     /// Create a new cluster member's data directory from the data directories of a stopped etcd cluster
     ///
     /// Stop etcd with SIGTERM first. For a multi-member cluster, copy the data directories of a majority of the members to this machine and
     /// pass them all. The import compares them, uses the one with the highest applied index, and modifies none of them. Then start the new
     /// member with `concur serve`, using the same name, members and data directory.
-    Etcd(Etcd),
+    Etcd(ImportEtcdArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Etcd {
+pub(crate) struct ImportEtcdArgs {
     /// etcd data directories (etcd's --data-dir)
     #[arg(required = true, value_name = "DATA_DIR")]
     directories: Vec<PathBuf>,
@@ -35,18 +35,18 @@ pub(crate) struct Etcd {
     output: OutputArgs,
 }
 
-impl Import {
-    pub(crate) fn run(self) -> Outcome {
+impl ImportCommand {
+    pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Etcd(etcd) => etcd.run(),
         }
     }
 }
 
-impl Etcd {
-    fn run(self) -> Outcome {
+impl ImportEtcdArgs {
+    fn run(self) -> CliResult {
         let choice =
-            choose_etcd(&self.directories, self.accept_loss).map_err(|error| Failure::new(exit_code(&error), error.to_string()))?;
+            choose_etcd(&self.directories, self.accept_loss).map_err(|error| Failure::new(exit_status_for(&error), error.to_string()))?;
         if choice.lost > 0 {
             print_message(
                 MessageKind::Note,
@@ -61,19 +61,19 @@ impl Etcd {
             "taken": choice.directory.display().to_string(),
             "voters": choice.voters,
             "entries_lost": choice.lost,
-            "compared": choice.compared.iter().map(|one| json!({
-                "directory": one.directory.display().to_string(),
-                "name": one.name,
-                "term": one.term,
-                "index": one.index,
-                "applied": one.applied,
+            "compared": choice.compared.iter().map(|candidate| json!({
+                "directory": candidate.directory.display().to_string(),
+                "name": candidate.name,
+                "term": candidate.term,
+                "index": candidate.index,
+                "applied": candidate.applied,
             })).collect::<Vec<_>>(),
         });
-        self.output.print(&value, |_| choice_text(&choice) + &member.text() + &next_steps_text(&member))
+        self.output.print(&value, |_| choice_text(&choice) + &member.to_text() + &next_steps_text(&member))
     }
 }
 
-/// Describes the directories that were compared, and which one was imported.
+/// Describes the compared directories, and names the imported one.
 fn choice_text(choice: &EtcdChoice) -> String {
     let mut text = String::new();
     if choice.compared.len() > 1 {
@@ -90,21 +90,21 @@ fn choice_text(choice: &EtcdChoice) -> String {
 }
 
 fn next_steps_text(member: &RestoredMember) -> String {
-    let others = match member.member_count {
+    let other_members_step = match member.member_count {
         1 => "add more members with `concur member add`, each with an empty data directory",
         _ => "before that, run this command for every other member, with the same etcd directories and the member's --name and --data-dir",
     };
     format!(
-        "next: start {} with `concur serve --data-dir {}` and the same members as here; {others}.\n\
+        "next: start {} with `concur serve --data-dir {}` and the same members as here; {other_members_step}.\n\
          Do not start etcd on its old directories again: the two stores would diverge\n",
         member.name,
         member.data_dir.display()
     )
 }
 
-fn exit_code(error: &EtcdImportError) -> Exit {
+fn exit_status_for(error: &EtcdImportError) -> ExitStatus {
     match error {
-        EtcdImportError::Directory(EtcdDirectoryError::Io { .. } | EtcdDirectoryError::Log(EtcdLogError::Io { .. })) => Exit::Failure,
-        _ => Exit::Invalid,
+        EtcdImportError::Directory(EtcdDirectoryError::Io { .. } | EtcdDirectoryError::Log(EtcdLogError::Io { .. })) => ExitStatus::Failure,
+        _ => ExitStatus::InvalidInput,
     }
 }

@@ -1,9 +1,11 @@
 //! `concur get`, `put` and `del`.
 
 use crate::connection::{ConnectArgs, block_on};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{OutputArgs, Table, escape_bytes, write};
-use crate::store::{KeyRangeArgs, LevelParser, NamespaceArgs, Stamp, Stamped, Store, format_lease_id, key_value_json, parse_lease_id};
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::output::{OutputArgs, Table, escape_bytes, write_stdout};
+use crate::store::{
+    KeyRangeArgs, LevelParser, NamespaceArgs, Stamp, StampedResponse, StoreClient, format_lease_id, key_value_json, parse_lease_id,
+};
 use clap::Args;
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
@@ -14,7 +16,7 @@ use std::io::{IsTerminal, Read};
 
 /// Read a key, or a range of keys
 #[derive(Debug, Args)]
-pub(crate) struct Get {
+pub(crate) struct GetArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Read consistency level [default: strong; with --namespace, the namespace's `reads` setting]
@@ -46,63 +48,63 @@ pub(crate) struct Get {
     output: OutputArgs,
 }
 
-impl Get {
-    pub(crate) fn run(self) -> Outcome {
+impl GetArgs {
+    pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
-            let (key, range_end) = self.keys.range();
+            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
+            let (key, range_end) = self.keys.to_etcd_range();
             let (revision, limit) = (self.revision, self.limit);
             let (keys_only, count_only) = (self.keys_only, self.count_only);
-            let range = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
-            let Stamped { value: response, stamp } = store.range(self.level, &self.token, range).await?;
+            let request = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
+            let StampedResponse { response, stamp } = store.range(self.level, &self.token, request).await?;
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
-                return Err(Failure::new(Exit::Failure, format!("key {} does not exist", self.keys.display_key())));
+                return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
             }
             if self.value_only {
                 return print_values(&response.kvs);
             }
-            let stamp = store.stamp_to_print(&self.output, stamp).await;
+            let stamp = store.stamp_for_output(&self.output, stamp).await;
             self.print(&response, stamp.as_ref())
         })
     }
 
-    fn print(&self, response: &pb::RangeResponse, stamp: Option<&Stamp>) -> Outcome {
+    fn print(&self, response: &pb::RangeResponse, stamp: Option<&Stamp>) -> CliResult {
         let value = json!({
             "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
             "count": response.count,
             "more": response.more,
             "stamp": stamp.map(Stamp::to_json),
         });
-        self.output.print(&value, |wide| {
-            let text = if self.count_only { format!("{}\n", response.count) } else { pairs_text(&response.kvs, wide) };
-            text + &stamp.map(Stamp::text).unwrap_or_default()
+        self.output.print(&value, |is_wide| {
+            let text = if self.count_only { format!("{}\n", response.count) } else { key_values_text(&response.kvs, is_wide) };
+            text + &stamp.map(Stamp::to_text).unwrap_or_default()
         })
     }
 }
 
 /// Prints the raw values. Each ends in a newline if there are several or the output is a terminal.
-fn print_values(kvs: &[KeyValue]) -> Outcome {
-    let end: &[u8] = if std::io::stdout().is_terminal() || kvs.len() > 1 { b"\n" } else { b"" };
-    write(kvs.iter().flat_map(|kv| [&kv.value[..], end]).collect::<Vec<_>>().concat())
+fn print_values(kvs: &[KeyValue]) -> CliResult {
+    let terminator: &[u8] = if std::io::stdout().is_terminal() || kvs.len() > 1 { b"\n" } else { b"" };
+    write_stdout(kvs.iter().flat_map(|kv| [&kv.value[..], terminator]).collect::<Vec<_>>().concat())
 }
 
-fn pairs_text(kvs: &[KeyValue], wide: bool) -> String {
-    let mut table = Table::new(if wide { &["KEY", "VALUE", "REVISION", "CREATED", "VERSION", "LEASE"] } else { &["KEY", "VALUE"] });
+fn key_values_text(kvs: &[KeyValue], is_wide: bool) -> String {
+    let mut table = Table::new(if is_wide { &["KEY", "VALUE", "REVISION", "CREATED", "VERSION", "LEASE"] } else { &["KEY", "VALUE"] });
     for kv in kvs {
         let (key, value) = (escape_bytes(&kv.key), escape_bytes(&kv.value));
-        if wide {
+        if is_wide {
             let numbers = [kv.mod_revision.to_string(), kv.create_revision.to_string(), kv.version.to_string(), format_lease_id(kv.lease)];
-            table.row([key, value].into_iter().chain(numbers));
+            table.add_row([key, value].into_iter().chain(numbers));
         } else {
-            table.row([key, value]);
+            table.add_row([key, value]);
         }
     }
-    table.text()
+    table.render()
 }
 
 /// Write a key
 #[derive(Debug, Args)]
-pub(crate) struct Put {
+pub(crate) struct PutArgs {
     /// Key to write
     key: OsString,
     /// Value to write [default: read from standard input]
@@ -122,44 +124,44 @@ pub(crate) struct Put {
     output: OutputArgs,
 }
 
-impl Put {
-    pub(crate) fn run(self) -> Outcome {
+impl PutArgs {
+    pub(crate) fn run(self) -> CliResult {
         let value = match &self.value {
             Some(value) => value.as_encoded_bytes().to_vec(),
             None => read_stdin()?,
         };
         block_on(async {
-            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
+            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let key = self.key.as_encoded_bytes().to_vec().into();
             let (lease, prev_kv) = (self.lease.unwrap_or(0), self.previous);
-            let put = pb::PutRequest { key, value: value.into(), lease, prev_kv, ..Default::default() };
-            let Stamped { value: response, stamp } = store.put(put).await?;
+            let request = pb::PutRequest { key, value: value.into(), lease, prev_kv, ..Default::default() };
+            let StampedResponse { response, stamp } = store.put(request).await?;
             let revision = stamp.revision;
-            let stamp = store.stamp_to_print(&self.output, stamp).await;
+            let stamp = store.stamp_for_output(&self.output, stamp).await;
             let value = json!({
                 "revision": revision,
                 "previous": response.prev_kv.as_ref().map(key_value_json),
                 "stamp": stamp.as_ref().map(Stamp::to_json),
             });
-            self.output.print(&value, |wide| {
+            self.output.print(&value, |is_wide| {
                 let previous_text = response.prev_kv.as_slice();
-                let previous_text = if previous_text.is_empty() { String::new() } else { pairs_text(previous_text, wide) };
-                format!("revision {revision}\n{previous_text}{}", stamp.as_ref().map(Stamp::text).unwrap_or_default())
+                let previous_text = if previous_text.is_empty() { String::new() } else { key_values_text(previous_text, is_wide) };
+                format!("revision {revision}\n{previous_text}{}", stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
             })
         })
     }
 }
 
-fn read_stdin() -> Outcome<Vec<u8>> {
+fn read_stdin() -> CliResult<Vec<u8>> {
     let mut value = Vec::new();
-    let read = std::io::stdin().read_to_end(&mut value);
-    read.map_err(|error| Failure::new(Exit::Invalid, format!("cannot read the value from standard input: {error}")))?;
+    let read_result = std::io::stdin().read_to_end(&mut value);
+    read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read the value from standard input: {error}")))?;
     Ok(value)
 }
 
 /// Delete a key, or a range of keys
 #[derive(Debug, Args)]
-pub(crate) struct Del {
+pub(crate) struct DelArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Also print the previous values
@@ -173,19 +175,19 @@ pub(crate) struct Del {
     output: OutputArgs,
 }
 
-impl Del {
-    pub(crate) fn run(self) -> Outcome {
+impl DelArgs {
+    pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
-            let (key, range_end) = self.keys.range();
-            let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: self.previous };
-            let Stamped { value: response, stamp } = store.delete(delete).await?;
-            let stamp = store.stamp_to_print(&self.output, stamp).await;
+            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
+            let (key, range_end) = self.keys.to_etcd_range();
+            let request = pb::DeleteRangeRequest { key, range_end, prev_kv: self.previous };
+            let StampedResponse { response, stamp } = store.delete(request).await?;
+            let stamp = store.stamp_for_output(&self.output, stamp).await;
             let previous: Vec<Value> = response.prev_kvs.iter().map(key_value_json).collect();
             let value = json!({ "deleted": response.deleted, "previous": previous, "stamp": stamp.as_ref().map(Stamp::to_json) });
-            self.output.print(&value, |wide| {
-                let previous_text = if response.prev_kvs.is_empty() { String::new() } else { pairs_text(&response.prev_kvs, wide) };
-                format!("deleted {}\n{previous_text}{}", response.deleted, stamp.as_ref().map(Stamp::text).unwrap_or_default())
+            self.output.print(&value, |is_wide| {
+                let previous_text = if response.prev_kvs.is_empty() { String::new() } else { key_values_text(&response.prev_kvs, is_wide) };
+                format!("deleted {}\n{previous_text}{}", response.deleted, stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
             })
         })
     }

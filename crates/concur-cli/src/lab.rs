@@ -1,8 +1,8 @@
 //! `concur lab` searches for the best system for a scenario, and writes a report and a system file. `concur viz` draws one figure of the
 //! report.
 
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
-use crate::output::{OutputArgs, Table, write};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{OutputArgs, Table, write_stdout};
 use crate::text_file;
 use clap::{Args, ValueEnum};
 use concur::Scenario;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// The scenario file describes the client regions, the workload and the failures to survive. `concur lab --example` prints an example,
 /// which is also the default. The command writes a report, a table of all candidates, and a system file for `concur serve`.
 #[derive(Debug, Args)]
-pub(crate) struct Lab {
+pub(crate) struct LabArgs {
     /// Scenario file: a system file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
     file: Option<PathBuf>,
     /// Print the example scenario and exit
@@ -35,9 +35,9 @@ pub(crate) struct Lab {
 
 /// Write one figure of the lab report to a file
 #[derive(Debug, Args)]
-pub(crate) struct Viz {
+pub(crate) struct VizArgs {
     /// Figure to draw
-    picture: Picture,
+    picture: Figure,
     /// Scenario file [default: the example]
     file: Option<PathBuf>,
     /// Output file; SVG if it ends in `.svg`, otherwise HTML [default: the figure's name, with `.svg`]
@@ -48,7 +48,7 @@ pub(crate) struct Viz {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Picture {
+enum Figure {
     /// Clients, replicas, the leader and each region's nearest quorum
     Map,
     /// Summary of the parsed scenario
@@ -94,16 +94,17 @@ struct SearchArgs {
     threads: Option<u16>,
 }
 
-impl Lab {
-    pub(crate) fn run(self) -> Outcome {
+impl LabArgs {
+    pub(crate) fn run(self) -> CliResult {
         if self.example {
-            return write(EXAMPLE);
+            return write_stdout(EXAMPLE);
         }
-        let scenario = self.search.scenario(self.file.as_deref())?;
+        let scenario = self.search.read_scenario(self.file.as_deref())?;
         // Fail before the search, which takes about a minute.
         std::fs::create_dir_all(&self.dir).map_err(|error| io_failure("create", &self.dir, &error))?;
-        let comparison = self.search.search(&scenario)?;
-        let title = self.file.as_deref().and_then(Path::file_stem).map_or("Which consensus fits".into(), |stem| stem.to_string_lossy());
+        let comparison = self.search.run_search(&scenario)?;
+        let title =
+            self.file.as_deref().and_then(Path::file_stem).map_or("Consensus strategy comparison".into(), |stem| stem.to_string_lossy());
         let page = comparison.report(&title).map_err(search_failure)?;
         let result = comparison.result();
         self.back_up_system(&result.system_toml)?;
@@ -113,34 +114,35 @@ impl Lab {
             std::fs::write(&file, text).map_err(|error| io_failure("write", &file, &error))?;
         }
         let mut value = json!(result);
-        // `flips` is an alias of `crossovers`, kept for compatibility.
+        // The JSON key `flips` is an alias of `crossovers`, kept for compatibility.
         value["flips"] = json!(result.crossovers);
-        self.output.print(&value, |wide| self.text(&result, wide))
+        self.output.print(&value, |is_wide| self.result_text(&result, is_wide))
     }
 
     /// Backs up an existing system.toml that differs from the new one, because its header invites the user to edit it.
-    fn back_up_system(&self, new: &str) -> Outcome {
+    fn back_up_system(&self, new_toml: &str) -> CliResult {
         let (file, backup) = (self.dir.join("system.toml"), self.dir.join("system.toml.bak"));
-        if file.is_file() && std::fs::read(&file).is_ok_and(|old| old != new.as_bytes()) {
+        if file.is_file() && std::fs::read(&file).is_ok_and(|old_toml| old_toml != new_toml.as_bytes()) {
             std::fs::copy(&file, &backup).map_err(|error| io_failure("write", &backup, &error))?;
             print_message(MessageKind::Note, &format!("the previous system.toml is now {}", backup.display()));
         }
         Ok(())
     }
 
-    fn text(&self, result: &SearchResult, wide: bool) -> String {
+    fn result_text(&self, result: &SearchResult, is_wide: bool) -> String {
         let headers = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
-        let mut table = Table::new(&[&headers[..], if wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
+        let mut table =
+            Table::new(&[&headers[..], if is_wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
         for row in &result.rows {
             let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
             let replicas =
                 row.param_quorums.map_or(param_replicas.to_string(), |(_, accept, _)| format!("{param_replicas}, {accept} to write"));
             // The two are equal if no failure was simulated.
-            let after_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
+            let mean_after_failure_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
             let mut cells = vec![rank.to_string(), (*param_strategy).into(), replicas, leader];
-            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, after_ms].map(format_millis));
-            if wide {
+            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, mean_after_failure_ms].map(format_millis));
+            if is_wide {
                 cells.extend([
                     param_regions.join(" "),
                     format_millis(row.predicted_mean_ms),
@@ -148,59 +150,63 @@ impl Lab {
                     seeds.to_string(),
                 ]);
             }
-            table.row(cells);
+            table.add_row(cells);
         }
         let dir = self.dir.display();
         format!(
             "{}\n\n{}{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n",
             result.verdict.join("\n"),
             namespaces_text(result),
-            table.text()
+            table.render()
         )
     }
 }
 
-impl Viz {
-    pub(crate) fn run(self) -> Outcome {
-        let scenario = self.search.scenario(self.file.as_deref())?;
+impl VizArgs {
+    pub(crate) fn run(self) -> CliResult {
+        let scenario = self.search.read_scenario(self.file.as_deref())?;
         let name = self.picture.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned());
-        let to = self.to.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.svg")));
-        let comparison = self.search.search(&scenario)?;
-        let Some((_, draw)) = FIGURES.iter().find(|(known, _)| *known == name) else {
-            return Err(Failure::new(Exit::Usage, format!("unknown figure {name}")));
+        let output_file = self.to.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.svg")));
+        let comparison = self.search.run_search(&scenario)?;
+        let Some((_, build_figure)) = FIGURES.iter().find(|(figure_name, _)| *figure_name == name) else {
+            return Err(Failure::new(ExitStatus::UsageError, format!("unknown figure {name}")));
         };
-        let picture = draw(&comparison).map_err(search_failure)?;
-        let is_svg = to.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
-        let text = if is_svg { concur_viz::svg(picture.as_ref()) } else { concur_viz::html(picture.as_ref()) };
-        std::fs::write(&to, text).map_err(|error| io_failure("write", &to, &error))?;
-        write(format!("{} {}\nWrote {}.\n", picture.question(), picture.answer(), to.display()))
+        let figure = build_figure(&comparison).map_err(search_failure)?;
+        let is_svg = output_file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
+        let text = if is_svg { concur_viz::svg(figure.as_ref()) } else { concur_viz::html(figure.as_ref()) };
+        std::fs::write(&output_file, text).map_err(|error| io_failure("write", &output_file, &error))?;
+        write_stdout(format!("{} {}\nWrote {}.\n", figure.question(), figure.answer(), output_file.display()))
     }
 }
 
 impl SearchArgs {
-    fn scenario(&self, file: Option<&Path>) -> Outcome<Scenario> {
+    fn read_scenario(&self, file: Option<&Path>) -> CliResult<Scenario> {
         let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text_file::read)?;
         let name = file.map_or("the example".into(), |file| file.display().to_string());
-        let mut scenario = Scenario::from_toml(&text).map_err(|invalid| Failure::new(Exit::Invalid, format!("{name}\n{invalid}")))?;
+        let mut scenario =
+            Scenario::from_toml(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
         if let Some(file) = &self.topology {
-            concur_lab::add_topology(&mut scenario, &crate::check::topology::read(file, REGIONS_MAX)?);
+            concur_lab::add_topology(&mut scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
         }
         Ok(scenario)
     }
 
-    fn search<'s>(&self, scenario: &'s Scenario) -> Outcome<Comparison<'s>> {
-        let line = ProgressLine::default();
-        let mut search = Search::new(scenario).map_err(|invalid| search_failure(invalid.into()))?;
+    fn run_search<'s>(&self, scenario: &'s Scenario) -> CliResult<Comparison<'s>> {
+        let progress_line = ProgressLine::default();
+        let mut search = Search::new(scenario).map_err(|error| search_failure(error.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);
         if let Some(threads) = self.threads {
             search = search.threads(threads.into());
         }
-        let (first, ranked) = search.provisional().map_err(|invalid| search_failure(invalid.into()))?;
+        let (best_candidate, candidate_count) = search.provisional().map_err(|error| search_failure(error.into()))?;
         print_message(
             MessageKind::Note,
-            &format!("{ranked} candidates were ranked by distance; the best has a mean of {}. Simulating …", format_millis(first.now_ms)),
+            &format!(
+                "{candidate_count} candidates were ranked by distance; the best has a mean of {}. Simulating …",
+                format_millis(best_candidate.now_ms)
+            ),
         );
-        let comparison = search.on_progress(move |progress| line.show(progress)).run().map_err(search_failure);
+        let comparison = search.on_progress(move |progress| progress_line.show(progress)).run().map_err(search_failure);
         if std::io::stderr().is_terminal() {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }
@@ -223,11 +229,13 @@ impl Default for ProgressLine {
 impl ProgressLine {
     /// Shows the progress, at most ten times a second.
     fn show(&self, Progress { done, of }: Progress) {
-        let Ok(mut last) = self.last_shown_at.lock() else { return };
-        if !std::io::stderr().is_terminal() || last.is_some_and(|last| last.elapsed() < Duration::from_millis(100)) {
+        let Ok(mut last_shown_at) = self.last_shown_at.lock() else { return };
+        if !std::io::stderr().is_terminal()
+            || last_shown_at.is_some_and(|last_shown_at| last_shown_at.elapsed() < Duration::from_millis(100))
+        {
             return;
         }
-        *last = Some(Instant::now());
+        *last_shown_at = Some(Instant::now());
         let remaining_secs = self.started_at.elapsed().as_secs_f64() / done.max(1) as f64 * (of - done.min(of)) as f64;
         drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of about {of} runs · {remaining_secs:.0} s left"));
     }
@@ -243,7 +251,7 @@ fn namespaces_text(result: &SearchResult) -> String {
         let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
         let api = if namespace.serves_etcd_api { "etcd, native" } else { "native" };
         let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
-        table.row([
+        table.add_row([
             name,
             namespace.strategy.into(),
             namespace.order.into(),
@@ -253,16 +261,16 @@ fn namespaces_text(result: &SearchResult) -> String {
             median(namespace.reads),
         ]);
     }
-    table.text() + "\n"
+    table.render() + "\n"
 }
 
 fn search_failure(error: SearchError) -> Failure {
-    let exit = if matches!(error, SearchError::Invalid(_)) { Exit::Invalid } else { Exit::Failure };
-    Failure::new(exit, error.to_string())
+    let exit_status = if matches!(error, SearchError::Invalid(_)) { ExitStatus::InvalidInput } else { ExitStatus::Failure };
+    Failure::new(exit_status, error.to_string())
 }
 
 fn io_failure(action: &str, file: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format!("cannot {action} {}: {error}", file.display()))
+    Failure::new(ExitStatus::Failure, format!("cannot {action} {}: {error}", file.display()))
 }
 
 fn format_millis(ms: f64) -> String {

@@ -1,6 +1,6 @@
 //! `concur learn`: writes the lessons of `concur-replay` into a directory.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
 use crate::serve::parse_strategy;
 use clap::Args;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// Write interactive lessons that replay the real protocols step by step
 #[derive(Debug, Args)]
-pub(crate) struct Learn {
+pub(crate) struct LearnArgs {
     /// Strategy to cover (see `concur strategies`) [default: all]
     strategy: Option<String>,
     /// Output directory
@@ -19,27 +19,27 @@ pub(crate) struct Learn {
     output: OutputArgs,
 }
 
-impl Learn {
-    pub(crate) fn run(self) -> Outcome {
+impl LearnArgs {
+    pub(crate) fn run(self) -> CliResult {
         let strategies = match &self.strategy {
             Some(name) => vec![parse_strategy(Some(name))?.0],
             None => concur::registry().to_vec(),
         };
         std::fs::create_dir_all(&self.dir).map_err(|error| io_failure("create", &self.dir, &error))?;
-        let lessons = concur_replay::course(&strategies).map_err(|error| Failure::new(Exit::Failure, error.to_string()))?;
+        let lessons = concur_replay::course(&strategies).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
         let (mut table, mut pages) = (Table::new(&["PAGE", "LESSON"]), Vec::new());
         for lesson in &lessons {
             let file = self.dir.join(&lesson.file_name);
             std::fs::write(&file, &lesson.html).map_err(|error| io_failure("write", &file, &error))?;
-            table.row([lesson.file_name.clone(), lesson.title.clone()]);
+            table.add_row([lesson.file_name.clone(), lesson.title.clone()]);
             pages.push(json!({ "file": file.display().to_string(), "title": lesson.title, "summary": lesson.summary }));
         }
-        let index = self.dir.join(&lessons[0].file_name);
-        let text = format!("{}\nWrote {} pages. Open {} in a browser.\n", table.text(), lessons.len(), index.display());
+        let index_page = self.dir.join(&lessons[0].file_name);
+        let text = format!("{}\nWrote {} pages. Open {} in a browser.\n", table.render(), lessons.len(), index_page.display());
         self.output.print(&Value::from(pages), |_| text)
     }
 }
 
 fn io_failure(action: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format!("cannot {action} {}: {error}", path.display()))
+    Failure::new(ExitStatus::Failure, format!("cannot {action} {}: {error}", path.display()))
 }

@@ -1,7 +1,7 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
@@ -13,17 +13,17 @@ use tonic::Status;
 
 /// Manage leases; a lease's keys are deleted when it expires
 #[derive(Debug, Subcommand)]
-pub(crate) enum Lease {
-    Grant(Grant),
-    Revoke(Revoke),
-    KeepAlive(KeepAlive),
+pub(crate) enum LeaseCommand {
+    Grant(GrantArgs),
+    Revoke(RevokeArgs),
+    KeepAlive(KeepAliveArgs),
     #[command(name = "timetolive")]
-    TimeToLive(TimeToLive),
-    List(List),
+    TimeToLive(TimeToLiveArgs),
+    List(ListArgs),
 }
 
-impl Lease {
-    pub(crate) fn run(self) -> Outcome {
+impl LeaseCommand {
+    pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Grant(command) => block_on(command.run()),
             Self::Revoke(command) => block_on(command.run()),
@@ -36,7 +36,7 @@ impl Lease {
 
 /// Grant a lease
 #[derive(Debug, Args)]
-pub(crate) struct Grant {
+pub(crate) struct GrantArgs {
     /// Time to live, in seconds or with a unit (60, 60s, 2min)
     #[arg(value_parser = parse_ttl, value_name = "SECONDS")]
     seconds: i64,
@@ -51,16 +51,16 @@ pub(crate) struct Grant {
 
 /// Parses a TTL, rounding up to whole seconds.
 fn parse_ttl(text: &str) -> Result<i64, String> {
-    let whole = text.parse().ok().filter(|seconds| *seconds > 0);
+    let whole_seconds = text.parse().ok().filter(|seconds| *seconds > 0);
     let rounded_up = || i64::try_from(parse_seconds(text)?.as_millis().div_ceil(1000)).ok().filter(|seconds| *seconds > 0);
-    whole.or_else(rounded_up).ok_or_else(|| "expected a positive number of seconds, or a duration such as 60s or 2min".into())
+    whole_seconds.or_else(rounded_up).ok_or_else(|| "expected a positive number of seconds, or a duration such as 60s or 2min".into())
 }
 
-impl Grant {
-    async fn run(self) -> Outcome {
+impl GrantArgs {
+    async fn run(self) -> CliResult {
         let connection = self.connect_args.connect().await?;
-        let grant = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
-        let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(grant)).await?;
+        let request = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
+        let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(request)).await?;
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
         self.output.print(&value, |_| format!("{}  {} seconds\n", format_lease_id(response.id), response.ttl))
     }
@@ -68,7 +68,7 @@ impl Grant {
 
 /// Revoke a lease and delete its keys
 #[derive(Debug, Args)]
-pub(crate) struct Revoke {
+pub(crate) struct RevokeArgs {
     /// Lease ID
     #[arg(value_parser = parse_lease_id)]
     id: i64,
@@ -78,8 +78,8 @@ pub(crate) struct Revoke {
     output: OutputArgs,
 }
 
-impl Revoke {
-    async fn run(self) -> Outcome {
+impl RevokeArgs {
+    async fn run(self) -> CliResult {
         let connection = self.connect_args.connect().await?;
         connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
@@ -88,7 +88,7 @@ impl Revoke {
 
 /// Keep a lease alive until interrupted
 #[derive(Debug, Args)]
-pub(crate) struct KeepAlive {
+pub(crate) struct KeepAliveArgs {
     /// Lease ID
     #[arg(value_parser = parse_lease_id)]
     id: i64,
@@ -101,14 +101,14 @@ pub(crate) struct KeepAlive {
     output: OutputArgs,
 }
 
-impl KeepAlive {
-    async fn run(self) -> Outcome {
+impl KeepAliveArgs {
+    async fn run(self) -> CliResult {
         loop {
             let connection = self.connect_args.connect().await?;
-            let seconds = connection.call(RequestKind::Write, renew(&connection, self.id)).await?;
+            let seconds = connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?;
             if seconds <= 0 {
                 return Err(Failure::new(
-                    Exit::Failure,
+                    ExitStatus::Failure,
                     format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
                 ));
             }
@@ -124,7 +124,7 @@ impl KeepAlive {
 }
 
 /// Renews a lease once. Returns its TTL, or 0 if it no longer exists.
-async fn renew(connection: &Connection, id: i64) -> Result<tonic::Response<i64>, Status> {
+async fn renew_lease(connection: &Connection, id: i64) -> Result<tonic::Response<i64>, Status> {
     let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut responses = client!(LeaseClient, connection).lease_keep_alive(requests).await?.into_inner();
     let response = responses.message().await?;
@@ -133,7 +133,7 @@ async fn renew(connection: &Connection, id: i64) -> Result<tonic::Response<i64>,
 
 /// Show the remaining time of a lease
 #[derive(Debug, Args)]
-pub(crate) struct TimeToLive {
+pub(crate) struct TimeToLiveArgs {
     /// Lease ID
     #[arg(value_parser = parse_lease_id)]
     id: i64,
@@ -146,14 +146,14 @@ pub(crate) struct TimeToLive {
     output: OutputArgs,
 }
 
-impl TimeToLive {
-    async fn run(self) -> Outcome {
+impl TimeToLiveArgs {
+    async fn run(self) -> CliResult {
         let connection = self.connect_args.connect().await?;
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
         if response.ttl < 0 {
             return Err(Failure::new(
-                Exit::Failure,
+                ExitStatus::Failure,
                 format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
             ));
         }
@@ -170,23 +170,23 @@ impl TimeToLive {
 
 /// List all leases
 #[derive(Debug, Args)]
-pub(crate) struct List {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-impl List {
-    async fn run(self) -> Outcome {
+impl ListArgs {
+    async fn run(self) -> CliResult {
         let connection = self.connect_args.connect().await?;
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
         let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());
         self.output.print(&value, |_| {
             let mut table = Table::new(&["LEASE"]);
-            ids.into_iter().for_each(|id| table.row([id]));
-            table.text()
+            ids.into_iter().for_each(|id| table.add_row([id]));
+            table.render()
         })
     }
 }

@@ -3,7 +3,7 @@
 //! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
 //! Each family of subcommands has its own module. A command prints data to standard output, in the format that `-o` selects, and messages
-//! to standard error. It exits with one of the codes in `exit::Exit`. A flag's value comes from the command line, then its `CONCUR_*`
+//! to standard error. It exits with one of the codes in `exit::ExitStatus`. A flag's value comes from the command line, then its `CONCUR_*`
 //! variable, then its default.
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
@@ -38,7 +38,7 @@ mod version;
 mod watch;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use exit::{Exit, Outcome};
+use exit::{CliResult, ExitStatus};
 use std::process::ExitCode;
 
 /// Both the simulator and the server make many small, short-lived allocations.
@@ -58,53 +58,53 @@ const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 unreachable or outcome 
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Demo(demo::Demo),
-    Kill(demo::Kill),
-    Start(demo::Start),
-    Serve(Box<serve::Serve>),
-    Validate(config::Validate),
-    Explain(config::Explain),
-    Strategies(strategies::Strategies),
-    Get(kv::Get),
-    Put(kv::Put),
-    Del(kv::Del),
-    Watch(watch::Watch),
-    Txn(txn::Txn),
+    Demo(demo::DemoArgs),
+    Kill(demo::KillArgs),
+    Start(demo::StartArgs),
+    Serve(Box<serve::ServeArgs>),
+    Validate(config::ValidateArgs),
+    Explain(config::ExplainArgs),
+    Strategies(strategies::StrategiesArgs),
+    Get(kv::GetArgs),
+    Put(kv::PutArgs),
+    Del(kv::DelArgs),
+    Watch(watch::WatchArgs),
+    Txn(txn::TxnArgs),
     #[command(subcommand)]
-    Lease(lease::Lease),
-    Compact(maintenance::Compact),
+    Lease(lease::LeaseCommand),
+    Compact(maintenance::CompactArgs),
     #[command(subcommand)]
-    Alarm(maintenance::Alarm),
-    Members(cluster::Members),
+    Alarm(maintenance::AlarmCommand),
+    Members(cluster::MembersArgs),
     #[command(subcommand)]
-    Member(member::Member),
+    Member(member::MemberCommand),
     #[command(subcommand)]
-    Strategy(member::Strategy),
-    Status(cluster::Status),
+    Strategy(member::StrategyCommand),
+    Status(cluster::StatusArgs),
     #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    Recover(snapshot::Recover),
+    Snapshot(snapshot::SnapshotCommand),
+    Recover(snapshot::RecoverArgs),
     #[command(subcommand)]
-    Import(import::Import),
+    Import(import::ImportCommand),
     #[command(subcommand)]
-    Config(config::Config),
+    Config(config::ConfigCommand),
     /// Benchmark a Concur or etcd cluster
     Bench(Box<concur_bench::BenchArgs>),
-    Lab(lab::Lab),
-    Viz(lab::Viz),
-    Check(check::Check),
-    Learn(learn::Learn),
-    Completions(shell::Completions),
-    Man(shell::Man),
+    Lab(lab::LabArgs),
+    Viz(lab::VizArgs),
+    Check(check::CheckArgs),
+    Learn(learn::LearnArgs),
+    Completions(shell::CompletionsArgs),
+    Man(shell::ManArgs),
 }
 
 impl Command {
-    fn run(self) -> Outcome {
+    fn run(self) -> CliResult {
         match self {
             Self::Demo(command) => command.run(),
             Self::Kill(command) => command.run(),
             Self::Start(command) => command.run(),
-            Self::Serve(command) => logs::check().and_then(|()| command.run()),
+            Self::Serve(command) => logs::validate_filter().and_then(|()| command.run()),
             Self::Validate(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Strategies(command) => command.run(),
@@ -138,12 +138,12 @@ impl Command {
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
     match Cli::try_parse() {
-        Ok(cli) => cli.command.run().map_or_else(|failure| failure.report(), |()| Exit::Ok.code()),
-        Err(message) => {
+        Ok(cli) => cli.command.run().map_or_else(|failure| failure.print_and_exit_code(), |()| ExitStatus::Ok.to_exit_code()),
+        Err(error) => {
             // clap reports --help and --version as errors too, but prints them to standard output.
-            let exit = if message.use_stderr() { Exit::Usage } else { Exit::Ok };
-            drop(message.print());
-            exit.code()
+            let status = if error.use_stderr() { ExitStatus::UsageError } else { ExitStatus::Ok };
+            drop(error.print());
+            status.to_exit_code()
         }
     }
 }
@@ -158,23 +158,23 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    fn collect_flags_without_variable(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
+    fn collect_flags_without_variable(command: &clap::Command, path: &str, flags_without_variable: &mut Vec<String>) {
         let path = format!("{path} {}", command.get_name());
         for argument in command.get_arguments() {
             let is_flag = argument.get_long().is_some_and(|long| !["help", "version"].contains(&long));
             let has_variable = argument.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
             if is_flag && !has_variable {
-                missing.push(format!("{path} --{}", argument.get_id()));
+                flags_without_variable.push(format!("{path} --{}", argument.get_id()));
             }
         }
-        command.get_subcommands().for_each(|command| collect_flags_without_variable(command, &path, missing));
+        command.get_subcommands().for_each(|command| collect_flags_without_variable(command, &path, flags_without_variable));
     }
 
     #[test]
     fn every_flag_has_a_variable() {
-        let mut missing = Vec::new();
-        collect_flags_without_variable(&Cli::command(), "", &mut missing);
-        assert!(missing.is_empty(), "{missing:?}");
+        let mut flags_without_variable = Vec::new();
+        collect_flags_without_variable(&Cli::command(), "", &mut flags_without_variable);
+        assert!(flags_without_variable.is_empty(), "{flags_without_variable:?}");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! `concur compact` and `concur alarm`: reclaim space in a namespace that has reached its quota.
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
-use crate::exit::Outcome;
+use crate::exit::CliResult;
 use crate::output::OutputArgs;
-use crate::store::{NamespaceArgs, Store};
+use crate::store::{NamespaceArgs, StoreClient};
 use clap::{Args, Subcommand};
 use concur_client::kv::AlarmKind;
 use concur_proto::etcdserverpb as pb;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 /// Discard old versions and deleted keys, which count towards the quota
 #[derive(Debug, Args)]
-pub(crate) struct Compact {
+pub(crate) struct CompactArgs {
     /// Oldest revision to keep [default: the current revision]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
@@ -24,7 +24,7 @@ pub(crate) struct Compact {
 
 /// List and disarm the alarms of a namespace
 #[derive(Debug, Subcommand)]
-pub(crate) enum Alarm {
+pub(crate) enum AlarmCommand {
     /// List the active alarms
     List(MaintenanceArgs),
     /// Disarm all alarms, so that writes are accepted again
@@ -41,13 +41,13 @@ pub(crate) struct MaintenanceArgs {
     output: OutputArgs,
 }
 
-impl Compact {
-    pub(crate) fn run(self) -> Outcome {
+impl CompactArgs {
+    pub(crate) fn run(self) -> CliResult {
         let MaintenanceArgs { namespace_args, connect_args, output } = self.target;
         block_on(async {
-            let revision = match Store::open(&connect_args, &namespace_args).await? {
-                Store::Native(native) => native.compact(self.revision).await?,
-                Store::Etcd(connection) => Some(compact(&connection, self.revision).await?),
+            let revision = match StoreClient::open(&connect_args, &namespace_args).await? {
+                StoreClient::Native(native) => native.compact(self.revision).await?,
+                StoreClient::Etcd(connection) => Some(compact_with_etcd_api(&connection, self.revision).await?),
             };
             output.print(&json!({ "compacted": revision }), |_| match revision {
                 Some(revision) => format!("compacted to revision {revision}\n"),
@@ -57,60 +57,60 @@ impl Compact {
     }
 }
 
-async fn compact(connection: &Connection, revision: Option<i64>) -> Outcome<i64> {
-    let target = match revision {
+async fn compact_with_etcd_api(connection: &Connection, revision: Option<i64>) -> CliResult<i64> {
+    let target_revision = match revision {
         Some(revision) => revision,
         None => send_alarm_request(connection, pb::AlarmRequest::default()).await?.header.map_or(0, |header| header.revision),
     };
     let mut kv = client!(KvClient, connection);
     let compaction = async {
-        match kv.compact(pb::CompactionRequest { revision: target, physical: false }).await {
+        match kv.compact(pb::CompactionRequest { revision: target_revision, physical: false }).await {
             // The current revision is out of range only if it is compacted already.
             Err(status) if revision.is_none() && status.code() == tonic::Code::OutOfRange => Ok(tonic::Response::new(Default::default())),
             result => result,
         }
     };
-    connection.call(RequestKind::Write, compaction).await.map(|_| target)
+    connection.call(RequestKind::Write, compaction).await.map(|_| target_revision)
 }
 
-impl Alarm {
-    pub(crate) fn run(self) -> Outcome {
+impl AlarmCommand {
+    pub(crate) fn run(self) -> CliResult {
         let is_disarm = matches!(self, Self::Disarm(_));
-        let (Self::List(target) | Self::Disarm(target)) = self;
+        let (Self::List(args) | Self::Disarm(args)) = self;
         block_on(async {
-            let mut names = Vec::new();
-            match Store::open(&target.connect_args, &target.namespace_args).await? {
-                Store::Native(native) => {
-                    for armed in native.alarms().await? {
+            let mut alarm_names = Vec::new();
+            match StoreClient::open(&args.connect_args, &args.namespace_args).await? {
+                StoreClient::Native(native) => {
+                    for alarm in native.list_alarms().await? {
                         if is_disarm {
-                            native.disarm(armed).await?;
+                            native.disarm_alarm(alarm).await?;
                         }
-                        names.push(if armed.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
+                        alarm_names.push(if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
                     }
                 }
-                Store::Etcd(connection) => {
-                    for armed in send_alarm_request(&connection, pb::AlarmRequest::default()).await?.alarms {
+                StoreClient::Etcd(connection) => {
+                    for alarm in send_alarm_request(&connection, pb::AlarmRequest::default()).await?.alarms {
                         if is_disarm {
                             let action = AlarmAction::Deactivate as i32;
-                            send_alarm_request(&connection, pb::AlarmRequest { action, member_id: armed.member_id, alarm: armed.alarm })
+                            send_alarm_request(&connection, pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm })
                                 .await?;
                         }
-                        names.push(armed.alarm().as_str_name());
+                        alarm_names.push(alarm.alarm().as_str_name());
                     }
                 }
             }
-            names.sort_unstable();
-            names.dedup();
+            alarm_names.sort_unstable();
+            alarm_names.dedup();
             let state = if is_disarm { "disarmed" } else { "armed" };
-            target.output.print(&json!({ state: names }), |_| match names.is_empty() {
+            args.output.print(&json!({ state: alarm_names }), |_| match alarm_names.is_empty() {
                 true => "no alarm is armed\n".into(),
-                false => names.iter().map(|name| format!("{name} is {state}\n")).collect(),
+                false => alarm_names.iter().map(|name| format!("{name} is {state}\n")).collect(),
             })
         })
     }
 }
 
-async fn send_alarm_request(connection: &Connection, request: pb::AlarmRequest) -> Outcome<pb::AlarmResponse> {
+async fn send_alarm_request(connection: &Connection, request: pb::AlarmRequest) -> CliResult<pb::AlarmResponse> {
     let kind = if request.action == AlarmAction::Get as i32 { RequestKind::Read } else { RequestKind::Write };
     connection.call(kind, client!(MaintenanceClient, connection).alarm(request)).await
 }

@@ -8,15 +8,15 @@
 
 mod scope;
 
-use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, endpoint, parse_timeout};
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_endpoint, parse_timeout};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use clap::{Args, Subcommand};
 use concur_core::Wire;
-use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome as Decided, Role};
+use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome as ChangeOutcome, Role};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ChangeRequest, GroupStatus, StatusRequest};
-use scope::{ChangeScope, Step};
+use scope::{ChangeScope, NamespaceAction};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -27,28 +27,28 @@ const SERVER_TIMEOUT_TENTHS: u32 = 9;
 
 /// Add, remove and update members of a running cluster
 #[derive(Debug, Subcommand)]
-pub(crate) enum Member {
+pub(crate) enum MemberCommand {
     /// Add a member; it becomes a voter once it has caught up
-    Add(Add),
+    Add(AddArgs),
     /// Remove a member
-    Remove(Remove),
+    Remove(RemoveArgs),
     /// Replace a member with a new one; without a new name, rebuild a member whose disk is lost or damaged
-    Replace(Replace),
+    Replace(ReplaceArgs),
     /// Promote a learner (observer) to a voter
-    Promote(Promote),
+    Promote(PromoteArgs),
     /// Set a member's voting weight
-    Weigh(Weigh),
+    Weigh(SetWeightArgs),
     /// Transfer leadership to a member
-    MoveLeader(MoveLeader),
+    MoveLeader(MoveLeaderArgs),
     /// Update a member's addresses
-    Move(Move),
+    Move(UpdateAddressArgs),
 }
 
 /// Change the strategy (consensus protocol) of a cluster
 #[derive(Debug, Subcommand)]
-pub(crate) enum Strategy {
+pub(crate) enum StrategyCommand {
     /// Switch a running cluster to another strategy
-    Switch(Switch),
+    Switch(SwitchArgs),
 }
 
 /// The flags shared by all reconfiguration commands.
@@ -78,7 +78,7 @@ struct WaitArgs {
 #[derive(Debug, Args)]
 struct PlacementArgs {
     /// Client URL of the new member
-    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = endpoint, value_name = "URL")]
+    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = parse_endpoint, value_name = "URL")]
     client_url: Option<String>,
     /// Region of the new member
     #[arg(long, env = "CONCUR_REGION", default_value = "", hide_default_value = true, value_name = "REGION")]
@@ -86,11 +86,11 @@ struct PlacementArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Add {
+pub(crate) struct AddArgs {
     /// Name of the new member
     name: String,
     /// Peer URL of the new member
-    #[arg(value_parser = endpoint)]
+    #[arg(value_parser = parse_endpoint)]
     peer_url: String,
     #[command(flatten)]
     placement: PlacementArgs,
@@ -104,7 +104,7 @@ pub(crate) struct Add {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Remove {
+pub(crate) struct RemoveArgs {
     /// Member name
     name: String,
     #[command(flatten)]
@@ -112,14 +112,14 @@ pub(crate) struct Remove {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Replace {
+pub(crate) struct ReplaceArgs {
     /// Member to replace or rebuild
     name: String,
     /// Name of the new member
     #[arg(requires = "peer_url")]
     new_name: Option<String>,
     /// Peer URL of the new member
-    #[arg(value_parser = endpoint)]
+    #[arg(value_parser = parse_endpoint)]
     peer_url: Option<String>,
     #[command(flatten)]
     placement: PlacementArgs,
@@ -130,7 +130,7 @@ pub(crate) struct Replace {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Promote {
+pub(crate) struct PromoteArgs {
     /// Member name
     name: String,
     #[command(flatten)]
@@ -138,7 +138,7 @@ pub(crate) struct Promote {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Weigh {
+pub(crate) struct SetWeightArgs {
     /// Member name
     name: String,
     /// Voting weight; members start with weight 1
@@ -148,7 +148,7 @@ pub(crate) struct Weigh {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct MoveLeader {
+pub(crate) struct MoveLeaderArgs {
     /// Name of the new leader
     name: String,
     #[command(flatten)]
@@ -156,69 +156,69 @@ pub(crate) struct MoveLeader {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Move {
+pub(crate) struct UpdateAddressArgs {
     /// Member name
     name: String,
     /// New peer URL
-    #[arg(value_parser = endpoint)]
+    #[arg(value_parser = parse_endpoint)]
     peer_url: String,
     /// New client URL [default: unchanged]
-    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = endpoint, value_name = "URL")]
+    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = parse_endpoint, value_name = "URL")]
     client_url: Option<String>,
     #[command(flatten)]
     common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Switch {
+pub(crate) struct SwitchArgs {
     /// Strategy to switch to (see `concur strategies`)
     name: String,
     #[command(flatten)]
     common: ChangeArgs,
 }
 
-impl Member {
-    pub(crate) fn run(self) -> Outcome {
+impl MemberCommand {
+    pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Add(add) => add.run(),
-            Self::Remove(Remove { name, common }) => common.apply_change(
+            Self::Remove(RemoveArgs { name, common }) => common.apply_change(
                 ChangeScope::Removal(&name),
-                |view| Ok(Change::Remove { id: view.find(&name)?.id }),
+                |view| Ok(Change::Remove { id: view.find_member(&name)?.id }),
                 format!("{name} is removed"),
                 None,
             ),
             Self::Replace(replace) => replace.run(),
-            Self::Promote(Promote { name, common }) => {
-                let change = |view: &GroupView| Ok(Change::Promote { id: view.find(&name)?.id, incarnation: 0 });
-                common.apply_change(ChangeScope::Learner(&name), change, format!("{name} votes"), None)
+            Self::Promote(PromoteArgs { name, common }) => {
+                let build_change = |view: &GroupView| Ok(Change::Promote { id: view.find_member(&name)?.id, incarnation: 0 });
+                common.apply_change(ChangeScope::Learner(&name), build_change, format!("{name} is now a voter"), None)
             }
-            Self::Weigh(Weigh { name, weight, common }) => {
-                let change = |view: &GroupView| Ok(Change::Weigh { id: view.find(&name)?.id, weight });
-                common.apply_change(ChangeScope::DefaultOnly, change, format!("the vote of {name} has the weight {weight}"), None)
+            Self::Weigh(SetWeightArgs { name, weight, common }) => {
+                let build_change = |view: &GroupView| Ok(Change::Weigh { id: view.find_member(&name)?.id, weight });
+                common.apply_change(ChangeScope::DefaultOnly, build_change, format!("{name} now has voting weight {weight}"), None)
             }
-            Self::MoveLeader(MoveLeader { name, common }) => common.apply_change(
+            Self::MoveLeader(MoveLeaderArgs { name, common }) => common.apply_change(
                 ChangeScope::DefaultOnly,
-                |view| Ok(Change::Lead { id: view.find(&name)?.id }),
-                format!("{name} leads"),
+                |view| Ok(Change::Lead { id: view.find_member(&name)?.id }),
+                format!("{name} is now the leader"),
                 None,
             ),
-            Self::Move(Move { name, peer_url, client_url, common }) => {
-                let summary = format!("{name} is reached at {peer_url}");
-                let change = |view: &GroupView| {
-                    let member = view.find(&name)?;
+            Self::Move(UpdateAddressArgs { name, peer_url, client_url, common }) => {
+                let summary = format!("{name} now has the peer address {peer_url}");
+                let build_change = |view: &GroupView| {
+                    let member = view.find_member(&name)?;
                     let client = client_url.clone().unwrap_or_else(|| member.client.clone());
                     Ok(Change::Move { id: member.id, peer: peer_url.clone(), client })
                 };
-                common.apply_change(ChangeScope::Member(&name), change, summary, None)
+                common.apply_change(ChangeScope::Member(&name), build_change, summary, None)
             }
         }
     }
 }
 
-impl Strategy {
-    pub(crate) fn run(self) -> Outcome {
+impl StrategyCommand {
+    pub(crate) fn run(self) -> CliResult {
         match self {
-            Self::Switch(Switch { name, common }) => {
+            Self::Switch(SwitchArgs { name, common }) => {
                 // The cluster may support strategies that this binary does not know.
                 let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let summary = format!("the strategy is {name}");
@@ -228,49 +228,50 @@ impl Strategy {
     }
 }
 
-impl Add {
-    fn run(self) -> Outcome {
+impl AddArgs {
+    fn run(self) -> CliResult {
         let Self { name, peer_url, placement, observer, wait_args, common } = self;
-        let newcomer = placement.newcomer(&name, peer_url);
-        let pending =
-            (wait_args.wait && !observer).then(|| PendingVoter { name: name.clone(), replaces: None, timeout: wait_args.wait_time });
-        let change = |_: &GroupView| Ok(Change::Add { newcomer: newcomer.clone(), votes: !observer });
-        let summary = match (observer, pending.is_some()) {
+        let new_member = placement.into_new_member(&name, peer_url);
+        let pending_voter =
+            (wait_args.wait && !observer).then(|| PendingVoter { name: name.clone(), replaced_member: None, timeout: wait_args.wait_time });
+        let build_change = |_: &GroupView| Ok(Change::Add { newcomer: new_member.clone(), votes: !observer });
+        let summary = match (observer, pending_voter.is_some()) {
             (true, _) => format!("{name} is a learner (observer)"),
-            (false, true) => format!("{name} votes"),
-            (false, false) => format!("{name} is a member, and votes once it has caught up"),
+            (false, true) => format!("{name} is now a voter"),
+            (false, false) => format!("{name} is a learner, and becomes a voter once it has caught up"),
         };
-        common.apply_change(ChangeScope::Addition { newcomer: &newcomer, votes: !observer }, change, summary, pending)
+        common.apply_change(ChangeScope::Addition { new_member: &new_member, is_voter: !observer }, build_change, summary, pending_voter)
     }
 }
 
-impl Replace {
-    fn run(self) -> Outcome {
+impl ReplaceArgs {
+    fn run(self) -> CliResult {
         let Self { name, new_name, peer_url, placement, wait_args, common } = self;
-        let newcomer = new_name.zip(peer_url).map(|(new_name, peer_url)| placement.newcomer(&new_name, peer_url));
-        let voter_name = newcomer.as_ref().map_or(&name, |newcomer| &newcomer.name).clone();
-        let replaced = newcomer.is_some().then(|| name.clone());
-        let summary = match (&replaced, wait_args.wait) {
+        let new_member = new_name.zip(peer_url).map(|(new_name, peer_url)| placement.into_new_member(&new_name, peer_url));
+        let voter_name = new_member.as_ref().map_or(&name, |new_member| &new_member.name).clone();
+        let replaced_name = new_member.is_some().then(|| name.clone());
+        let summary = match (&replaced_name, wait_args.wait) {
             (Some(_), true) => format!("{voter_name} has replaced {name}"),
             (Some(_), false) => format!("{voter_name} is a member, and replaces {name} once it has caught up"),
-            (None, true) => format!("{name} is rebuilt and votes"),
-            (None, false) => format!("{name} votes again once it is rebuilt"),
+            (None, true) => format!("{name} is rebuilt and is a voter again"),
+            (None, false) => format!("{name} becomes a voter again once it is rebuilt"),
         };
-        let pending = wait_args.wait.then_some(PendingVoter { name: voter_name, replaces: replaced, timeout: wait_args.wait_time });
-        let change = |view: &GroupView| {
-            let id = view.find(&name)?.id;
-            Ok(match newcomer.clone() {
-                Some(newcomer) => Change::Replace { id, newcomer },
+        let pending_voter =
+            wait_args.wait.then_some(PendingVoter { name: voter_name, replaced_member: replaced_name, timeout: wait_args.wait_time });
+        let build_change = |view: &GroupView| {
+            let id = view.find_member(&name)?.id;
+            Ok(match new_member.clone() {
+                Some(new_member) => Change::Replace { id, newcomer: new_member },
                 None => Change::Rebuild { id },
             })
         };
-        let coverage = newcomer.as_ref().map_or(ChangeScope::Member(&name), |newcomer| ChangeScope::Replacement(&name, newcomer));
-        common.apply_change(coverage, change, summary, pending)
+        let scope = new_member.as_ref().map_or(ChangeScope::Member(&name), |new_member| ChangeScope::Replacement(&name, new_member));
+        common.apply_change(scope, build_change, summary, pending_voter)
     }
 }
 
 impl PlacementArgs {
-    fn newcomer(self, name: &str, peer: String) -> Newcomer {
+    fn into_new_member(self, name: &str, peer: String) -> Newcomer {
         Newcomer { name: name.into(), peer, client: self.client_url.unwrap_or_default(), region: self.region }
     }
 }
@@ -279,7 +280,7 @@ impl PlacementArgs {
 struct PendingVoter {
     name: String,
     /// The member that it replaces, which must be removed before the wait ends.
-    replaces: Option<String>,
+    replaced_member: Option<String>,
     timeout: Option<Duration>,
 }
 
@@ -290,14 +291,14 @@ struct GroupView {
 }
 
 impl GroupView {
-    fn new(group: GroupStatus) -> Outcome<Self> {
+    fn new(group: GroupStatus) -> CliResult<Self> {
         let configuration = Configuration::from_bytes(&group.configuration);
         let configuration =
-            configuration.map_err(|_| Failure::new(Exit::Failure, "the member does not report its membership: upgrade it"))?;
+            configuration.map_err(|_| Failure::new(ExitStatus::Failure, "the member does not report its membership: upgrade it"))?;
         Ok(Self { group, configuration })
     }
 
-    fn find(&self, name: &str) -> Outcome<&concur_peers::Member> {
+    fn find_member(&self, name: &str) -> CliResult<&concur_peers::Member> {
         let by_id = || {
             let status = self.group.members.iter().find(|member| format!("{:x}", member.node) == name)?;
             self.configuration.member_by_name(&status.name)
@@ -311,31 +312,32 @@ impl GroupView {
     }
 
     /// Returns how long this member paused before `epoch`, if it has reached that epoch.
-    fn pause(&self, epoch: u64) -> Option<Duration> {
+    fn pause_before_epoch(&self, epoch: u64) -> Option<Duration> {
         let has_reached = self.group.epoch >= epoch && self.group.role != "sealed";
         has_reached.then(|| Duration::from_micros(self.group.passage_us))
     }
 
     /// Whether another change has removed the member or made it a learner.
-    fn is_abandoned(&self, name: &str) -> bool {
+    fn is_promotion_cancelled(&self, name: &str) -> bool {
         self.configuration.member_by_name(name).is_none_or(|member| member.role == Role::Observer)
     }
 
-    fn is_promoted(&self, pending: &PendingVoter) -> bool {
-        let votes = self.configuration.member_by_name(&pending.name).is_some_and(|member| member.role == Role::Voter);
-        votes && pending.replaces.as_ref().is_none_or(|replaced| self.configuration.member_by_name(replaced).is_none())
+    fn is_promoted(&self, pending_voter: &PendingVoter) -> bool {
+        let is_voting = self.configuration.member_by_name(&pending_voter.name).is_some_and(|member| member.role == Role::Voter);
+        is_voting
+            && pending_voter.replaced_member.as_ref().is_none_or(|replaced_name| self.configuration.member_by_name(replaced_name).is_none())
     }
 }
 
 /// A namespace, and the members to contact for it.
-struct Target {
+struct NamespaceTarget {
     namespace: String,
     connect_args: ConnectArgs,
 }
 
 /// The result of a change in one namespace.
 struct ChangeResult {
-    target: Target,
+    target: NamespaceTarget,
     connection: Connection,
     configuration: Configuration,
     pause: Option<Duration>,
@@ -345,59 +347,59 @@ impl ChangeArgs {
     /// Proposes a change in every namespace that it covers, and prints the results.
     fn apply_change(
         self,
-        coverage: ChangeScope<'_>,
-        change: impl Fn(&GroupView) -> Outcome<Change>,
+        scope: ChangeScope<'_>,
+        build_change: impl Fn(&GroupView) -> CliResult<Change>,
         summary: String,
-        pending: Option<PendingVoter>,
-    ) -> Outcome {
+        pending_voter: Option<PendingVoter>,
+    ) -> CliResult {
         block_on(async move {
             let steps = match self.namespace.as_str() {
-                "" => coverage.plan(&self.connect_args, &change).await?,
+                "" => scope.plan_actions(&self.connect_args, &build_change).await?,
                 namespace => {
-                    let target = Target { namespace: namespace.into(), connect_args: self.connect_args.clone() };
-                    // A script may follow a command without `--namespace` by one for each further namespace.
-                    let is_applied = namespace != "default" && coverage.is_applied(&target.connect_to_voter().await?.1);
-                    vec![(target, if is_applied { Step::Await } else { Step::Propose })]
+                    let target = NamespaceTarget { namespace: namespace.into(), connect_args: self.connect_args.clone() };
+                    // A script may run the command without `--namespace` and then once per namespace, so the change may be applied already.
+                    let is_applied = namespace != "default" && scope.is_applied(&target.connect_to_voter().await?.1);
+                    vec![(target, if is_applied { NamespaceAction::AwaitCompletion } else { NamespaceAction::Propose })]
                 }
             };
             // Propose all changes before waiting: a node joins only once no namespace depends on its old disk.
             let mut results: Vec<ChangeResult> = Vec::new();
             for (target, step) in steps {
                 let namespace = target.namespace.clone();
-                results.push(target.propose(step, &change).await.inspect_err(|_| note_unfinished(&results, &namespace))?);
+                results.push(target.propose(step, &build_change).await.inspect_err(|_| print_partial_change_note(&results, &namespace))?);
             }
-            if let Some(pending) = &pending {
-                note_waiting(&results, &pending.name);
+            if let Some(pending_voter) = &pending_voter {
+                print_waiting_note(&results, &pending_voter.name);
                 let (started_at, mut last_message) = (Instant::now(), String::new());
                 for ChangeResult { target, connection, configuration, pause } in &mut results {
                     (*configuration, *pause, *connection) =
-                        target.wait_for_promotion(connection.clone(), configuration, pending, started_at, &mut last_message).await?;
+                        target.wait_for_promotion(connection.clone(), configuration, pending_voter, started_at, &mut last_message).await?;
                 }
             }
             let mut value = results.last().map_or(Value::Null, |last| last.to_json(&summary));
-            value["namespaces"] = results.iter().map(|changed| changed.to_json(&summary)).collect();
-            self.output.print(&value, |wide| results.iter().map(|changed| changed.text(&summary, results.len() > 1, wide)).collect())
+            value["namespaces"] = results.iter().map(|result| result.to_json(&summary)).collect();
+            self.output.print(&value, |is_wide| results.iter().map(|result| result.to_text(&summary, results.len() > 1, is_wide)).collect())
         })
     }
 }
 
-fn note_unfinished(changed: &[ChangeResult], failed: &str) {
-    if !changed.is_empty() {
-        let changed: Vec<&str> = changed.iter().map(|changed| changed.target.namespace.as_str()).collect();
+fn print_partial_change_note(results: &[ChangeResult], failed_namespace: &str) {
+    if !results.is_empty() {
+        let results: Vec<&str> = results.iter().map(|results| results.target.namespace.as_str()).collect();
         print_message(
             MessageKind::Note,
-            &format!("changed in {}, but not in {failed}: run the command again to finish", changed.join(", ")),
+            &format!("changed in {}, but not in {failed_namespace}: run the command again to finish", results.join(", ")),
         );
     }
 }
 
-fn note_waiting(results: &[ChangeResult], name: &str) {
+fn print_waiting_note(results: &[ChangeResult], name: &str) {
     let epoch = results.last().map_or(0, |last| last.configuration.epoch.0);
-    let has_default = results.iter().any(|changed| changed.target.namespace == "default");
-    let restart = if has_default { "" } else { " If it runs without this namespace, restart it." };
+    let has_default = results.iter().any(|result| result.target.namespace == "default");
+    let restart_hint = if has_default { "" } else { " If it runs without this namespace, restart it." };
     let note = format!(
         "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name} \
-         --initial-cluster-state existing …).{restart} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
+         --initial-cluster-state existing …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
     );
     print_message(MessageKind::Note, &note);
 }
@@ -415,12 +417,12 @@ impl ChangeResult {
         })
     }
 
-    fn text(&self, summary: &str, is_one_of_several: bool, wide: bool) -> String {
-        let Self { target: Target { namespace, .. }, configuration, pause, .. } = self;
+    fn to_text(&self, summary: &str, has_other_namespaces: bool, is_wide: bool) -> String {
+        let Self { target: NamespaceTarget { namespace, .. }, configuration, pause, .. } = self;
         let pause = pause.map_or("pause not measured".into(), |pause| format!("{:.1} ms pause", pause.as_secs_f64() * 1e3));
-        let namespace = if is_one_of_several || namespace != "default" { format!("   namespace {namespace}") } else { String::new() };
+        let namespace = if has_other_namespaces || namespace != "default" { format!("   namespace {namespace}") } else { String::new() };
         let mut text = format!("{summary}   epoch {}   {pause}{namespace}\n", configuration.epoch.0);
-        if wide {
+        if is_wide {
             let members: Vec<String> =
                 configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect();
             text += &format!("{}: {}\n", configuration.strategy, members.join(", "));
@@ -429,12 +431,12 @@ impl ChangeResult {
     }
 }
 
-impl Target {
-    async fn propose(self, step: Step, change: &impl Fn(&GroupView) -> Outcome<Change>) -> Outcome<ChangeResult> {
-        let (connection, before) = self.connect_to_voter().await?;
+impl NamespaceTarget {
+    async fn propose(self, step: NamespaceAction, build_change: &impl Fn(&GroupView) -> CliResult<Change>) -> CliResult<ChangeResult> {
+        let (connection, view_before) = self.connect_to_voter().await?;
         let configuration = match step {
-            Step::Propose => submit_change(&connection, &self.namespace, change(&before)?).await?,
-            Step::Await => before.configuration,
+            NamespaceAction::Propose => submit_change(&connection, &self.namespace, build_change(&view_before)?).await?,
+            NamespaceAction::AwaitCompletion => view_before.configuration,
         };
         let (pause, connection) = self.wait_for_epoch(connection, configuration.epoch.0).await;
         Ok(ChangeResult { target: self, connection, configuration, pause })
@@ -445,7 +447,7 @@ impl Target {
         let deadline = Instant::now() + self.connect_args.timeout;
         while Instant::now() < deadline {
             if let Ok(view) = fetch_view(&connection, &self.namespace).await
-                && let Some(pause) = view.pause(epoch)
+                && let Some(pause) = view.pause_before_epoch(epoch)
             {
                 return (Some(pause), connection);
             }
@@ -458,22 +460,26 @@ impl Target {
     async fn wait_for_promotion(
         &self,
         mut connection: Connection,
-        decided: &Configuration,
-        pending: &PendingVoter,
+        committed_configuration: &Configuration,
+        pending_voter: &PendingVoter,
         started_at: Instant,
         last_message: &mut String,
-    ) -> Outcome<(Configuration, Option<Duration>, Connection)> {
-        let PendingVoter { name, timeout, .. } = pending;
+    ) -> CliResult<(Configuration, Option<Duration>, Connection)> {
+        let PendingVoter { name, timeout, .. } = pending_voter;
         let mut endpoints: Vec<String> = self.connect_args.endpoints();
         loop {
             match fetch_view(&connection, &self.namespace).await {
-                Ok(view) if view.is_promoted(pending) && view.group.role != "sealed" => {
-                    let pause = view.pause(view.configuration.epoch.0);
+                Ok(view) if view.is_promoted(pending_voter) && view.group.role != "sealed" => {
+                    let pause = view.pause_before_epoch(view.configuration.epoch.0);
                     return Ok((view.configuration, pause, connection));
                 }
-                Ok(view) if is_voter(&view) && view.configuration.epoch >= decided.epoch && view.is_abandoned(name) => {
-                    let reason = format!("{name} will not vote: another change removed it or made it a learner (observer)");
-                    return Err(Failure::new(Exit::Failure, reason));
+                Ok(view)
+                    if is_voter(&view)
+                        && view.configuration.epoch >= committed_configuration.epoch
+                        && view.is_promotion_cancelled(name) =>
+                {
+                    let reason = format!("{name} will not become a voter: another change removed it or made it a learner (observer)");
+                    return Err(Failure::new(ExitStatus::Failure, reason));
                 }
                 Ok(view) => {
                     // A removed member receives no further updates.
@@ -488,9 +494,9 @@ impl Target {
             }
             if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
                 return Err(Failure::new(
-                    Exit::Unreachable,
+                    ExitStatus::Unreachable,
                     format!(
-                        "{name} does not vote yet. The change is still in progress, and it votes once it has caught up: see `concur \
+                        "{name} is not a voter yet. The change is still in progress, and completes once the member has caught up: see `concur \
                          members --namespace {}`",
                         self.namespace
                     ),
@@ -501,14 +507,14 @@ impl Target {
     }
 
     /// Connects to a voter and fetches its view. Falls back to any member that responds.
-    async fn connect_to_voter(&self) -> Outcome<(Connection, GroupView)> {
-        let first = self.connect_args.connect().await?;
-        match fetch_view(&first, &self.namespace).await {
-            Ok(view) if is_voter(&view) => return Ok((first, view)),
+    async fn connect_to_voter(&self) -> CliResult<(Connection, GroupView)> {
+        let first_connection = self.connect_args.connect().await?;
+        match fetch_view(&first_connection, &self.namespace).await {
+            Ok(view) if is_voter(&view) => return Ok((first_connection, view)),
             Err(failure) if self.connect_args.endpoints().len() == 1 => return Err(failure),
             _ => {}
         }
-        let connection = self.find_voter(&self.connect_args.endpoints()).await.unwrap_or(first);
+        let connection = self.find_voter(&self.connect_args.endpoints()).await.unwrap_or(first_connection);
         let view = fetch_view(&connection, &self.namespace).await?;
         Ok((connection, view))
     }
@@ -544,42 +550,46 @@ fn is_voter(view: &GroupView) -> bool {
 }
 
 /// Fetches one member's view of a namespace.
-async fn fetch_view(connection: &Connection, namespace: &str) -> Outcome<GroupView> {
+async fn fetch_view(connection: &Connection, namespace: &str) -> CliResult<GroupView> {
     let mut client = client!(ConcurClient, connection);
     let reply = connection.call(RequestKind::Read, client.status(StatusRequest {})).await?;
     let node = reply.name;
     let group = reply.groups.into_iter().find(|group| group.namespace == namespace);
     let group = group.ok_or_else(|| {
-        Failure::new(Exit::Invalid, format!("{node} has no namespace `{namespace}`: use --endpoints to connect to a member that has it"))
+        Failure::new(
+            ExitStatus::InvalidInput,
+            format!("{node} has no namespace `{namespace}`: use --endpoints to connect to a member that has it"),
+        )
     })?;
     GroupView::new(group)
 }
 
-async fn submit_change(connection: &Connection, namespace: &str, change: Change) -> Outcome<Configuration> {
+async fn submit_change(connection: &Connection, namespace: &str, change: Change) -> CliResult<Configuration> {
     let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
     let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms };
     let mut client = client!(ConcurClient, connection);
     let reply = connection.call(RequestKind::Write, client.change(request)).await?;
-    match Decided::from_bytes(&reply.outcome) {
-        Ok(Decided::Done(configuration)) => Ok(configuration),
-        Ok(Decided::Refused(error)) => Err(change_failure(&error)),
-        Err(_) => {
-            Err(Failure::new(Exit::Failure, "cannot decode the member's response: upgrade this binary or the member, whichever is older"))
-        }
+    match ChangeOutcome::from_bytes(&reply.outcome) {
+        Ok(ChangeOutcome::Done(configuration)) => Ok(configuration),
+        Ok(ChangeOutcome::Refused(error)) => Err(change_failure(&error)),
+        Err(_) => Err(Failure::new(
+            ExitStatus::Failure,
+            "cannot decode the member's response: upgrade this binary or the member, whichever is older",
+        )),
     }
 }
 
 fn change_failure(error: &ChangeError) -> Failure {
-    let exit = match error {
-        ChangeError::NoQuorum { .. } => Exit::NoQuorum,
+    let exit_status = match error {
+        ChangeError::NoQuorum { .. } => ExitStatus::NoQuorum,
         ChangeError::NoMember { .. }
         | ChangeError::BadText { .. }
         | ChangeError::BadWeight { .. }
         | ChangeError::NoStrategy { .. }
-        | ChangeError::Weights { .. } => Exit::Invalid,
-        _ => Exit::Failure,
+        | ChangeError::Weights { .. } => ExitStatus::InvalidInput,
+        _ => ExitStatus::Failure,
     };
-    Failure::new(exit, error.to_string())
+    Failure::new(exit_status, error.to_string())
 }
 
 fn member_json(member: &concur_peers::Member) -> Value {

@@ -2,7 +2,7 @@
 //!
 //! Every command that prints data builds one [`Value`] for JSON and YAML, and a human-readable text for the tables.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
@@ -27,8 +27,8 @@ pub(crate) struct OutputArgs {
 
 impl OutputArgs {
     /// Prints data in the selected format. `text` renders the table form, and its argument is true for `wide`.
-    pub(crate) fn print(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
-        write(&match self.format {
+    pub(crate) fn print(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult {
+        write_stdout(&match self.format {
             Format::Table => text(false),
             Format::Wide => text(true),
             Format::Json => format!("{value:#}\n"),
@@ -37,21 +37,21 @@ impl OutputArgs {
     }
 
     /// Prints one item of a stream: one line per item in JSON, one document per item in YAML.
-    pub(crate) fn print_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
+    pub(crate) fn print_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult {
         match self.format {
-            Format::Json => write(format!("{value}\n")),
-            Format::Yaml => write(format!("---\n{}", to_yaml(value)?)),
+            Format::Json => write_stdout(format!("{value}\n")),
+            Format::Yaml => write_stdout(format!("---\n{}", to_yaml(value)?)),
             _ => self.print(value, text),
         }
     }
 }
 
 /// Writes to standard output. A broken pipe is not an error.
-pub(crate) fn write(text: impl AsRef<[u8]>) -> Outcome {
+pub(crate) fn write_stdout(text: impl AsRef<[u8]>) -> CliResult {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::new(Exit::Failure, format!("cannot write to standard output: {error}")))
+            Err(Failure::new(ExitStatus::Failure, format!("cannot write to standard output: {error}")))
         }
         _ => Ok(()),
     }
@@ -68,18 +68,18 @@ impl Table {
         Self { rows: vec![headers.iter().map(|header| (*header).to_owned()).collect()] }
     }
 
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
 
-    pub(crate) fn text(&self) -> String {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+    pub(crate) fn render(&self) -> String {
+        let column_count = self.rows.iter().map(Vec::len).max().unwrap_or(0);
+        let column_width = |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
         // Format widths are limited to 16 bits, and very wide cells are not worth aligning.
-        let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0).min(200)).collect();
+        let widths: Vec<usize> = (0..column_count).map(|column| column_width(column).unwrap_or(0).min(200)).collect();
         let mut text = String::new();
         for row in &self.rows {
-            let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}")).collect();
+            let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &column_width)| format!("{cell:<column_width$}")).collect();
             text.push_str(cells.join("  ").trim_end());
             text.push('\n');
         }
@@ -102,14 +102,14 @@ pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
 }
 
 /// Inserts UTF-8 bytes as a string under `name`, and other bytes as Base64 under `NAME_base64`.
-pub(crate) fn insert_bytes(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
-        Ok(text) => into.insert(name.into(), text.into()),
-        Err(_) => into.insert(format!("{name}_base64"), base64(bytes).into()),
+        Ok(text) => object.insert(name.into(), text.into()),
+        Err(_) => object.insert(format!("{name}_base64"), encode_base64(bytes).into()),
     };
 }
 
-fn base64(bytes: &[u8]) -> String {
+fn encode_base64(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
     for chunk in bytes.chunks(3) {
@@ -123,10 +123,10 @@ fn base64(bytes: &[u8]) -> String {
 }
 
 /// Formats a value as YAML. Every string is quoted, so that no reader takes it for a number, a boolean or null.
-fn to_yaml(value: &Value) -> Outcome<String> {
+fn to_yaml(value: &Value) -> CliResult<String> {
     let options = serde_saphyr::ser_options! { quote_all: true, compact_list_indent: false };
     serde_saphyr::to_string_with_options(value, options)
-        .map_err(|error| Failure::new(Exit::Failure, format!("cannot format YAML: {error}")))
+        .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot format YAML: {error}")))
 }
 
 #[cfg(test)]
@@ -158,15 +158,15 @@ mod tests {
         assert_eq!(escape_bytes("naïve\n\x1b[31m".as_bytes()), "naïve\\n\\u{1b}[31m");
         assert_eq!(escape_bytes(b"a\xffb"), "a\\xffb");
         for (bytes, text) in [(&b""[..], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (b"\xff\xfe\xfd\xfc", "//79/A==")] {
-            assert_eq!(base64(bytes), text);
+            assert_eq!(encode_base64(bytes), text);
         }
     }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let mut table = Table::new(&["KEY", "VALUE"]);
-        table.row(["größe".into(), "1".into()]);
-        table.row(["k".into(), "long value".into()]);
-        assert_eq!(table.text(), "KEY    VALUE\ngröße  1\nk      long value\n");
+        table.add_row(["größe".into(), "1".into()]);
+        table.add_row(["k".into(), "long value".into()]);
+        assert_eq!(table.render(), "KEY    VALUE\ngröße  1\nk      long value\n");
     }
 }

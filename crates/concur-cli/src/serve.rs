@@ -6,7 +6,7 @@ mod process;
 mod tls;
 
 use crate::config;
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, ValueEnum};
 use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
 use concur_core::parse_go_duration;
@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Describe the cluster with a system file or with etcd-style flags. Without --name, a file whose members all have loopback addresses runs
 /// every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
 #[derive(Debug, Args)]
-pub(crate) struct Serve {
+pub(crate) struct ServeArgs {
     /// System file (TOML)
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub(crate) struct Serve {
     #[arg(long, env = "CONCUR_LOG_DSYNC", hide_short_help = true)]
     log_dsync: bool,
     /// Emulated round trips to other members, for testing a multi-region system on one machine
-    #[arg(long, env = "CONCUR_DISTANCE", value_parser = parse_distance, value_delimiter = ',', value_name = "NAME=TIME,…", hide_short_help = true)]
+    #[arg(long, env = "CONCUR_DISTANCE", value_parser = parse_emulated_rtt, value_delimiter = ',', value_name = "NAME=TIME,…", hide_short_help = true)]
     distance: Vec<(String, Duration)>,
     /// Log format
     #[arg(long, env = "CONCUR_LOG_FORMAT", value_enum, default_value = "text", value_name = "FORMAT")]
@@ -128,26 +128,26 @@ enum LogFormat {
     Json,
 }
 
-impl Serve {
-    pub(crate) fn run(self) -> Outcome {
+impl ServeArgs {
+    pub(crate) fn run(self) -> CliResult {
         init_logging(self.log_format);
-        let (system, name) = match self.system()? {
+        let (system, name) = match self.resolve_system()? {
             (system, Some(name)) => (system, name),
             (system, None) => return local_cluster::run(&system),
         };
         let names: Vec<&str> = system.members.iter().map(|member| member.name.as_str()).collect();
-        if let Some((unknown, _)) = self.distance.iter().find(|(name, _)| !names.contains(&name.as_str())) {
-            let message = format!("--distance: unknown member `{unknown}`; the members are {}", names.join(", "));
-            return Err(Failure::new(Exit::Usage, message));
+        if let Some((unknown_name, _)) = self.distance.iter().find(|(name, _)| !names.contains(&name.as_str())) {
+            let message = format!("--distance: unknown member `{unknown_name}`; the members are {}", names.join(", "));
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
         let mut options = ServeOptions {
             data_dir: self.data_dir.clone(),
-            listen_peer: addresses("--listen-peer-urls", &self.listen_peer_urls)?,
-            listen_client: addresses("--listen-client-urls", &self.listen_client_urls)?,
-            advertise_client: addresses("--advertise-client-urls", &self.advertise_client_urls)?,
+            listen_peer: parse_addresses("--listen-peer-urls", &self.listen_peer_urls)?,
+            listen_client: parse_addresses("--listen-client-urls", &self.listen_client_urls)?,
+            advertise_client: parse_addresses("--advertise-client-urls", &self.advertise_client_urls)?,
             joins: self.initial_cluster_state == ClusterState::Existing,
             retention: self.retention()?,
-            listen_metrics: addresses("--listen-metrics-urls", &self.frontend.listen_metrics_urls)?,
+            listen_metrics: parse_addresses("--listen-metrics-urls", &self.frontend.listen_metrics_urls)?,
             auth: AuthOptions {
                 auth_token: self.auth_token.clone(),
                 token_ttl: Duration::from_secs(self.auth_token_ttl),
@@ -170,7 +170,7 @@ impl Serve {
     }
 
     /// Returns the system and this node's member name, or `None` if this process runs all members.
-    fn system(&self) -> Outcome<(System, Option<String>)> {
+    fn resolve_system(&self) -> CliResult<(System, Option<String>)> {
         let mut system = match &self.config {
             Some(file) => system_with_overrides(file, |system| self.apply_overrides(system))?,
             None => self.system_from_flags()?,
@@ -185,15 +185,15 @@ impl Serve {
         }
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
-            (None, [only]) => only.name.clone(),
+            (None, [sole_member]) => sole_member.name.clone(),
             (None, _) if self.config.is_some() && !self.has_per_node_flags() && local_cluster::can_run(&system) => {
                 return Ok((system, None));
             }
-            (None, _) => return Err(Failure::new(Exit::Usage, "the system has several members: specify this node with --name")),
+            (None, _) => return Err(Failure::new(ExitStatus::UsageError, "the system has several members: specify this node with --name")),
         };
-        let advertised = addresses("--advertise-client-urls", &self.advertise_client_urls)?;
+        let advertised_addresses = parse_addresses("--advertise-client-urls", &self.advertise_client_urls)?;
         if let (Some(member), Some(client)) =
-            (system.members.iter_mut().find(|m| m.name == name), advertised.into_iter().find(|address| !is_unix(address)))
+            (system.members.iter_mut().find(|m| m.name == name), advertised_addresses.into_iter().find(|address| !is_unix_socket(address)))
         {
             member.client = client;
         }
@@ -202,9 +202,9 @@ impl Serve {
 
     /// Whether any flag is set that applies only to a single node.
     fn has_per_node_flags(&self) -> bool {
-        let lists = [&self.listen_client_urls, &self.listen_peer_urls, &self.advertise_client_urls, &self.initial_advertise_peer_urls];
+        let url_lists = [&self.listen_client_urls, &self.listen_peer_urls, &self.advertise_client_urls, &self.initial_advertise_peer_urls];
         self.data_dir.is_some()
-            || lists.iter().any(|urls| !urls.is_empty())
+            || url_lists.iter().any(|urls| !urls.is_empty())
             || self.initial_cluster_state == ClusterState::Existing
             || !self.distance.is_empty()
             || self.frontend.threads > 1
@@ -220,30 +220,32 @@ impl Serve {
     }
 
     /// Builds the system from etcd-style flags, with etcd's defaults.
-    fn system_from_flags(&self) -> Outcome<System> {
+    fn system_from_flags(&self) -> CliResult<System> {
         let name = self.name.clone().unwrap_or_else(|| "default".into());
         // Unix sockets are unreachable from other machines.
-        let tcp_addresses =
-            |flag, urls| addresses(flag, urls).map(|all| all.into_iter().filter(|address| !is_unix(address)).collect::<Vec<_>>());
+        let tcp_addresses = |flag, urls| {
+            parse_addresses(flag, urls)
+                .map(|parsed_addresses| parsed_addresses.into_iter().filter(|address| !is_unix_socket(address)).collect::<Vec<_>>())
+        };
         let listen_client = tcp_addresses("--listen-client-urls", &self.listen_client_urls)?;
         let listen_peer = tcp_addresses("--listen-peer-urls", &self.listen_peer_urls)?;
-        let first = |list: &[String], default: &str| list.first().cloned().unwrap_or_else(|| default.into());
-        let advertised = addresses("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls)?;
-        let own_peer = first(&advertised, &first(&listen_peer, "127.0.0.1:2380"));
+        let first_or_default = |list: &[String], default: &str| list.first().cloned().unwrap_or_else(|| default.into());
+        let advertised_addresses = parse_addresses("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls)?;
+        let own_peer = first_or_default(&advertised_addresses, &first_or_default(&listen_peer, "127.0.0.1:2380"));
         let mut members = parse_initial_cluster(&self.initial_cluster)?;
         if members.is_empty() {
             members.push(Member::new(&name, own_peer, ""));
         }
-        if let Some(own) = members.iter_mut().find(|member| member.name == name) {
-            own.client = first(&listen_client, if self.listen_client_urls.is_empty() { "127.0.0.1:2379" } else { "" });
+        if let Some(own_member) = members.iter_mut().find(|member| member.name == name) {
+            own_member.client = first_or_default(&listen_client, if self.listen_client_urls.is_empty() { "127.0.0.1:2379" } else { "" });
         }
         let decision_making = parse_strategy(self.strategy.as_deref())?;
-        let own_dir = PathBuf::new();
-        Ok(System { quorum_size: members.len(), members, decision_making, data_dir: own_dir, ..System::default() })
+        let data_dir = PathBuf::new();
+        Ok(System { quorum_size: members.len(), members, decision_making, data_dir, ..System::default() })
     }
 
-    fn retention(&self) -> Outcome<Retention> {
-        retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention)
+    fn retention(&self) -> CliResult<Retention> {
+        parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention)
     }
 }
 
@@ -268,22 +270,23 @@ pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
         strategy = system.decision_making.0.traits.name,
         "starting"
     );
-    let ready = move || {
+    let on_ready = move || {
         tracing::info!("ready to serve client requests");
         notify_systemd();
     };
-    system.serve(name, options, shutdown_signal(), ready).inspect(|()| tracing::info!("stopped"))
+    system.serve(name, options, shutdown_signal(), on_ready).inspect(|()| tracing::info!("stopped"))
 }
 
 /// Parses `--auto-compaction-retention`.
-pub(crate) fn retention(is_revision_mode: bool, text: &str) -> Outcome<Retention> {
-    let invalid = || Failure::new(Exit::Usage, format!("--auto-compaction-retention: expected a duration or a count, found `{text}`"));
+pub(crate) fn parse_retention(is_revision_mode: bool, text: &str) -> CliResult<Retention> {
+    let invalid_retention =
+        || Failure::new(ExitStatus::UsageError, format!("--auto-compaction-retention: expected a duration or a count, found `{text}`"));
     let count = text.parse::<u64>().ok();
     Ok(match (is_revision_mode, count) {
         (_, Some(0)) => Retention::Everything,
-        (true, Some(count)) => Retention::Revisions { keep: i64::try_from(count).map_err(|_| invalid())? },
+        (true, Some(count)) => Retention::Revisions { keep: i64::try_from(count).map_err(|_| invalid_retention())? },
         (true, None) => {
-            let keep = i64::try_from(parse_go_duration(text).ok_or_else(invalid)?.as_nanos()).unwrap_or(i64::MAX);
+            let keep = i64::try_from(parse_go_duration(text).ok_or_else(invalid_retention)?.as_nanos()).unwrap_or(i64::MAX);
             tracing::warn!(
                 "--auto-compaction-retention {text} in revision mode keeps {keep} revisions, as in etcd: use periodic mode for a duration"
             );
@@ -291,8 +294,8 @@ pub(crate) fn retention(is_revision_mode: bool, text: &str) -> Outcome<Retention
         }
         (false, Some(hours)) => Retention::Period { keep_ms: hours.saturating_mul(3_600_000) },
         (false, None) => {
-            let keep = parse_go_duration(text).ok_or_else(invalid)?;
-            match u64::try_from(keep.as_millis()).map_err(|_| invalid())? {
+            let keep = parse_go_duration(text).ok_or_else(invalid_retention)?;
+            match u64::try_from(keep.as_millis()).map_err(|_| invalid_retention())? {
                 0 => Retention::Everything,
                 keep_ms => Retention::Period { keep_ms },
             }
@@ -301,86 +304,86 @@ pub(crate) fn retention(is_revision_mode: bool, text: &str) -> Outcome<Retention
 }
 
 /// Reads and validates a system file.
-pub(crate) fn system_from_file(file: &Path) -> Outcome<System> {
+pub(crate) fn system_from_file(file: &Path) -> CliResult<System> {
     system_with_overrides(file, |_| {})
 }
 
 /// Reads a system file, applies `overrides` and validates the result.
-fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System)) -> Outcome<System> {
+fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System)) -> CliResult<System> {
     let document = Document::read_with_overrides(&config::read(file)?, overrides);
-    document.into_system().map_err(|invalid| Failure::new(Exit::Invalid, format!("{}\n{invalid}", file.display())))
+    document.into_system().map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{error}", file.display())))
 }
 
 /// Parses `--initial-cluster` into members.
-pub(crate) fn parse_initial_cluster(initial_cluster: &[String]) -> Outcome<Vec<Member>> {
+pub(crate) fn parse_initial_cluster(initial_cluster: &[String]) -> CliResult<Vec<Member>> {
     let mut members: Vec<Member> = Vec::new();
     for entry in initial_cluster {
         let (name, url) = entry
             .split_once('=')
-            .ok_or_else(|| Failure::new(Exit::Usage, format!("--initial-cluster: expected NAME=URL, found `{entry}`")))?;
+            .ok_or_else(|| Failure::new(ExitStatus::UsageError, format!("--initial-cluster: expected NAME=URL, found `{entry}`")))?;
         // If a member has several URLs, the first is used.
         if !members.iter().any(|member| member.name == name) {
-            members.push(Member::new(name, address("--initial-cluster", url)?, ""));
+            members.push(Member::new(name, parse_address("--initial-cluster", url)?, ""));
         }
     }
     Ok(members)
 }
 
 /// Looks up a strategy by name, or returns the default strategy.
-pub(crate) fn parse_strategy(name: Option<&str>) -> Outcome<DecisionMaking> {
+pub(crate) fn parse_strategy(name: Option<&str>) -> CliResult<DecisionMaking> {
     let Some(name) = name else { return Ok(System::default().decision_making) };
     crate::strategies::find(name).map(Into::into).ok_or_else(|| {
         let names: Vec<&str> = concur::registry().iter().map(|strategy| strategy.traits.name).collect();
-        Failure::new(Exit::Invalid, format!("error[C005]: unknown strategy `{name}`; the strategies are {}", names.join(", ")))
+        Failure::new(ExitStatus::InvalidInput, format!("error[C005]: unknown strategy `{name}`; the strategies are {}", names.join(", ")))
     })
 }
 
 fn run_failure(error: RunError) -> Failure {
-    let exit = match &error {
-        RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => Exit::Invalid,
-        RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => Exit::Invalid,
-        RunError::Node { error, .. } if error.is_etcd_directory() => Exit::Invalid,
-        RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => Exit::Failure,
+    let exit_status = match &error {
+        RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => ExitStatus::InvalidInput,
+        RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => ExitStatus::InvalidInput,
+        RunError::Node { error, .. } if error.is_etcd_directory() => ExitStatus::InvalidInput,
+        RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => ExitStatus::Failure,
     };
-    Failure::new(exit, error.to_string())
+    Failure::new(exit_status, error.to_string())
 }
 
 /// Parses milliseconds, as etcd does, or a duration with a unit.
 fn parse_millis(text: &str) -> Result<Duration, String> {
-    let plain = text.parse().map(Duration::from_millis).ok();
-    plain.or_else(|| parse_duration(text)).ok_or_else(|| "expected a number of milliseconds, or a duration such as 2s".into())
+    let bare_millis = text.parse().map(Duration::from_millis).ok();
+    bare_millis.or_else(|| parse_duration(text)).ok_or_else(|| "expected a number of milliseconds, or a duration such as 2s".into())
 }
 
 /// Parses `NAME=TIME` into a member name and a round trip.
-fn parse_distance(text: &str) -> Result<(String, Duration), String> {
-    let (name, time) = text.split_once('=').ok_or("expected NAME=TIME, such as n2=80ms")?;
-    let time = parse_millis(time)?;
-    if time > DISTANCE_MAX { Err("the round trip must be at most 1s".into()) } else { Ok((name.into(), time)) }
+fn parse_emulated_rtt(text: &str) -> Result<(String, Duration), String> {
+    let (name, rtt) = text.split_once('=').ok_or("expected NAME=TIME, such as n2=80ms")?;
+    let rtt = parse_millis(rtt)?;
+    if rtt > EMULATED_RTT_MAX { Err("the round trip must be at most 1s".into()) } else { Ok((name.into(), rtt)) }
 }
 
 fn parse_byte_size(text: &str) -> Result<u64, String> {
     concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
 }
 
-pub(crate) fn addresses(flag: &str, urls: &[String]) -> Outcome<Vec<String>> {
-    urls.iter().filter(|url| !url.is_empty()).map(|url| address(flag, url)).collect()
+pub(crate) fn parse_addresses(flag: &str, urls: &[String]) -> CliResult<Vec<String>> {
+    urls.iter().filter(|url| !url.is_empty()).map(|url| parse_address(flag, url)).collect()
 }
 
 /// The maximum emulated round trip.
-const DISTANCE_MAX: Duration = Duration::from_secs(1);
+const EMULATED_RTT_MAX: Duration = Duration::from_secs(1);
 
 /// Whether an address is a Unix socket.
-pub(crate) fn is_unix(address: &str) -> bool {
+pub(crate) fn is_unix_socket(address: &str) -> bool {
     concur_tls::unix_path(address).is_some()
 }
 
 /// Converts a URL to an address: `host:port`, or `unix:PATH` for `unix://PATH` and `unixs://PATH`. TLS addresses are prefixed with
 /// `https://`.
-fn address(flag: &str, url: &str) -> Outcome<String> {
+fn parse_address(flag: &str, url: &str) -> CliResult<String> {
     let address = concur_tls::address(url);
     match url.split_once("://") {
         Some(("unix" | "unixs", "")) => {
-            return Err(Failure::new(Exit::Usage, format!("{flag}: no socket path in `{url}`: expected unix:///PATH")));
+            return Err(Failure::new(ExitStatus::UsageError, format!("{flag}: no socket path in `{url}`: expected unix:///PATH")));
         }
         Some(("unix" | "unixs", _)) => return Ok(address),
         _ => {}
@@ -390,34 +393,37 @@ fn address(flag: &str, url: &str) -> Outcome<String> {
             // With TLS, keep the host name, because it must match the certificate.
             Ok(if concur_tls::is_tls(url) { address } else { address.replace("localhost:", "127.0.0.1:") })
         }
-        _ => Err(Failure::new(Exit::Usage, format!("{flag}: invalid URL `{url}`: expected http://HOST:PORT or https://HOST:PORT"))),
+        _ => Err(Failure::new(
+            ExitStatus::UsageError,
+            format!("{flag}: invalid URL `{url}`: expected http://HOST:PORT or https://HOST:PORT"),
+        )),
     }
 }
 
 /// Whether an address is reachable only from this machine.
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = concur_tls::host_port(address).rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
-    is_unix(address) || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    is_unix_socket(address) || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> Outcome {
+fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> CliResult {
     for address in addresses.filter(|address| !concur_tls::is_tls(address)) {
         if !is_loopback(address) {
             let message = format!(
                 "error[C060]: {address} is reachable from other machines, but has no encryption or authentication. Enable TLS (https:// \
                  with --cert-file and --key-file), listen on 127.0.0.1, or pass --insecure if the network is trusted"
             );
-            return Err(Failure::new(Exit::Invalid, message));
+            return Err(Failure::new(ExitStatus::InvalidInput, message));
         }
     }
     Ok(())
 }
 
 fn init_logging(format: LogFormat) {
-    let builder = tracing_subscriber::fmt().with_env_filter(crate::logs::filter()).with_writer(std::io::stderr);
-    let coloured = std::io::IsTerminal::is_terminal(&std::io::stderr()) && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+    let builder = tracing_subscriber::fmt().with_env_filter(crate::logs::build_filter()).with_writer(std::io::stderr);
+    let use_colour = std::io::IsTerminal::is_terminal(&std::io::stderr()) && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     match format {
-        LogFormat::Text => builder.with_ansi(coloured).with_target(false).init(),
+        LogFormat::Text => builder.with_ansi(use_colour).with_target(false).init(),
         LogFormat::Json => builder.json().init(),
     }
 }
@@ -451,8 +457,9 @@ fn exit_on_stdin_close() {
 /// Notifies systemd that the node is ready, if the service has `Type=notify`.
 fn notify_systemd() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return };
-    let sent = notify_socket_address(&path).and_then(|manager| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &manager));
-    if let Err(error) = sent {
+    let send_result =
+        notify_socket_address(&path).and_then(|systemd_address| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &systemd_address));
+    if let Err(error) = send_result {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }
@@ -489,10 +496,10 @@ mod tests {
             ("", None),
             ("0s", Some(Retention::Everything)),
         ] {
-            assert_eq!(retention(false, text).ok(), expected, "{text}");
+            assert_eq!(parse_retention(false, text).ok(), expected, "{text}");
         }
-        assert_eq!(retention(true, "1000").ok(), Some(Retention::Revisions { keep: 1000 }));
-        assert_eq!(retention(true, "0").ok(), Some(Retention::Everything));
-        assert_eq!(retention(true, "5m").ok(), Some(Retention::Revisions { keep: 300_000_000_000 }));
+        assert_eq!(parse_retention(true, "1000").ok(), Some(Retention::Revisions { keep: 1000 }));
+        assert_eq!(parse_retention(true, "0").ok(), Some(Retention::Everything));
+        assert_eq!(parse_retention(true, "5m").ok(), Some(Retention::Revisions { keep: 300_000_000_000 }));
     }
 }

@@ -1,6 +1,6 @@
 //! `concur completions` and `concur man`: shell completion scripts and manual pages.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output;
 use clap::{Args, Command};
 use clap_complete::Shell;
@@ -8,38 +8,38 @@ use std::path::PathBuf;
 
 /// Print a shell completion script
 #[derive(Debug, Args)]
-pub(crate) struct Completions {
+pub(crate) struct CompletionsArgs {
     /// Target shell
     shell: Shell,
 }
 
-impl Completions {
+impl CompletionsArgs {
     /// Prints the completion script for `root_command`.
-    pub(crate) fn run(self, mut root_command: Command) -> Outcome {
+    pub(crate) fn run(self, mut root_command: Command) -> CliResult {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut root_command, "concur", &mut script);
-        output::write(script)
+        output::write_stdout(script)
     }
 }
 
 /// Print the manual page, or write one page per command to a directory
 #[derive(Debug, Args)]
-pub(crate) struct Man {
+pub(crate) struct ManArgs {
     /// Output directory [default: print the page for `concur`]
     #[arg(long, env = "CONCUR_OUT", value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-impl Man {
+impl ManArgs {
     /// Renders the manual for `root_command`.
-    pub(crate) fn run(self, root_command: Command) -> Outcome {
-        let io_failure = |error: std::io::Error| Failure::new(Exit::Failure, format!("cannot write the manual: {error}"));
-        if let Some(out) = self.out {
-            std::fs::create_dir_all(&out).map_err(io_failure)?;
-            return clap_mangen::generate_to(root_command, out).map_err(io_failure);
+    pub(crate) fn run(self, root_command: Command) -> CliResult {
+        let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot write the manual: {error}"));
+        if let Some(output_dir) = self.out {
+            std::fs::create_dir_all(&output_dir).map_err(io_failure)?;
+            return clap_mangen::generate_to(root_command, output_dir).map_err(io_failure);
         }
         let mut page = Vec::new();
         clap_mangen::Man::new(root_command).render(&mut page).map_err(io_failure)?;
-        output::write(page)
+        output::write_stdout(page)
     }
 }

@@ -6,35 +6,35 @@
 mod save;
 mod summary;
 
-use crate::connection::endpoint;
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::connection::parse_endpoint;
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
 use concur::offline::{self, FileOptions, OfflineError, RestoredNamespace, SnapshotInfo};
 use concur::{Member, RunError, System};
-use save::Save;
+use save::SaveArgs;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use summary::{details, forced_json, forced_text, headline, namespace_of, restored_json, restored_text, summary_json};
+use summary::{concur_details, concur_headline, concur_json, namespace_of, recovery_json, recovery_text, restored_json, restored_text};
 
 /// Save, verify and restore snapshots
 #[derive(Debug, Subcommand)]
-pub(crate) enum Snapshot {
+pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a member's state
-    Save(Save),
+    Save(SaveArgs),
     /// Verify a snapshot and show its contents
-    Status(Status),
+    Status(SnapshotStatusArgs),
     /// Create a new cluster member's data directory from snapshots
     ///
     /// Accepts Concur snapshots and etcd snapshots (`etcdctl snapshot save`). Restore every member of the new cluster from the same files,
     /// each with its own name and directory, then start them with `concur serve` and the same member list. The new cluster gets a new
     /// cluster ID, so members of the old one cannot join it by mistake.
-    Restore(Restore),
+    Restore(RestoreArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Status {
+pub(crate) struct SnapshotStatusArgs {
     /// Snapshot file
     file: PathBuf,
     /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
@@ -45,7 +45,7 @@ pub(crate) struct Status {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// Snapshot files, one per namespace; the other namespaces start empty
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -76,7 +76,7 @@ pub(crate) struct NewMemberArgs {
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER", value_name = "NAME=URL,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
     /// Peer URL, for a single-member cluster
-    #[arg(long, env = "CONCUR_INITIAL_ADVERTISE_PEER_URLS", value_parser = endpoint, value_name = "URL")]
+    #[arg(long, env = "CONCUR_INITIAL_ADVERTISE_PEER_URLS", value_parser = parse_endpoint, value_name = "URL")]
     initial_advertise_peer_urls: Option<String>,
     /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
@@ -108,7 +108,7 @@ pub(crate) struct BumpRevisionArgs {
 ///
 /// Operates on the data directory of a stopped node. Acknowledged writes that this node never received are lost.
 #[derive(Debug, Args)]
-pub(crate) struct Recover {
+pub(crate) struct RecoverArgs {
     /// Make this node the only member in each of its namespaces
     #[arg(long, env = "CONCUR_FORCE_NEW_CLUSTER", required = true)]
     force_new_cluster: bool,
@@ -122,8 +122,8 @@ pub(crate) struct Recover {
     output: OutputArgs,
 }
 
-impl Snapshot {
-    pub(crate) fn run(self) -> Outcome {
+impl SnapshotCommand {
+    pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Save(save) => save.run(),
             Self::Status(status) => status.run(),
@@ -132,29 +132,30 @@ impl Snapshot {
     }
 }
 
-impl Status {
-    fn run(self) -> Outcome {
-        let bytes = std::fs::metadata(&self.file).map_err(|error| read_failure(&self.file, &error))?.len();
+impl SnapshotStatusArgs {
+    fn run(self) -> CliResult {
+        let size_bytes = std::fs::metadata(&self.file).map_err(|error| read_failure(&self.file, &error))?.len();
         let options = FileOptions { skip_hash: self.skip_hash_check, ..FileOptions::default() };
-        let contents = offline::inspect_file(&self.file, options).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
+        let contents =
+            offline::inspect_file(&self.file, options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         let file = self.file.display();
         match &contents {
-            SnapshotInfo::Concur(summary) => self.output.print(&summary_json(summary, &self.file, bytes), |_| {
+            SnapshotInfo::Concur(summary) => self.output.print(&concur_json(summary, &self.file, size_bytes), |_| {
                 let namespace = namespace_of(summary).map(|name| format!("   {name}")).unwrap_or_default();
-                format!("{file} is intact{namespace}   {}\n{}", headline(summary, bytes), details(summary))
+                format!("{file} is intact{namespace}   {}\n{}", concur_headline(summary, size_bytes), concur_details(summary))
             }),
-            SnapshotInfo::Etcd(summary) => self.output.print(&summary::etcd_json(summary, &self.file, bytes), |_| {
-                format!("{file} is intact   {}\n{}", summary::etcd_headline(summary, bytes), summary::etcd_details(summary))
+            SnapshotInfo::Etcd(summary) => self.output.print(&summary::etcd_json(summary, &self.file, size_bytes), |_| {
+                format!("{file} is intact   {}\n{}", summary::etcd_headline(summary, size_bytes), summary::etcd_details(summary))
             }),
         }
     }
 }
 
-impl Restore {
-    fn run(self) -> Outcome {
+impl RestoreArgs {
+    fn run(self) -> CliResult {
         let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.bump_args.bump_revision };
         let member = self.new_member.restore(&self.files, file_options)?;
-        self.output.print(&member.to_json(), |_| member.text() + RESTORE_NEXT_STEPS)
+        self.output.print(&member.to_json(), |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
 }
 
@@ -167,7 +168,7 @@ pub(crate) struct RestoredMember {
     pub(crate) data_dir: PathBuf,
     /// The number of members in the system.
     pub(crate) member_count: usize,
-    restored: Vec<RestoredNamespace>,
+    namespaces: Vec<RestoredNamespace>,
 }
 
 impl RestoredMember {
@@ -175,31 +176,33 @@ impl RestoredMember {
         json!({
             "name": self.name,
             "data_dir": self.data_dir.display().to_string(),
-            "namespaces": self.restored.iter().map(restored_json).collect::<Vec<_>>(),
+            "namespaces": self.namespaces.iter().map(restored_json).collect::<Vec<_>>(),
         })
     }
 
-    pub(crate) fn text(&self) -> String {
-        restored_text(&self.name, &self.data_dir, &self.restored)
+    pub(crate) fn to_text(&self) -> String {
+        restored_text(&self.name, &self.data_dir, &self.namespaces)
     }
 }
 
 impl NewMemberArgs {
     /// Creates the member's data directory from snapshot files.
-    pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> Outcome<RestoredMember> {
-        let system = self.system()?;
+    pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> CliResult<RestoredMember> {
+        let system = self.build_system()?;
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
-            (None, [only]) => only.name.clone(),
-            (None, _) => return Err(Failure::new(Exit::Usage, "the system has several members: specify the one to create with --name")),
+            (None, [sole_member]) => sole_member.name.clone(),
+            (None, _) => {
+                return Err(Failure::new(ExitStatus::UsageError, "the system has several members: specify the one to create with --name"));
+            }
         };
-        let restored = system.restore(&name, self.data_dir.clone(), files, file_options).map_err(offline_failure)?;
+        let namespaces = system.restore(&name, self.data_dir.clone(), files, file_options).map_err(offline_failure)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| system.data_dir_of(&name));
-        Ok(RestoredMember { name, data_dir, member_count: system.members.len(), restored })
+        Ok(RestoredMember { name, data_dir, member_count: system.members.len(), namespaces })
     }
 
     /// Builds the system of the restored cluster.
-    fn system(&self) -> Outcome<System> {
+    fn build_system(&self) -> CliResult<System> {
         let mut system = match &self.config {
             Some(file) => serve::system_from_file(file)?,
             None => {
@@ -226,35 +229,37 @@ this turns one node into a new cluster, without a quorum. Use it only if the quo
 If you can restore a quorum, or the data directory of one lost member, do that instead: then nothing is lost. If several nodes survived,
 run this on a copy of each, and use the one with the highest epoch, then the highest revision. Back up the data directory first";
 
-impl Recover {
-    pub(crate) fn run(self) -> Outcome {
+impl RecoverArgs {
+    pub(crate) fn run(self) -> CliResult {
         if !self.yes {
             let message = format!("nothing was changed, because --yes is missing: {DATA_LOSS_WARNING}. Then add --yes");
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
-        let forced = offline::recover_as_sole_member(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
+        let recovered = offline::recover_as_sole_member(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
         let value = json!({
             "data_dir": self.data_dir.display().to_string(),
-            "namespaces": forced.iter().map(|forced| forced_json(&self.data_dir, forced)).collect::<Vec<_>>(),
+            "namespaces": recovered.iter().map(|recovered| recovery_json(&self.data_dir, recovered)).collect::<Vec<_>>(),
         });
-        self.output.print(&value, |_| forced_text(&self.data_dir, &forced))
+        self.output.print(&value, |_| recovery_text(&self.data_dir, &recovered))
     }
 }
 
 fn offline_failure(error: RunError) -> Failure {
-    let exit = match &error {
-        RunError::Offline(OfflineError::Node(error)) if error.is_etcd_directory() => Exit::Invalid,
-        RunError::Offline(OfflineError::Node(_)) | RunError::Node { .. } | RunError::Io { .. } => Exit::Failure,
-        RunError::Offline(_) | RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => Exit::Invalid,
+    let exit_status = match &error {
+        RunError::Offline(OfflineError::Node(error)) if error.is_etcd_directory() => ExitStatus::InvalidInput,
+        RunError::Offline(OfflineError::Node(_)) | RunError::Node { .. } | RunError::Io { .. } => ExitStatus::Failure,
+        RunError::Offline(_) | RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => {
+            ExitStatus::InvalidInput
+        }
     };
-    Failure::new(exit, error.to_string())
+    Failure::new(exit_status, error.to_string())
 }
 
-fn io_failure(message: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format!("cannot {message} {}: {error}", path.display()))
+fn io_failure(action: &str, path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(ExitStatus::Failure, format!("cannot {action} {}: {error}", path.display()))
 }
 
 fn read_failure(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Invalid, format!("cannot read {}: {error}", path.display()))
+    Failure::new(ExitStatus::InvalidInput, format!("cannot read {}: {error}", path.display()))
 }

@@ -1,13 +1,13 @@
 //! The commands' store client. It uses the etcd API, or the native API if a namespace is given.
 //!
-//! Both paths use etcd's request and response messages.
+//! Both paths use etcd's request and response messages. Each response comes with a *stamp*: metadata about how it was served.
 
 mod native;
 
 pub(crate) use native::NativeStore;
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, client};
-use crate::exit::Outcome;
+use crate::exit::CliResult;
 use crate::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
@@ -49,44 +49,44 @@ impl TypedValueParser for LevelParser {
     }
 }
 
-/// The read level and revision of a response, and the node that served it.
+/// The metadata of a response: its read level and revision, and the member that served it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) level: Freshness,
     pub(crate) revision: i64,
-    pub(crate) node: String,
+    pub(crate) member: String,
     /// Additional fields, which depend on the API.
     pub(crate) extra_fields: Vec<(&'static str, Value)>,
 }
 
 impl Stamp {
     pub(crate) fn to_json(&self) -> Value {
-        let mut value = json!({ "level": self.level.to_string(), "revision": self.revision, "node": self.node });
-        self.extra_fields.iter().for_each(|(name, rest)| value[*name] = rest.clone());
+        let mut value = json!({ "level": self.level.to_string(), "revision": self.revision, "node": self.member });
+        self.extra_fields.iter().for_each(|(name, field_value)| value[*name] = field_value.clone());
         value
     }
 
-    pub(crate) fn text(&self) -> String {
-        let rest = self.extra_fields.iter().map(|(name, value)| match value {
+    pub(crate) fn to_text(&self) -> String {
+        let extra_text = self.extra_fields.iter().map(|(name, value)| match value {
             Value::String(text) => format!(", {name} {text}"),
             other => format!(", {name} {other}"),
         });
-        let rest: String = rest.collect();
-        format!("{}, revision {}, served by {}{rest}\n", self.level, self.revision, self.node)
+        let extra_text: String = extra_text.collect();
+        format!("{}, revision {}, served by {}{extra_text}\n", self.level, self.revision, self.member)
     }
 }
 
 /// A response with its stamp.
 #[derive(Debug, Clone)]
-pub(crate) struct Stamped<T> {
-    pub(crate) value: T,
+pub(crate) struct StampedResponse<T> {
+    pub(crate) response: T,
     pub(crate) stamp: Stamp,
 }
 
 /// The `--namespace` flag.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NamespaceArgs {
-    /// Namespace [default: the one that the etcd API serves]
+    /// Namespace [default: the etcd API's namespace]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     pub(crate) namespace: Option<String>,
 }
@@ -109,7 +109,7 @@ pub(crate) struct KeyRangeArgs {
 
 impl KeyRangeArgs {
     /// Returns `key` and `range_end` in etcd's encoding.
-    pub(crate) fn range(&self) -> (bytes::Bytes, bytes::Bytes) {
+    pub(crate) fn to_etcd_range(&self) -> (bytes::Bytes, bytes::Bytes) {
         let key = self.key.as_encoded_bytes().to_vec();
         let end = match &self.range_end {
             Some(end) => end.as_encoded_bytes().to_vec(),
@@ -118,8 +118,8 @@ impl KeyRangeArgs {
             None => Vec::new(),
         };
         // Keys cannot be empty, so the smallest key is a single zero byte.
-        let first = if key.is_empty() && !end.is_empty() { vec![0] } else { key };
-        (first.into(), end.into())
+        let start_key = if key.is_empty() && !end.is_empty() { vec![0] } else { key };
+        (start_key.into(), end.into())
     }
 
     pub(crate) fn is_single_key(&self) -> bool {
@@ -134,22 +134,22 @@ impl KeyRangeArgs {
 /// Returns the exclusive end of a prefix's range, or a single zero byte if the range is unbounded.
 fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     match prefix.iter().rposition(|&byte| byte != 0xff) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        Some(last_index) => [&prefix[..last_index], &[prefix[last_index] + 1]].concat(),
         None => vec![0],
     }
 }
 
 /// A store client over either API.
 #[derive(Debug, Clone)]
-pub(crate) enum Store {
+pub(crate) enum StoreClient {
     /// The etcd API of one server.
     Etcd(Connection),
     /// The native API of one namespace, through any member.
     Native(NativeStore),
 }
 
-impl Store {
-    pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> Outcome<Self> {
+impl StoreClient {
+    pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> CliResult<Self> {
         match &namespace_args.namespace {
             None => Ok(Self::Etcd(connect_args.connect().await?)),
             Some(namespace) => Ok(Self::Native(NativeStore::open(connect_args, namespace).await?)),
@@ -162,7 +162,7 @@ impl Store {
         level: Option<Freshness>,
         token: &ReadToken,
         mut range: pb::RangeRequest,
-    ) -> Outcome<Stamped<pb::RangeResponse>> {
+    ) -> CliResult<StampedResponse<pb::RangeResponse>> {
         let connection = match self {
             Self::Native(native) => return native.range(level, token, range).await,
             Self::Etcd(connection) => connection,
@@ -174,7 +174,7 @@ impl Store {
         Ok(stamp_etcd_response(level, response, |value| value.header.as_ref()))
     }
 
-    pub(crate) async fn put(&self, put: pb::PutRequest) -> Outcome<Stamped<pb::PutResponse>> {
+    pub(crate) async fn put(&self, put: pb::PutRequest) -> CliResult<StampedResponse<pb::PutResponse>> {
         let connection = match self {
             Self::Native(native) => return native.put(put).await,
             Self::Etcd(connection) => connection,
@@ -184,7 +184,7 @@ impl Store {
         Ok(stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref()))
     }
 
-    pub(crate) async fn delete(&self, delete: pb::DeleteRangeRequest) -> Outcome<Stamped<pb::DeleteRangeResponse>> {
+    pub(crate) async fn delete(&self, delete: pb::DeleteRangeRequest) -> CliResult<StampedResponse<pb::DeleteRangeResponse>> {
         let connection = match self {
             Self::Native(native) => return native.delete(delete).await,
             Self::Etcd(connection) => connection,
@@ -194,13 +194,13 @@ impl Store {
         Ok(stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref()))
     }
 
-    /// Returns the stamp to print, with the node ID resolved to its name. The plain table has no stamp.
-    pub(crate) async fn stamp_to_print(&self, output: &OutputArgs, mut stamp: Stamp) -> Option<Stamp> {
+    /// Returns the stamp to print, with the member ID resolved to its name. The `table` format prints no stamp.
+    pub(crate) async fn stamp_for_output(&self, output: &OutputArgs, mut stamp: Stamp) -> Option<Stamp> {
         if output.format == Format::Table {
             return None;
         }
-        if let (Self::Etcd(connection), Ok(id)) = (self, u64::from_str_radix(&stamp.node, 16)) {
-            stamp.node = connection.member_name(id).await;
+        if let (Self::Etcd(connection), Ok(id)) = (self, u64::from_str_radix(&stamp.member, 16)) {
+            stamp.member = connection.member_name(id).await;
         }
         Some(stamp)
     }
@@ -219,21 +219,25 @@ fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Req
     request
 }
 
-fn stamp_etcd_response<T>(level: Freshness, response: Response<T>, header: impl Fn(&T) -> Option<&pb::ResponseHeader>) -> Stamped<T> {
+fn stamp_etcd_response<T>(
+    level: Freshness,
+    response: Response<T>,
+    header: impl Fn(&T) -> Option<&pb::ResponseHeader>,
+) -> StampedResponse<T> {
     let token = response.metadata().get("concur-token").and_then(|token| token.to_str().ok()).unwrap_or_default().to_owned();
     let value = response.into_inner();
-    let mut stamp = etcd_stamp(level, header(&value));
+    let mut stamp = stamp_from_header(level, header(&value));
     if !token.is_empty() {
         stamp.extra_fields.push(("token", token.into()));
     }
-    Stamped { value, stamp }
+    StampedResponse { response: value, stamp }
 }
 
 /// Builds a stamp from a response header.
-pub(crate) fn etcd_stamp(level: Freshness, header: Option<&pb::ResponseHeader>) -> Stamp {
+pub(crate) fn stamp_from_header(level: Freshness, header: Option<&pb::ResponseHeader>) -> Stamp {
     let header = header.cloned().unwrap_or_default();
     let extra_fields = vec![("term", header.raft_term.into())];
-    Stamp { level, revision: header.revision, node: format!("{:x}", header.member_id), extra_fields }
+    Stamp { level, revision: header.revision, member: format!("{:x}", header.member_id), extra_fields }
 }
 
 /// Converts a key-value pair to JSON.

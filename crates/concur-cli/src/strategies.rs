@@ -1,6 +1,6 @@
 //! `concur strategies`: lists the registered strategies.
 
-use crate::exit::Outcome;
+use crate::exit::CliResult;
 use crate::output::{OutputArgs, Table};
 use clap::Args;
 use concur_core::{Family, Ordering, Phase, ReplicaSet, Strategy};
@@ -9,13 +9,13 @@ use std::fmt::Write;
 
 /// List the strategies (consensus protocols), their properties and when to choose each
 #[derive(Debug, Args)]
-pub(crate) struct Strategies {
+pub(crate) struct StrategiesArgs {
     #[command(flatten)]
     output: OutputArgs,
 }
 
-impl Strategies {
-    pub(crate) fn run(self) -> Outcome {
+impl StrategiesArgs {
+    pub(crate) fn run(self) -> CliResult {
         let value = Value::Array(concur::registry().iter().map(strategy_json).collect());
         self.output.print(&value, strategies_text)
     }
@@ -49,7 +49,7 @@ fn strategy_json(strategy: &Strategy) -> Value {
             "prepare": quorums.size(Phase::Prepare),
             "accept": quorums.size(Phase::Accept),
             "fast": if traits.family == Family::Optimistic { json!(quorums.size(Phase::Fast)) } else { Value::Null },
-            "failures_survived": quorums.tolerates(),
+            "failures_survived": quorums.tolerated_failures(),
         })
     });
     json!({
@@ -69,33 +69,33 @@ fn strategy_json(strategy: &Strategy) -> Value {
 }
 
 /// Formats a table of the strategies' properties, followed by guidance on when to choose each.
-fn strategies_text(wide: bool) -> String {
+fn strategies_text(is_wide: bool) -> String {
     let mut table = Table::new(&["NAME", "FAMILY", "ORDER", "LEADER", "QUORUM", "FAST", "SURVIVES", "DELAYS", "READS"]);
     for strategy in concur::registry() {
         let traits = &strategy.traits;
-        let fast = if traits.family == Family::Optimistic { quorum_sizes(strategy, Phase::Fast) } else { "-".into() };
+        let fast_quorum_sizes = if traits.family == Family::Optimistic { quorum_sizes(strategy, Phase::Fast) } else { "-".into() };
         let leader = if traits.has_leader { "one" } else { "none" };
-        table.row([
+        table.add_row([
             traits.name.to_owned(),
             family_name(traits.family).to_owned(),
             order_name(traits.order).to_owned(),
             leader.to_owned(),
             quorum_sizes(strategy, Phase::Accept),
-            fast,
-            format_per_voter_count(|voters| (strategy.quorums)(ReplicaSet::first(voters)).tolerates()),
+            fast_quorum_sizes,
+            format_per_voter_count(|voters| (strategy.quorums)(ReplicaSet::first(voters)).tolerated_failures()),
             first_clause(traits.delays).to_owned(),
             first_clause(traits.reads).to_owned(),
         ]);
     }
-    let sizes = format_per_voter_count(|voters| voters);
+    let voter_counts = format_per_voter_count(|voters| voters);
     let mut text = format!(
-        "{}\nQUORUM, FAST (one-round-trip quorum) and SURVIVES (failures tolerated) are for {sizes} voters. DELAYS counts message delays \
+        "{}\nQUORUM, FAST (one-round-trip quorum) and SURVIVES (failures tolerated) are for {voter_counts} voters. DELAYS counts message delays \
          until a client at a replica gets its reply.\n",
-        table.text()
+        table.render()
     );
     for strategy in concur::registry() {
         text.push('\n');
-        text.push_str(&guidance_text(strategy, wide));
+        text.push_str(&guidance_text(strategy, is_wide));
     }
     text
 }
@@ -113,19 +113,19 @@ fn format_per_voter_count(value_for: impl Fn(usize) -> usize) -> String {
     VOTER_COUNTS.map(|voters| value_for(voters).to_string()).join(" ")
 }
 
-fn guidance_text(strategy: &Strategy, wide: bool) -> String {
+fn guidance_text(strategy: &Strategy, is_wide: bool) -> String {
     let traits = &strategy.traits;
     let mut text = format!("{}, {}\n", traits.name, traits.title);
-    let mut line = |name: &str, value: &str| {
+    let mut write_line = |name: &str, value: &str| {
         let _ = writeln!(text, "  {name:<9} {value}");
     };
-    line("choose", traits.choose);
-    line("avoid", traits.avoid);
-    if wide {
-        line("quorums", traits.quorums);
-        line("delays", traits.delays);
-        line("reads", traits.reads);
-        line("paper", traits.paper);
+    write_line("choose", traits.choose);
+    write_line("avoid", traits.avoid);
+    if is_wide {
+        write_line("quorums", traits.quorums);
+        write_line("delays", traits.delays);
+        write_line("reads", traits.reads);
+        write_line("paper", traits.paper);
     }
     text
 }

@@ -5,7 +5,7 @@
 //!
 //! Parsing is left to the caller; see `csv_table` for tables.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::fs::File;
 use std::io::Read;
@@ -14,15 +14,15 @@ use std::path::Path;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads and decodes a file. `-` is standard input.
-pub(crate) fn read(file: &Path) -> Outcome<String> {
-    let read_failure = |reason: String| Failure::new(Exit::Invalid, format!("cannot read {}: {reason}", file.display()));
+pub(crate) fn read(file: &Path) -> CliResult<String> {
+    let read_failure = |reason: String| Failure::new(ExitStatus::InvalidInput, format!("cannot read {}: {reason}", file.display()));
     let mut bytes = Vec::new();
-    let read = if file == Path::new("-") {
+    let read_result = if file == Path::new("-") {
         std::io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)
     } else {
         File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
     };
-    read.map_err(|error| read_failure(error.to_string()))?;
+    read_result.map_err(|error| read_failure(error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(read_failure(format!("it is larger than {} MiB, the limit for text files", FILE_BYTES_MAX >> 20)));
     }
@@ -34,13 +34,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
     if let Some((_, format_name)) = BINARY_SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature)) {
         return Err(format!("it is {format_name}, not a text file: export it as plain text, or as CSV for a table"));
     }
-    let (encoding, bom) = Encoding::for_bom(bytes).unwrap_or((guess_encoding(bytes), 0));
-    let bytes = &bytes[bom..];
+    let (encoding, bom_len) = Encoding::for_bom(bytes).unwrap_or((guess_encoding(bytes), 0));
+    let bytes = &bytes[bom_len..];
     let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(bytes) else {
         return Err(encoding_error(bytes, encoding));
     };
-    if let Some(at) = text.find('\0') {
-        return Err(format!("line {} contains a NUL byte: save the file as UTF-8", line_at(&text, at)));
+    if let Some(offset) = text.find('\0') {
+        return Err(format!("line {} contains a NUL byte: save the file as UTF-8", line_at(&text, offset)));
     }
     // Spreadsheets still offer the CR line endings of classic Mac OS.
     let text = if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") };
@@ -58,11 +58,11 @@ const BINARY_SIGNATURES: &[(&[u8], &str)] = &[
 
 /// Guesses the encoding of a text without a byte-order mark. In UTF-16, one byte of each ASCII character is zero.
 fn guess_encoding(bytes: &[u8]) -> &'static Encoding {
-    let zeros = |from: usize| bytes.iter().skip(from).step_by(2).filter(|byte| **byte == 0).count();
-    let (even, odd) = (zeros(0), zeros(1));
+    let count_zeros = |from: usize| bytes.iter().skip(from).step_by(2).filter(|byte| **byte == 0).count();
+    let (even_zeros, odd_zeros) = (count_zeros(0), count_zeros(1));
     match bytes.len() / 4 {
-        threshold if odd > threshold && even == 0 => UTF_16LE,
-        threshold if even > threshold && odd == 0 => UTF_16BE,
+        threshold if odd_zeros > threshold && even_zeros == 0 => UTF_16LE,
+        threshold if even_zeros > threshold && odd_zeros == 0 => UTF_16BE,
         _ => UTF_8,
     }
 }
@@ -71,29 +71,29 @@ fn encoding_error(bytes: &[u8], encoding: &'static Encoding) -> String {
     if encoding != UTF_8 {
         return format!("it is truncated or damaged {}: save it as UTF-8", encoding.name());
     }
-    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    let context: String = valid.rsplit(['\n', '\r']).next().unwrap_or_default().chars().rev().take(20).collect();
+    let valid_prefix = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let context: String = valid_prefix.rsplit(['\n', '\r']).next().unwrap_or_default().chars().rev().take(20).collect();
     let context: String = context.chars().rev().collect();
     format!(
         "line {} is not UTF-8 after `{context}`. Legacy encodings such as Windows-1252 and Latin-1 cannot be detected: save the file as \
          UTF-8",
-        line_at(valid, valid.len())
+        line_at(valid_prefix, valid_prefix.len())
     )
 }
 
 /// Returns the line number of a byte offset, counting from 1.
-fn line_at(text: &str, at: usize) -> usize {
-    text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1
+fn line_at(text: &str, offset: usize) -> usize {
+    text.as_bytes()[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
 /// Removes a Markdown fence around the whole text, preserving line numbers.
 fn strip_markdown_fence(text: String) -> String {
     const FENCE: &str = "```";
-    let inner = text.trim();
-    let is_fenced = inner.len() > 2 * FENCE.len() && inner.starts_with(FENCE) && inner.ends_with(FENCE);
-    let Some((opening, rest)) = inner.split_once('\n').filter(|_| is_fenced) else { return text };
-    let above = text.len() - text.trim_start().len();
-    let lines_above = line_at(&text, above + opening.len());
+    let trimmed_text = text.trim();
+    let is_fenced = trimmed_text.len() > 2 * FENCE.len() && trimmed_text.starts_with(FENCE) && trimmed_text.ends_with(FENCE);
+    let Some((opening_fence, rest)) = trimmed_text.split_once('\n').filter(|_| is_fenced) else { return text };
+    let leading_whitespace_len = text.len() - text.trim_start().len();
+    let lines_above = line_at(&text, leading_whitespace_len + opening_fence.len());
     format!("{}{}", "\n".repeat(lines_above), rest.trim_end_matches('`'))
 }
 
@@ -108,15 +108,15 @@ mod tests {
     #[test]
     fn all_supported_encodings_decode_identically() {
         let text = "a = \"Zürich\"\nb = 2\n";
-        let (little, big) = (utf16(text, u16::to_le_bytes), utf16(text, u16::to_be_bytes));
+        let (little_endian, big_endian) = (utf16(text, u16::to_le_bytes), utf16(text, u16::to_be_bytes));
         let with_bom = |bom: &[u8], bytes: &[u8]| [bom, bytes].concat();
         for bytes in [
             text.as_bytes().to_vec(),
             with_bom(b"\xef\xbb\xbf", text.as_bytes()),
-            with_bom(b"\xff\xfe", &little),
-            with_bom(b"\xfe\xff", &big),
-            little,
-            big,
+            with_bom(b"\xff\xfe", &little_endian),
+            with_bom(b"\xfe\xff", &big_endian),
+            little_endian,
+            big_endian,
             text.replace('\n', "\r").into_bytes(),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
@@ -127,14 +127,14 @@ mod tests {
 
     #[test]
     fn undecodable_text_is_rejected_with_line_number() {
-        for (bytes, part) in [
+        for (bytes, expected_message) in [
             (&b"a = 1\nb = \"Z\xfcrich\"\n"[..], "line 2 is not UTF-8 after `b = \"Z`"),
             (b"a\nb\0c", "line 2 contains a NUL byte"),
             (b"PK\x03\x04xyz", "a workbook"),
             (b"\xff\xfea\0b", "damaged UTF-16LE"),
         ] {
-            let error = decode(bytes).expect_err(part);
-            assert!(error.contains(part), "{error}");
+            let error = decode(bytes).expect_err(expected_message);
+            assert!(error.contains(expected_message), "{error}");
         }
     }
 }

@@ -3,9 +3,9 @@
 mod syntax;
 
 use crate::connection::{ConnectArgs, RequestKind, block_on, client};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, escape_bytes};
-use crate::store::{Stamp, Store, etcd_stamp, key_value_json};
+use crate::store::{Stamp, StoreClient, key_value_json, stamp_from_header};
 use clap::Args;
 use concur_core::Freshness;
 use concur_proto::etcdserverpb as pb;
@@ -18,7 +18,7 @@ use syntax::{parse_condition, parse_operation};
 /// Run a transaction: evaluate conditions, then apply one of two lists of operations atomically
 #[derive(Debug, Args)]
 #[command(after_help = SYNTAX_HELP)]
-pub(crate) struct Txn {
+pub(crate) struct TxnArgs {
     /// Condition; the transaction succeeds if all conditions hold
     #[arg(long = "if", env = "CONCUR_IF", value_parser = parse_condition, value_name = "CONDITION")]
     conditions: Vec<pb::Compare>,
@@ -39,26 +39,26 @@ const SYNTAX_HELP: &str = "Conditions:  value KEY = VALUE    version KEY > N    
                      Put arguments that contain spaces in double quotes. Each flag may be repeated.\n\n\
                      Example: concur txn --if 'version lock = 0' --then 'put lock \"held by a\"' --else 'get lock'";
 
-impl Txn {
-    pub(crate) fn run(self) -> Outcome {
+impl TxnArgs {
+    pub(crate) fn run(self) -> CliResult {
         if self.success.is_empty() && self.failure.is_empty() {
-            return Err(Failure::new(Exit::Usage, "the transaction has no operations: add --then or --else"));
+            return Err(Failure::new(ExitStatus::UsageError, "the transaction has no operations: add --then or --else"));
         }
         block_on(async {
             let connection = self.connect_args.connect().await?;
-            let txn = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
-            let answer = connection.call(RequestKind::Write, client!(KvClient, connection).txn(txn)).await?;
-            let stamp = etcd_stamp(Freshness::Strong, answer.header.as_ref());
-            let stamp = Store::Etcd(connection).stamp_to_print(&self.output, stamp).await;
+            let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
+            let txn_response = connection.call(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
+            let stamp = stamp_from_header(Freshness::Strong, txn_response.header.as_ref());
+            let stamp = StoreClient::Etcd(connection).stamp_for_output(&self.output, stamp).await;
             let value = json!({
-                "succeeded": answer.succeeded,
-                "results": answer.responses.iter().map(result_json).collect::<Vec<_>>(),
+                "succeeded": txn_response.succeeded,
+                "results": txn_response.responses.iter().map(result_json).collect::<Vec<_>>(),
                 "stamp": stamp.as_ref().map(Stamp::to_json),
             });
             self.output.print(&value, |_| {
-                let mut text = format!("{}\n", if answer.succeeded { "the conditions hold" } else { "the conditions do not hold" });
-                answer.responses.iter().for_each(|response| result_text(response, &mut text));
-                text + &stamp.as_ref().map(Stamp::text).unwrap_or_default()
+                let mut text = format!("{}\n", if txn_response.succeeded { "the conditions hold" } else { "the conditions do not hold" });
+                txn_response.responses.iter().for_each(|response| result_text(response, &mut text));
+                text + &stamp.as_ref().map(Stamp::to_text).unwrap_or_default()
             })
         })
     }
@@ -83,7 +83,7 @@ fn result_text(result: &pb::ResponseOp, text: &mut String) {
     let _ = match &result.response {
         Some(Response::ResponsePut(put)) => writeln!(text, "put at revision {}", revision(put.header.as_ref())),
         Some(Response::ResponseDeleteRange(delete)) => writeln!(text, "deleted {}", delete.deleted),
-        Some(Response::ResponseRange(range)) if range.kvs.is_empty() => writeln!(text, "got nothing"),
+        Some(Response::ResponseRange(range)) if range.kvs.is_empty() => writeln!(text, "get found no keys"),
         Some(Response::ResponseRange(range)) => {
             range.kvs.iter().try_for_each(|kv| writeln!(text, "got {}  {}", escape_bytes(&kv.key), escape_bytes(&kv.value)))
         }

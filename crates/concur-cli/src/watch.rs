@@ -1,9 +1,9 @@
-//! `concur watch`.
+//! `concur watch`: prints the changes to a key or a range of keys.
 //!
 //! If the connection is lost, the watch resumes at another server, from the revision after the last one received.
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, escape_bytes, insert_bytes};
 use crate::store::{KeyRangeArgs, NamespaceArgs, NativeStore};
 use clap::Args;
@@ -17,7 +17,7 @@ use tonic::{Status, Streaming};
 
 /// Watch a key or a range of keys, and print each change
 #[derive(Debug, Args)]
-pub(crate) struct Watch {
+pub(crate) struct WatchArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Start at this revision [default: the next one]
@@ -37,8 +37,8 @@ pub(crate) struct Watch {
     output: OutputArgs,
 }
 
-impl Watch {
-    pub(crate) fn run(self) -> Outcome {
+impl WatchArgs {
+    pub(crate) fn run(self) -> CliResult {
         block_on(async {
             if let Some(namespace) = &self.namespace_args.namespace {
                 return self.run_native(namespace).await;
@@ -47,12 +47,12 @@ impl Watch {
             let mut connection = self.connect_args.connect().await?;
             loop {
                 state.has_response = false;
-                match self.follow(&connection, &mut state).await {
+                match self.print_events(&connection, &mut state).await {
                     StreamEnd::CountReached => return Ok(()),
                     StreamEnd::Failed(failure) => return Err(failure),
                     // The stream failed before any response, so the server rejected the watch.
                     StreamEnd::Disconnected(status) if !state.has_response => {
-                        return Err(connection.failure(RequestKind::Read, &status).await);
+                        return Err(connection.to_failure(RequestKind::Read, &status).await);
                     }
                     StreamEnd::Disconnected(_) => print_message(
                         MessageKind::Note,
@@ -65,27 +65,27 @@ impl Watch {
     }
 
     /// Watches over the native API, whose client resumes automatically.
-    async fn run_native(&self, namespace: &str) -> Outcome {
-        let (key, range_end) = self.keys.range();
+    async fn run_native(&self, namespace: &str) -> CliResult {
+        let (key, range_end) = self.keys.to_etcd_range();
         let revision = u64::try_from(self.revision).unwrap_or(0);
         let mut events = NativeStore::open(&self.connect_args, namespace).await?.watch(key, range_end, revision, self.previous).await?;
-        let mut remaining = self.count;
+        let mut remaining_count = self.count;
         loop {
             for event in events.next().await? {
-                self.output.print_stream_item(&event_json(&event), |wide| event_text(&event, wide))?;
-                remaining = remaining.map(|remaining| remaining - 1);
-                if remaining == Some(0) {
+                self.output.print_stream_item(&event_json(&event), |is_wide| event_text(&event, is_wide))?;
+                remaining_count = remaining_count.map(|remaining_count| remaining_count - 1);
+                if remaining_count == Some(0) {
                     return Ok(());
                 }
             }
         }
     }
 
-    async fn follow(&self, connection: &Connection, state: &mut WatchState) -> StreamEnd {
-        let (key, range_end) = self.keys.range();
-        let create =
+    async fn print_events(&self, connection: &Connection, state: &mut WatchState) -> StreamEnd {
+        let (key, range_end) = self.keys.to_etcd_range();
+        let create_request =
             pb::WatchCreateRequest { key, range_end, start_revision: state.next_revision, prev_kv: self.previous, ..Default::default() };
-        let mut stream = match open_stream(connection, create).await {
+        let mut stream = match open_stream(connection, create_request).await {
             Ok(stream) => stream,
             Err(status) => return StreamEnd::Disconnected(status),
         };
@@ -100,7 +100,7 @@ impl Watch {
                 return StreamEnd::Failed(cancellation_failure(&response));
             }
             for event in &response.events {
-                if let Err(failure) = self.output.print_stream_item(&event_json(event), |wide| event_text(event, wide)) {
+                if let Err(failure) = self.output.print_stream_item(&event_json(event), |is_wide| event_text(event, is_wide)) {
                     return StreamEnd::Failed(failure);
                 }
                 if state.count_event() {
@@ -123,13 +123,15 @@ struct WatchState {
 
 impl WatchState {
     fn advance(&mut self, response: &pb::WatchResponse) {
-        let last = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
-        let created = response.header.as_ref().filter(|_| self.next_revision == 0).map(|header| header.revision);
-        self.next_revision = last.or(created).map_or(self.next_revision, |seen| self.next_revision.max(seen + 1));
+        let last_event_revision = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
+        let creation_revision = response.header.as_ref().filter(|_| self.next_revision == 0).map(|header| header.revision);
+        self.next_revision = last_event_revision
+            .or(creation_revision)
+            .map_or(self.next_revision, |latest_revision| self.next_revision.max(latest_revision + 1));
     }
 
     fn count_event(&mut self) -> bool {
-        self.events_remaining = self.events_remaining.map(|remaining| remaining - 1);
+        self.events_remaining = self.events_remaining.map(|remaining_count| remaining_count - 1);
         self.events_remaining == Some(0)
     }
 }
@@ -141,14 +143,14 @@ enum StreamEnd {
 }
 
 /// Opens a stream with one watch.
-async fn open_stream(connection: &Connection, create: pb::WatchCreateRequest) -> Result<Streaming<pb::WatchResponse>, Status> {
+async fn open_stream(connection: &Connection, create_request: pb::WatchCreateRequest) -> Result<Streaming<pb::WatchResponse>, Status> {
     let (sender, stream) = tokio::sync::mpsc::channel(1);
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create_request)) };
     sender.send(request).await.map_err(|_| Status::internal("the request channel is closed"))?;
     // An etcd API server cancels all watches when the request stream ends, so the sender must live as long as the stream.
     let requests = RequestStream { stream, _sender: sender };
-    let opened = tokio::time::timeout(connection.timeout, async { client!(WatchClient, connection).watch(requests).await });
-    Ok(opened.await.map_err(|_| Status::deadline_exceeded("no response within --timeout"))??.into_inner())
+    let open_result = tokio::time::timeout(connection.timeout, async { client!(WatchClient, connection).watch(requests).await });
+    Ok(open_result.await.map_err(|_| Status::deadline_exceeded("no response within --timeout"))??.into_inner())
 }
 
 /// A request stream that stays open until it is dropped.
@@ -167,10 +169,13 @@ impl tokio_stream::Stream for RequestStream {
 
 fn cancellation_failure(response: &pb::WatchResponse) -> Failure {
     if response.compact_revision > 0 {
-        let oldest = response.compact_revision;
-        return Failure::new(Exit::Failure, format!("the requested revision was compacted: start at --revision {oldest} or later"));
+        let oldest_revision = response.compact_revision;
+        return Failure::new(
+            ExitStatus::Failure,
+            format!("the requested revision was compacted: start at --revision {oldest_revision} or later"),
+        );
     }
-    Failure::new(Exit::Failure, format!("the server ended the watch: {}", response.cancel_reason))
+    Failure::new(ExitStatus::Failure, format!("the server ended the watch: {}", response.cancel_reason))
 }
 
 fn split_event(event: &Event) -> (&'static str, KeyValue) {
@@ -193,7 +198,7 @@ fn event_json(event: &Event) -> Value {
     Value::Object(fields)
 }
 
-fn event_text(event: &Event, wide: bool) -> String {
+fn event_text(event: &Event, is_wide: bool) -> String {
     let (kind, kv) = split_event(event);
     let mut text = format!("{:<8}  {kind:<6}  {}", kv.mod_revision, escape_bytes(&kv.key));
     if kind == "put" {
@@ -202,7 +207,7 @@ fn event_text(event: &Event, wide: bool) -> String {
     if let Some(previous) = &event.prev_kv {
         text += &format!("  was {}", escape_bytes(&previous.value));
     }
-    if wide && kv.version > 0 {
+    if is_wide && kv.version > 0 {
         text += &format!("  version {}", kv.version);
     }
     text + "\n"

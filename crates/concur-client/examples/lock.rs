@@ -10,15 +10,15 @@ use std::time::Duration;
 /// The protected resource, such as a disk or a remote service.
 #[derive(Default)]
 struct Printer {
-    newest: Option<FencingToken>,
+    newest_token: Option<FencingToken>,
 }
 
 impl Printer {
     fn print(&mut self, token: FencingToken, text: &str) -> Result<(), String> {
-        if self.newest.is_some_and(|newest| token < newest) {
+        if self.newest_token.is_some_and(|newest_token| token < newest_token) {
             return Err(format!("fencing token {token} is stale: another client holds the lock"));
         }
-        self.newest = Some(token);
+        self.newest_token = Some(token);
         println!("{token}: {text}");
         Ok(())
     }
@@ -40,15 +40,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     printer.print(ann.token(), "Ann was here")?;
     assert!(bob.try_lock("locks/printer", Duration::from_secs(10)).await?.is_none());
 
-    let old = ann.token();
-    let acquire = bob.lock("locks/printer", Duration::from_secs(10));
-    let (released, bob) = tokio::join!(ann.release(), acquire);
-    (released?, assert!(old < bob.as_ref().map_err(Clone::clone)?.token()));
+    let stale_token = ann.token();
+    let acquisition = bob.lock("locks/printer", Duration::from_secs(10));
+    let (release_result, bob) = tokio::join!(ann.release(), acquisition);
+    (release_result?, assert!(stale_token < bob.as_ref().map_err(Clone::clone)?.token()));
     let bob = bob?;
     printer.print(bob.token(), "and so was Bob")?;
 
     // If Ann's process had been paused while her lock expired, the fencing token would stop her here.
-    assert!(printer.print(old, "Ann again").is_err());
+    assert!(printer.print(stale_token, "Ann again").is_err());
     bob.release().await?;
     if let Some(cluster) = cluster {
         cluster.stop().await?;

@@ -20,24 +20,25 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // All keys with the prefix `config/`: the range end is the prefix with its last byte incremented.
     let (key, range_end) = ("config/", "config0");
-    let initial =
+    let initial_range =
         store.range(Level::Strong, RangeQuery { key: key.into(), range_end: range_end.into(), ..RangeQuery::default() }).await?.value;
-    for kv in &initial.kvs {
+    for kv in &initial_range.kvs {
         println!("{} is {}", String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
     }
-    let next = u64::try_from(initial.revision.0)? + 1;
-    let mut watcher = store.watch(Watch { key: key.into(), range_end: range_end.into(), revision: next, ..Watch::default() }).await?;
+    let next_revision = u64::try_from(initial_range.revision.0)? + 1;
+    let mut watcher =
+        store.watch(Watch { key: key.into(), range_end: range_end.into(), revision: next_revision, ..Watch::default() }).await?;
 
     store.put("config/colour", "blue").await?;
     store.delete("config/colour").await?;
-    let mut remaining = 2;
-    while remaining > 0 {
+    let mut remaining_count = 2;
+    while remaining_count > 0 {
         for change in watcher.next().await? {
             match change.value {
                 Some(value) => println!("{} becomes {}", String::from_utf8_lossy(&change.key), String::from_utf8_lossy(&value)),
                 None => println!("{} is deleted", String::from_utf8_lossy(&change.key)),
             }
-            remaining -= 1;
+            remaining_count -= 1;
         }
     }
     if let Some(cluster) = cluster {

@@ -1,9 +1,9 @@
 //! A client-side cache of a key prefix, kept current by a watch.
 //!
 //! The cache always holds the whole prefix at one revision, and that revision only increases. A watch alone cannot bound staleness: a
-//! partitioned member is as silent as a prefix without writes. The cache therefore also fetches a summary of the prefix ([`PrefixSummary`])
-//! with a strong read. Once the cache matches the summary, it holds every write that was acknowledged before the read was *sent*, and its
-//! age counts from then.
+//! partitioned member sends no events, just as if the prefix had no writes. The cache therefore also fetches a summary of the prefix
+//! ([`PrefixSummary`]) with a strong read. Once the cache matches the summary, it holds every write that was acknowledged before the read
+//! was *sent*, and its age counts from then.
 //!
 //! A broken watch resumes after the cache's revision. If that revision is compacted, or the watch does not deliver the changes that a
 //! summary shows, the cache reloads the prefix and serves the old copy meanwhile.
@@ -94,14 +94,18 @@ impl Store {
         if options.staleness_max.is_zero() || options.bytes_max == 0 {
             return Err(ClientError::Options("`staleness_max` and `bytes_max` must be greater than zero".into()));
         }
-        let (prefix, client) = (prefix.into(), &self.client().inner.options);
+        let (prefix, client_options) = (prefix.into(), &self.client().inner.options);
         let (sender, state) = watch::channel(CacheState::default());
         // With a shared token, the caller's `Client::reset_token` would hide a restore from the cache.
-        let updater =
-            CacheUpdater { store: Store::open(client.clone())?, range: prefix_range(&prefix), options: options.clone(), state: sender };
-        updater.load().await?;
-        let watcher = updater.watch().await?;
-        Ok(Cache { prefix, options, timeout: client.timeout, state, updater: tokio::spawn(updater.run(watcher)) })
+        let updater = CacheUpdater {
+            store: Store::open(client_options.clone())?,
+            range: prefix_range(&prefix),
+            options: options.clone(),
+            state: sender,
+        };
+        updater.load_prefix().await?;
+        let watcher = updater.open_watch().await?;
+        Ok(Cache { prefix, options, timeout: client_options.timeout, state, updater: tokio::spawn(updater.run(watcher)) })
     }
 }
 
@@ -151,8 +155,8 @@ impl Cache {
                 format!("a quorum last confirmed the cache {age:.1?} ago, but `staleness_max` is {age_max:?}: retry, or set `degrade`");
             return Err(ClientError::NotDone(message));
         }
-        let rounded = Duration::from_millis(age.as_millis() as u64 + 1).min(age_max);
-        let level = if age > age_max { Freshness::Monotonic } else { Freshness::Bounded(rounded) };
+        let rounded_age = Duration::from_millis(age.as_millis() as u64 + 1).min(age_max);
+        let level = if age > age_max { Freshness::Monotonic } else { Freshness::Bounded(rounded_age) };
         Ok(Cached { value: read(&state), revision: state.revision, level })
     }
 }
@@ -180,65 +184,65 @@ enum NextStep {
 
 impl CacheUpdater {
     async fn run(self, watcher: Watcher) {
-        let client = &self.store.client().inner.options;
-        let mut outcome = self.follow(watcher).await;
-        let mut failures = 0_u32;
+        let client_options = &self.store.client().inner.options;
+        let mut outcome = self.follow_watch(watcher).await;
+        let mut failure_count = 0_u32;
         let error = loop {
-            let next = match outcome {
-                Ok(next) => next,
+            let next_step = match outcome {
+                Ok(next_step) => next_step,
                 Err(ClientError::NotDone(_) | ClientError::Unknown(_)) => NextStep::Resume,
                 Err(ClientError::Compacted { .. } | ClientError::Store(KvError::Compacted)) => NextStep::Reload,
                 Err(error) => break error,
             };
-            sleep(backoff(failures, client.backoff_min, client.backoff_max)).await;
-            let confirmed = self.state.borrow().confirmed_at;
-            outcome = self.reconnect(next).await;
-            failures = if self.state.borrow().confirmed_at > confirmed { 0 } else { failures.saturating_add(1) };
+            sleep(backoff(failure_count, client_options.backoff_min, client_options.backoff_max)).await;
+            let confirmed_at = self.state.borrow().confirmed_at;
+            outcome = self.reconnect(next_step).await;
+            failure_count = if self.state.borrow().confirmed_at > confirmed_at { 0 } else { failure_count.saturating_add(1) };
         };
         self.state.send_replace(CacheState { fatal_error: Some(error), ..CacheState::default() });
     }
 
-    async fn reconnect(&self, next: NextStep) -> Result<NextStep, ClientError> {
-        if next == NextStep::Reload {
-            self.load().await?;
+    async fn reconnect(&self, next_step: NextStep) -> Result<NextStep, ClientError> {
+        if next_step == NextStep::Reload {
+            self.load_prefix().await?;
         }
-        self.follow(self.watch().await?).await
+        self.follow_watch(self.open_watch().await?).await
     }
 
     /// Reloads the prefix. All pages are read at the revision of the first.
-    async fn load(&self) -> Result<(), ClientError> {
-        let mut loaded = CacheState { confirmed_at: now(), ..CacheState::default() };
+    async fn load_prefix(&self) -> Result<(), ClientError> {
+        let mut new_state = CacheState { confirmed_at: now(), ..CacheState::default() };
         let mut query = RangeQuery { limit: PAGE_KEYS_MAX, ..self.range.clone() };
-        let mut page = self.read(query.clone()).await?;
-        (loaded.revision, query.revision) = (page.revision, page.revision);
+        let mut page = self.read_range(query.clone()).await?;
+        (new_state.revision, query.revision) = (page.revision, page.revision);
         loop {
             for kv in &page.kvs {
-                loaded.set(&kv.key, Some(&kv.value));
-                loaded.check_size(self.options.bytes_max)?;
+                new_state.set(&kv.key, Some(&kv.value));
+                new_state.check_size(self.options.bytes_max)?;
             }
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-            query.key = [&last.key[..], &[0]].concat().into();
-            page = self.read(query.clone()).await?;
+            let Some(last_entry) = page.kvs.last().filter(|_| page.more) else { break };
+            query.key = [&last_entry.key[..], &[0]].concat().into();
+            page = self.read_range(query.clone()).await?;
         }
-        self.state.send_replace(loaded);
+        self.state.send_replace(new_state);
         Ok(())
     }
 
-    async fn watch(&self) -> Result<Watcher, ClientError> {
+    async fn open_watch(&self) -> Result<Watcher, ClientError> {
         let revision = self.state.borrow().revision.next().0.cast_unsigned();
         self.store.watch(Watch { key: self.range.key.clone(), range_end: self.range.range_end.clone(), revision, previous: false }).await
     }
 
-    async fn follow(&self, watcher: Watcher) -> Result<NextStep, ClientError> {
+    async fn follow_watch(&self, watcher: Watcher) -> Result<NextStep, ClientError> {
         // A watch does not identify its history, so a read checks the history before the first change of each connection is applied.
         let summary = self.read_summary().await?;
         tokio::select! {
-            next = self.apply(watcher) => next,
-            next = self.confirm(summary) => next,
+            next_step = self.apply_changes(watcher) => next_step,
+            next_step = self.confirm_freshness(summary) => next_step,
         }
     }
 
-    async fn apply(&self, mut watcher: Watcher) -> Result<NextStep, ClientError> {
+    async fn apply_changes(&self, mut watcher: Watcher) -> Result<NextStep, ClientError> {
         while let Some(changes) = watcher.next_from_stream().await? {
             self.state.send_modify(|state| state.apply(&changes));
             self.state.borrow().check_size(self.options.bytes_max)?;
@@ -246,7 +250,7 @@ impl CacheUpdater {
         Ok(NextStep::Resume)
     }
 
-    async fn confirm(&self, mut summary: PrefixSummary) -> Result<NextStep, ClientError> {
+    async fn confirm_freshness(&self, mut summary: PrefixSummary) -> Result<NextStep, ClientError> {
         let lag_max = self.store.client().inner.options.attempt_time_max;
         let mut state = self.state.subscribe();
         while timeout(lag_max, state.wait_for(|state| state.covers(&summary))).await.is_ok() {
@@ -258,24 +262,24 @@ impl CacheUpdater {
     }
 
     async fn read_summary(&self) -> Result<PrefixSummary, ClientError> {
-        let (sent_at, known) = (now(), self.state.borrow().revision);
-        let newest = RangeQuery {
+        let (sent_at, cached_revision) = (now(), self.state.borrow().revision);
+        let newest_key_query = RangeQuery {
             limit: 1,
             keys_only: true,
-            min_mod_revision: known.next(),
+            min_mod_revision: cached_revision.next(),
             sort_target: SortTarget::Mod,
             sort_order: SortOrder::Descend,
             ..self.range.clone()
         };
-        let RangeAnswer { revision, kvs, count, .. } = self.read(newest).await?;
-        Ok(PrefixSummary { sent_at, revision, count, modified: kvs.first().map_or(known, |kv| kv.mod_revision) })
+        let RangeAnswer { revision, kvs, count: key_count, .. } = self.read_range(newest_key_query).await?;
+        Ok(PrefixSummary { sent_at, revision, key_count, last_mod_revision: kvs.first().map_or(cached_revision, |kv| kv.mod_revision) })
     }
 
     /// Performs a strong read, and checks that it belongs to the cache's history.
-    async fn read(&self, query: RangeQuery) -> Result<RangeAnswer, ClientError> {
-        let known = self.state.borrow().revision;
+    async fn read_range(&self, query: RangeQuery) -> Result<RangeAnswer, ClientError> {
+        let cached_revision = self.state.borrow().revision;
         let response = self.store.range(Freshness::Strong, query).await?.value;
-        if self.store.client().inner.token_tracker.is_invalid() || response.revision < known {
+        if self.store.client().inner.token_tracker.is_invalid() || response.revision < cached_revision {
             let message = "the cache belongs to another history: the cluster was restored or replaced; open a new cache";
             return Err(ClientError::Refused(message.into()));
         }
@@ -289,9 +293,9 @@ struct PrefixSummary {
     sent_at: Duration,
     revision: Revision,
     /// The number of keys.
-    count: u64,
+    key_count: u64,
     /// No key was written after this revision.
-    modified: Revision,
+    last_mod_revision: Revision,
 }
 
 #[derive(Debug, Default)]
@@ -307,8 +311,8 @@ struct CacheState {
 impl CacheState {
     /// Applies whole revisions. A confirmation may have skipped revisions whose keys were created and then deleted.
     fn apply(&mut self, changes: &[Change]) {
-        let known = self.revision.0.cast_unsigned();
-        for change in changes.iter().filter(|change| change.revision > known) {
+        let cached_revision = self.revision.0.cast_unsigned();
+        for change in changes.iter().filter(|change| change.revision > cached_revision) {
             self.set(&change.key, change.value.as_deref());
             self.revision = Revision(change.revision.cast_signed());
         }
@@ -324,10 +328,10 @@ impl CacheState {
         }
     }
 
-    /// Whether the cache matches the summary. From revision `modified` on, the cache has the summary's version of every key; if the counts
-    /// are equal, it has no other keys.
+    /// Whether the cache matches the summary. From revision `last_mod_revision` on, the cache has the summary's version of every key; if
+    /// the counts are equal, it has no other keys.
     fn covers(&self, summary: &PrefixSummary) -> bool {
-        self.revision >= summary.revision || (self.revision >= summary.modified && self.entries.len() as u64 == summary.count)
+        self.revision >= summary.revision || (self.revision >= summary.last_mod_revision && self.entries.len() as u64 == summary.key_count)
     }
 
     fn check_size(&self, bytes_max: usize) -> Result<(), ClientError> {
@@ -343,7 +347,7 @@ impl CacheState {
 /// The range of all keys with a prefix. A single zero byte is both the smallest key and the end of an unbounded range.
 fn prefix_range(prefix: &Bytes) -> RangeQuery {
     let zero = || Bytes::from_static(&[0]);
-    let after = |last: usize| [&prefix[..last], &[prefix[last] + 1]].concat().into();
-    let range_end = prefix.iter().rposition(|&byte| byte != 0xff).map_or_else(zero, after);
+    let increment_at = |last: usize| [&prefix[..last], &[prefix[last] + 1]].concat().into();
+    let range_end = prefix.iter().rposition(|&byte| byte != 0xff).map_or_else(zero, increment_at);
     RangeQuery { key: if prefix.is_empty() { zero() } else { prefix.clone() }, range_end, ..RangeQuery::default() }
 }

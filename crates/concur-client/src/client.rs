@@ -1,7 +1,7 @@
 //! [`Client`]: access to one namespace through any available member.
 
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
-use crate::members::{MemberClient, MemberIndex, Members};
+use crate::members::{MemberChannels, MemberClient, MemberIndex};
 use crate::retry::{RetryBudget, backoff};
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
@@ -75,7 +75,7 @@ pub struct ReadOptions {
     pub degrade: bool,
 }
 
-/// The freshness of a response, and the member that served it.
+/// A *stamp*: the metadata of a response, which describes its freshness and the member that served it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamp {
     /// The level served; [`Level::Eventual`] stands for every level below strong.
@@ -127,10 +127,10 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct ClientInner {
     pub(crate) options: Options,
-    pub(crate) members: Members,
+    pub(crate) members: MemberChannels,
     sessions: SessionManager,
     pub(crate) token_tracker: TokenTracker,
-    budget: RetryBudget,
+    retry_budget: RetryBudget,
     in_flight_permits: Semaphore,
 }
 
@@ -150,15 +150,15 @@ impl Client {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
-        let shared = ClientInner {
-            members: Members::new(&options.endpoints, &options.token, options.attempt_time_max, &options.dialer)?,
+        let inner = ClientInner {
+            members: MemberChannels::new(&options.endpoints, &options.token, options.attempt_time_max, &options.dialer)?,
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
-            budget: RetryBudget::new(options.retries_max),
+            retry_budget: RetryBudget::new(options.retries_max),
             in_flight_permits: Semaphore::new(options.in_flight_max.min(Semaphore::MAX_PERMITS)),
             options,
         };
-        Ok(Self { inner: Arc::new(shared) })
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Applies a command to the namespace's state machine exactly once, even if the client has to resend it.
@@ -176,8 +176,10 @@ impl Client {
         })?;
         loop {
             let sequence = self.acquire_sequence_number(deadline).await?;
-            match self.send(&sequence, &command, deadline).await? {
-                SendOutcome::Replied(reply) => return self.record_response(reply.reply, reply.stamp).map(|(stamped, _)| stamped),
+            match self.send_command(&sequence, &command, deadline).await? {
+                SendOutcome::Replied(reply) => {
+                    return self.record_response(reply.reply, reply.stamp).map(|(stamped_response, _)| stamped_response);
+                }
                 SendOutcome::NoSession => self.inner.sessions.mark_lost(sequence.session),
                 SendOutcome::HistoryMismatch => self.inner.token_tracker.invalidate(),
             }
@@ -190,7 +192,7 @@ impl Client {
     ///
     /// As for [`read_with`](Self::read_with).
     pub async fn read(&self, level: impl Into<Freshness>, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
-        self.read_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await.map(|(stamped, _)| stamped)
+        self.read_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await.map(|(stamped_response, _)| stamped_response)
     }
 
     /// Reads, and accepts a staler response if the member cannot serve the level within one attempt. Also returns the level served.
@@ -232,7 +234,7 @@ impl Client {
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
         let level = options.level.unwrap_or(Freshness::Strong);
         let deadline = Instant::now() + self.inner.options.timeout;
-        let mut attempts = Attempts::new(&self.inner, deadline, false);
+        let mut retry_state = RetryState::new(&self.inner, deadline, false);
         loop {
             let mut request = Request::new(pb::ReadRequest {
                 namespace: self.inner.options.namespace.clone(),
@@ -241,40 +243,43 @@ impl Client {
                 token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
                 staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
                 query: query.clone(),
-                deadline_ms: attempts.attempt_timeout_ms()?,
+                deadline_ms: retry_state.attempt_timeout_ms()?,
                 degrade: options.degrade,
             });
             if options.level.is_none() {
                 request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
             }
-            match attempts.attempt(async |mut member| member.read(request).await).await {
+            match retry_state.send_attempt(async |mut member| member.read(request).await).await {
                 Ok(response) => {
                     let level =
                         response.metadata().get(LEVEL_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
                     let reply = response.into_inner();
-                    let (stamped, served) = self.record_response(reply.answer, reply.stamp)?;
+                    let (stamped_response, served_level) = self.record_response(reply.answer, reply.stamp)?;
                     // A member of an earlier release serves an unknown level as a strong read, and reports that.
-                    return Ok((stamped, if level_to_proto(level) == served { level } else { level_from_proto(served) }));
+                    return Ok((
+                        stamped_response,
+                        if level_to_proto(level) == served_level { level } else { level_from_proto(served_level) },
+                    ));
                 }
-                Err(status) => attempts.handle_failure(&status).await?,
+                Err(status) => retry_state.handle_failure(&status).await?,
             }
         }
     }
 
     /// The status of each member, by its endpoint.
     pub async fn status(&self) -> Vec<(String, Result<pb::StatusReply, ClientError>)> {
-        let mut all = Vec::new();
-        let time_max = self.inner.options.attempt_time_max;
-        for (address, mut member) in self.inner.members.all(self.inner.options.answer_bytes_max) {
-            let response = tokio::time::timeout(time_max, member.status(pb::StatusRequest {})).await;
+        let mut statuses = Vec::new();
+        let attempt_timeout = self.inner.options.attempt_time_max;
+        for (address, mut member) in self.inner.members.all_clients(self.inner.options.answer_bytes_max) {
+            let response = tokio::time::timeout(attempt_timeout, member.status(pb::StatusRequest {})).await;
             let result = match response {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
                 Ok(Err(status)) => Err(ClientError::NotDone(root_cause_message(&status))),
                 Err(_) => Err(ClientError::NotDone("the request timed out".into())),
             };
-            all.push((address.to_owned(), result));
+            statuses.push((address.to_owned(), result));
         }
-        all
+        statuses
     }
 
     /// Allocates a sequence number, opening a session first if none is open.
@@ -293,41 +298,43 @@ impl Client {
 
     async fn open_session(&self, deadline: Instant) -> Result<(), ClientError> {
         // An unused session is harmless, so this request counts as having no effect.
-        let mut attempts = Attempts::new(&self.inner, deadline, false);
+        let mut retry_state = RetryState::new(&self.inner, deadline, false);
         loop {
-            // Draw a new id for each attempt. An unanswered attempt may be decided much later, after a session with that id has ended, and
-            // would reopen it with no record of its applied commands.
+            // Generate a new id for each attempt. An attempt without a response may be committed much later, after a session with that id
+            // has ended, and would reopen it with no record of its applied commands.
             let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
-            let request = pb::OpenSessionRequest { namespace, session, deadline_ms: attempts.attempt_timeout_ms()? };
-            match attempts.attempt(async |mut member| member.open_session(request).await).await {
+            let request = pb::OpenSessionRequest { namespace, session, deadline_ms: retry_state.attempt_timeout_ms()? };
+            match retry_state.send_attempt(async |mut member| member.open_session(request).await).await {
                 Ok(_) => {
                     self.inner.sessions.mark_open(session);
                     return Ok(());
                 }
-                Err(status) => attempts.handle_failure(&status).await?,
+                Err(status) => retry_state.handle_failure(&status).await?,
             }
         }
     }
 
-    async fn send(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
-        let mut attempts = Attempts::new(&self.inner, deadline, true);
+    async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
+        let mut retry_state = RetryState::new(&self.inner, deadline, true);
         loop {
             let request = pb::ExecuteRequest {
                 namespace: self.inner.options.namespace.clone(),
                 session: sequence.session,
                 number: sequence.number,
                 command: command.clone(),
-                deadline_ms: attempts.attempt_timeout_ms()?,
+                deadline_ms: retry_state.attempt_timeout_ms()?,
                 received_below: sequence.received_below(),
                 token: self.inner.token_tracker.token_for_write(),
             };
-            match attempts.attempt(async |mut member| member.execute(request).await).await {
+            match retry_state.send_attempt(async |mut member| member.execute(request).await).await {
                 Ok(reply) => return Ok(SendOutcome::Replied(reply.into_inner())),
-                Err(status) if classify(&status) == ErrorClass::NoSession && !attempts.maybe_applied => return Ok(SendOutcome::NoSession),
-                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && !attempts.maybe_applied => {
+                Err(status) if classify(&status) == ErrorClass::NoSession && !retry_state.may_be_applied => {
+                    return Ok(SendOutcome::NoSession);
+                }
+                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && !retry_state.may_be_applied => {
                     return Ok(SendOutcome::HistoryMismatch);
                 }
-                Err(status) => attempts.handle_failure(&status).await?,
+                Err(status) => retry_state.handle_failure(&status).await?,
             }
         }
     }
@@ -341,31 +348,40 @@ enum SendOutcome {
 }
 
 /// The retry state of one request.
-pub(crate) struct Attempts<'s> {
-    shared: &'s ClientInner,
+pub(crate) struct RetryState<'s> {
+    client: &'s ClientInner,
     deadline: Instant,
     /// Whether the request has side effects.
     has_effect: bool,
     /// Whether an attempt may have been applied.
-    maybe_applied: bool,
-    count: u32,
+    may_be_applied: bool,
+    retry_count: u32,
     /// The number of members that reported that they do not host the namespace.
-    redirects: usize,
+    redirect_count: usize,
     member_index: Option<MemberIndex>,
     last_error: String,
 }
 
-impl<'s> Attempts<'s> {
-    pub(crate) fn new(shared: &'s ClientInner, deadline: Instant, has_effect: bool) -> Self {
-        shared.budget.deposit();
+impl<'s> RetryState<'s> {
+    pub(crate) fn new(inner: &'s ClientInner, deadline: Instant, has_effect: bool) -> Self {
+        inner.retry_budget.deposit();
         let last_error = "the timeout expired before the first attempt".to_owned();
-        Self { shared, deadline, has_effect, maybe_applied: false, count: 0, redirects: 0, member_index: None, last_error }
+        Self {
+            client: inner,
+            deadline,
+            has_effect,
+            may_be_applied: false,
+            retry_count: 0,
+            redirect_count: 0,
+            member_index: None,
+            last_error,
+        }
     }
 
     /// The timeout of the next attempt; an error if the deadline has passed.
     fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max);
-        match u32::try_from(remaining.as_millis()) {
+        let remaining_time = self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max);
+        match u32::try_from(remaining_time.as_millis()) {
             Ok(0) => Err(self.final_error()),
             Ok(millis) => Ok(millis),
             Err(_) => Ok(u32::MAX),
@@ -373,11 +389,15 @@ impl<'s> Attempts<'s> {
     }
 
     /// Sends one attempt to the current member.
-    async fn attempt<T>(&mut self, call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>) -> Result<Response<T>, Status> {
-        let (member_index, member) = self.shared.members.current(self.shared.options.answer_bytes_max);
+    async fn send_attempt<T>(
+        &mut self,
+        call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
+    ) -> Result<Response<T>, Status> {
+        let (member_index, member) = self.client.members.current(self.client.options.answer_bytes_max);
         self.member_index = Some(member_index);
-        let time_max = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max) + TIMEOUT_GRACE;
-        match tokio::time::timeout(time_max, call(member)).await {
+        let attempt_timeout =
+            self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max) + TIMEOUT_GRACE;
+        match tokio::time::timeout(attempt_timeout, call(member)).await {
             Ok(response) => response,
             Err(_) => Err(Status::deadline_exceeded("the request timed out")),
         }
@@ -386,24 +406,24 @@ impl<'s> Attempts<'s> {
     /// Classifies a failed attempt, then either backs off before the retry or returns the final error.
     pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
         let class = classify(status);
-        let address = self.member_index.map_or("", |member_index| self.shared.members.address(member_index));
+        let address = self.member_index.map_or("", |member_index| self.client.members.address(member_index));
         self.last_error = format!("{address}: {}", root_cause_message(status));
-        self.maybe_applied |= self.has_effect && class == ErrorClass::Unknown;
-        self.redirects += usize::from(class == ErrorClass::WrongMember);
-        let no_member_serves = self.redirects >= self.shared.members.len();
-        if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || no_member_serves {
+        self.may_be_applied |= self.has_effect && class == ErrorClass::Unknown;
+        self.redirect_count += usize::from(class == ErrorClass::WrongMember);
+        let have_all_members_redirected = self.redirect_count >= self.client.members.len();
+        if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
             // This attempt was rejected, but an earlier one may still be applied.
-            return Err(if self.maybe_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
+            return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
         }
         if let Some(member_index) = self.member_index.filter(|_| class != ErrorClass::Busy) {
-            self.shared.members.fail_over(member_index);
+            self.client.members.fail_over(member_index);
         }
-        let wait = backoff(self.count, self.shared.options.backoff_min, self.shared.options.backoff_max);
-        self.count += 1;
-        if Instant::now() + wait >= self.deadline || !self.shared.budget.try_withdraw() {
+        let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
+        self.retry_count += 1;
+        if Instant::now() + delay >= self.deadline || !self.client.retry_budget.try_withdraw() {
             return Err(self.final_error());
         }
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(delay).await;
         Ok(())
     }
 
@@ -413,8 +433,8 @@ impl<'s> Attempts<'s> {
     }
 
     fn final_error(&self) -> ClientError {
-        let last = self.last_error.clone();
-        if self.maybe_applied { ClientError::Unknown(last) } else { ClientError::NotDone(last) }
+        let last_error = self.last_error.clone();
+        if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
     }
 }
 
@@ -440,8 +460,8 @@ impl Client {
         let pb::Stamp { level, namespace, epoch, position, node, region, name, token } =
             stamp.ok_or(ClientError::Malformed("the stamp is missing"))?;
         self.inner.token_tracker.merge_response(&token);
-        let served = pb::Level::try_from(level).unwrap_or(pb::Level::Eventual);
-        let level = if served == pb::Level::Strong { Level::Strong } else { Level::Eventual };
-        Ok((Stamped { value, stamp: Stamp { level, namespace, epoch, position, node, name, region } }, served))
+        let served_level = pb::Level::try_from(level).unwrap_or(pb::Level::Eventual);
+        let level = if served_level == pb::Level::Strong { Level::Strong } else { Level::Eventual };
+        Ok((Stamped { value, stamp: Stamp { level, namespace, epoch, position, node, name, region } }, served_level))
     }
 }

@@ -15,12 +15,12 @@ pub enum ClientError {
     /// The timeout or the retry budget was used up before anything was applied.
     #[error("the request failed, and nothing was applied: {0}")]
     NotDone(String),
-    /// The timeout or the retry budget was used up. The command may have been applied, or may still be applied, once. A write whose
-    /// reply is too large ends here too; see [`ClientError::was_applied`].
+    /// The timeout or the retry budget was used up. The command may have been applied, or may still be applied, once. A write whose reply
+    /// is too large also returns this error; see [`ClientError::was_applied`].
     #[error("{prefix}{0}", prefix = if self.was_applied() { "" } else { "it is not known whether the command was applied: " })]
     Unknown(String),
     /// The request was rejected, and no member would serve it.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(String),
     /// The store rejected the request.
     #[error(transparent)]
@@ -42,13 +42,13 @@ const APPLIED_PREFIX: &str = "the write was applied";
 impl ClientError {
     /// Whether the write is known to be applied, and only its reply was too large to return.
     pub fn was_applied(&self) -> bool {
-        matches!(self, Self::Unknown(why) if why.starts_with(APPLIED_PREFIX))
+        matches!(self, Self::Unknown(message) if message.starts_with(APPLIED_PREFIX))
     }
 
     /// The error for a body that is not one of the store's replies.
     pub(crate) fn from_invalid_reply(body: &Bytes, malformed: &Malformed) -> Self {
-        match Oversized::in_reply(body) {
-            Some(oversized) if oversized.applied => Self::Unknown(oversized.to_string()),
+        match Oversized::from_reply(body) {
+            Some(oversized) if oversized.is_applied => Self::Unknown(oversized.to_string()),
             Some(oversized) => Self::Refused(oversized.to_string()),
             None => Self::Malformed(malformed.what),
         }

@@ -55,15 +55,15 @@ impl Lease {
     pub async fn lost(&self) {
         let mut expiry = self.expiry.clone();
         loop {
-            let remaining = expiry.borrow_and_update().saturating_sub(now());
-            if remaining.is_zero() {
+            let remaining_time = expiry.borrow_and_update().saturating_sub(now());
+            if remaining_time.is_zero() {
                 return;
             }
             // Timers stop while the machine is suspended, so keep each sleep short.
-            let poll = tokio::time::sleep(remaining.min(Duration::from_secs(1)));
+            let poll = tokio::time::sleep(remaining_time.min(Duration::from_secs(1)));
             tokio::select! {
                 () = poll => {}
-                changed = expiry.changed() => if changed.is_err() { tokio::time::sleep(remaining.min(Duration::from_secs(1))).await },
+                changed = expiry.changed() => if changed.is_err() { tokio::time::sleep(remaining_time.min(Duration::from_secs(1))).await },
             }
         }
     }
@@ -101,20 +101,20 @@ async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
 
 /// Renews a lease until it is lost.
 async fn keep_alive(store: Store, id: LeaseId, expiry: watch::Sender<Duration>) {
-    let mut wait = expiry.borrow().saturating_sub(now()) / RENEWALS_PER_TTL;
+    let mut renewal_delay = expiry.borrow().saturating_sub(now()) / RENEWALS_PER_TTL;
     loop {
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(renewal_delay).await;
         let sent_at = now();
-        let remaining = expiry.borrow().saturating_sub(sent_at);
-        if remaining.is_zero() {
+        let remaining_time = expiry.borrow().saturating_sub(sent_at);
+        if remaining_time.is_zero() {
             return;
         }
-        wait = match tokio::time::timeout(remaining, store.execute(Command::LeaseRenew { ids: vec![id] })).await {
+        renewal_delay = match tokio::time::timeout(remaining_time, store.execute(Command::LeaseRenew { ids: vec![id] })).await {
             Ok(Ok(response)) => match response.value {
                 Reply::LeasesRenewed { ttls_s, .. } if ttls_s.first().is_some_and(|&ttl_s| ttl_s > 0) => {
-                    let end = expiry_time(sent_at, ttls_s[0]);
-                    expiry.send_replace(end);
-                    end.saturating_sub(sent_at) / RENEWALS_PER_TTL
+                    let expires_at = expiry_time(sent_at, ttls_s[0]);
+                    expiry.send_replace(expires_at);
+                    expires_at.saturating_sub(sent_at) / RENEWALS_PER_TTL
                 }
                 _ => break,
             },

@@ -9,9 +9,9 @@
 //!
 //! let store = Store::open(Options::new(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"]))?;
 //! let put = store.put("greeting", "hello").await?;
-//! println!("revision {}, answered by {}", put.value.revision, put.stamp.name);
+//! println!("revision {}, served by {}", put.value.revision, put.stamp.name);
 //! let greeting = store.get("greeting", Level::Strong).await?.value;
-//! assert_eq!(&greeting.expect("it was just written").value[..], b"hello");
+//! assert_eq!(&greeting.expect("the key was just written").value[..], b"hello");
 //! # Ok(())
 //! # }
 //! ```

@@ -116,20 +116,20 @@ impl Store {
 
     /// Tries to acquire a lock with a lease. On failure, returns the store revision at which another client held it.
     async fn try_acquire(&self, key: &Bytes, lease: LeaseId) -> Result<Result<FencingToken, u64>, ClientError> {
-        let free = Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
+        let is_free = Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
         let put = Op::Put(Put { key: key.clone(), lease, ..Put::default() });
-        let holder = Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() });
-        let txn = self.txn(Txn { compare: vec![free], success: vec![put], failure: vec![holder] }).await?.value;
-        if let (false, Some(OpReply::Range(found))) = (txn.succeeded, txn.replies.first())
-            && found.kvs.first().is_none_or(|kv| kv.lease != lease)
+        let read_holder = Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() });
+        let txn = self.txn(Txn { compare: vec![is_free], success: vec![put], failure: vec![read_holder] }).await?.value;
+        if let (false, Some(OpReply::Range(range))) = (txn.succeeded, txn.replies.first())
+            && range.kvs.first().is_none_or(|kv| kv.lease != lease)
         {
-            return Ok(Err(unsigned(txn.revision.0)));
+            return Ok(Err(revision_to_u64(txn.revision.0)));
         }
         // An epoch read while the lock is held is at least that of every earlier holder, and at most that of every later one.
         let read = self.get(key.clone(), Level::Strong).await?;
         match read.value {
-            Some(kv) if kv.lease == lease => Ok(Ok(FencingToken { epoch: read.stamp.epoch, revision: unsigned(kv.mod_revision.0) })),
-            _ => Ok(Err(unsigned(txn.revision.0))),
+            Some(kv) if kv.lease == lease => Ok(Ok(FencingToken { epoch: read.stamp.epoch, revision: revision_to_u64(kv.mod_revision.0) })),
+            _ => Ok(Err(revision_to_u64(txn.revision.0))),
         }
     }
 
@@ -149,6 +149,6 @@ impl Store {
     }
 }
 
-fn unsigned(revision: i64) -> u64 {
+fn revision_to_u64(revision: i64) -> u64 {
     u64::try_from(revision).unwrap_or(0)
 }

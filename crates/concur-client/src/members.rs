@@ -32,7 +32,7 @@ pub(crate) struct MemberIndex(usize);
 
 /// The channels to the members. Each connects lazily, and reconnects after a failure.
 #[derive(Debug)]
-pub(crate) struct Members {
+pub(crate) struct MemberChannels {
     channels: Vec<(String, Channel)>,
     current: AtomicUsize,
     interceptor: TokenInterceptor,
@@ -42,11 +42,11 @@ pub(crate) struct Members {
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Members {
+impl MemberChannels {
     pub(crate) fn new(
         endpoints: &[String],
         token: &str,
-        connect_time_max: Duration,
+        connect_timeout: Duration,
         dialer: &concur_tls::Dialer,
     ) -> Result<Self, ClientError> {
         if endpoints.is_empty() {
@@ -54,13 +54,14 @@ impl Members {
         }
         let channel = |endpoint: &String| {
             let address = concur_tls::address(endpoint);
-            let invalid = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
+            let invalid_endpoint =
+                |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
             if concur_tls::host_port(&address).contains("://") {
-                return Err(invalid(&"expected host:port, http://host:port or https://host:port"));
+                return Err(invalid_endpoint(&"expected host:port, http://host:port or https://host:port"));
             }
-            let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid(&error))?;
+            let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
             let builder =
-                builder.connect_timeout(connect_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+                builder.connect_timeout(connect_timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
             Ok((address, builder.connect_with_connector_lazy(dialer.connector())))
         };
         let channels = endpoints.iter().map(channel).collect::<Result<_, _>>()?;
@@ -89,13 +90,13 @@ impl Members {
     }
 
     /// The address and client of every member.
-    pub(crate) fn all(&self, bytes_max: usize) -> impl Iterator<Item = (&str, MemberClient)> {
+    pub(crate) fn all_clients(&self, bytes_max: usize) -> impl Iterator<Item = (&str, MemberClient)> {
         self.channels.iter().map(move |(address, channel)| (address.as_str(), self.client(channel, bytes_max)))
     }
 
     /// Switches to the next member, unless a concurrent request has already switched away from this one.
     pub(crate) fn fail_over(&self, member_index: MemberIndex) {
-        let next = (member_index.0 + 1) % self.channels.len();
-        let _ = self.current.compare_exchange(member_index.0, next, Ordering::Relaxed, Ordering::Relaxed);
+        let next_index = (member_index.0 + 1) % self.channels.len();
+        let _ = self.current.compare_exchange(member_index.0, next_index, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -37,10 +37,10 @@ impl RetryBudget {
         let mut guard = self.tokens.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let now = Instant::now();
         let (tokens, updated_at) = *guard;
-        let refilled = (tokens + now.saturating_duration_since(updated_at).as_secs_f64() * TOKENS_PER_SECOND).min(self.tokens_max);
-        let adjusted = (refilled + delta).min(self.tokens_max);
-        let is_allowed = adjusted >= 0.0;
-        *guard = (if is_allowed { adjusted } else { refilled }, now);
+        let refilled_tokens = (tokens + now.saturating_duration_since(updated_at).as_secs_f64() * TOKENS_PER_SECOND).min(self.tokens_max);
+        let adjusted_tokens = (refilled_tokens + delta).min(self.tokens_max);
+        let is_allowed = adjusted_tokens >= 0.0;
+        *guard = (if is_allowed { adjusted_tokens } else { refilled_tokens }, now);
         is_allowed
     }
 }
@@ -48,12 +48,12 @@ impl RetryBudget {
 /// The delay before retry number `attempt`: exponential, with jitter between half and all of the full value.
 pub(crate) fn backoff(attempt: u32, min: Duration, max: Duration) -> Duration {
     let ceiling = min.saturating_mul(1 << attempt.min(16)).min(max);
-    let jitter = (random() >> 11) as f64 / (1u64 << 53) as f64;
+    let jitter = (random_nonzero() >> 11) as f64 / (1u64 << 53) as f64;
     ceiling.mul_f64(0.5 + jitter / 2.0)
 }
 
 /// An unpredictable number; never 0.
-pub(crate) fn random() -> u64 {
+pub(crate) fn random_nonzero() -> u64 {
     let time = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_nanos());
     // Each `RandomState` is seeded by the operating system, and differs from the previous one.
     RandomState::new().hash_one((time, std::process::id())).max(1)
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn budget_allows_a_burst_and_refills_per_request() {
         let budget = RetryBudget::new(3);
-        let spent = (0..20).filter(|_| budget.try_withdraw()).count();
-        assert!((3..=4).contains(&spent), "{spent}");
+        let retry_count = (0..20).filter(|_| budget.try_withdraw()).count();
+        assert!((3..=4).contains(&retry_count), "{retry_count}");
         (0..10).for_each(|_| budget.deposit());
         assert!(budget.try_withdraw() && budget.try_withdraw());
     }
@@ -77,9 +77,9 @@ mod tests {
         let (min, max) = (Duration::from_millis(10), Duration::from_secs(1));
         for attempt in 0..40 {
             let ceiling = min.saturating_mul(1 << attempt.min(16)).min(max);
-            let wait = backoff(attempt, min, max);
-            assert!(wait >= ceiling / 2 && wait <= ceiling, "{attempt}: {wait:?}");
+            let delay = backoff(attempt, min, max);
+            assert!(delay >= ceiling / 2 && delay <= ceiling, "{attempt}: {delay:?}");
         }
-        assert_ne!(random(), random());
+        assert_ne!(random_nonzero(), random_nonzero());
     }
 }

@@ -1,13 +1,13 @@
 //! Client sessions: each command has a sequence number in a session, and the replicas record which numbers were applied.
 
-use crate::retry::random;
+use crate::retry::random_nonzero;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 
 /// Manages a client's current session.
 #[derive(Debug)]
 pub(crate) struct SessionManager {
-    current: Mutex<Session>,
+    current_session: Mutex<Session>,
     /// Held while a session is being opened.
     pub(crate) open_lock: tokio::sync::Mutex<()>,
 }
@@ -16,14 +16,14 @@ pub(crate) struct SessionManager {
 struct Session {
     id: u64,
     is_open: bool,
-    next: u64,
+    next_number: u64,
     /// The numbers whose replies are outstanding.
-    outstanding: BTreeSet<u64>,
+    outstanding_numbers: BTreeSet<u64>,
 }
 
 impl Session {
     fn closed() -> Self {
-        Self { id: 0, is_open: false, next: 1, outstanding: BTreeSet::new() }
+        Self { id: 0, is_open: false, next_number: 1, outstanding_numbers: BTreeSet::new() }
     }
 }
 
@@ -41,11 +41,11 @@ pub(crate) struct SequenceGuard<'s> {
 
 impl SessionManager {
     pub(crate) fn new() -> Self {
-        Self { current: Mutex::new(Session::closed()), open_lock: tokio::sync::Mutex::new(()) }
+        Self { current_session: Mutex::new(Session::closed()), open_lock: tokio::sync::Mutex::new(()) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Session> {
-        self.current.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.current_session.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Allocates the next sequence number, if a session is open.
@@ -54,15 +54,15 @@ impl SessionManager {
         if !session.is_open {
             return Err(NoOpenSession);
         }
-        let number = session.next;
-        session.next += 1;
-        session.outstanding.insert(number);
+        let number = session.next_number;
+        session.next_number += 1;
+        session.outstanding_numbers.insert(number);
         Ok(SequenceGuard { sessions: self, session: session.id, number })
     }
 
     /// A random id for a new session.
     pub(crate) fn new_id(&self) -> u64 {
-        random()
+        random_nonzero()
     }
 
     /// Makes a newly opened session current.
@@ -83,8 +83,8 @@ impl SequenceGuard<'_> {
     /// The client has received, or no longer needs, the replies to all numbers below this one.
     pub(crate) fn received_below(&self) -> u64 {
         let session = self.sessions.lock();
-        let first = session.outstanding.first().copied().unwrap_or(self.number);
-        if session.id == self.session { first.min(self.number) } else { 0 }
+        let lowest_outstanding = session.outstanding_numbers.first().copied().unwrap_or(self.number);
+        if session.id == self.session { lowest_outstanding.min(self.number) } else { 0 }
     }
 }
 
@@ -92,7 +92,7 @@ impl Drop for SequenceGuard<'_> {
     fn drop(&mut self) {
         let mut session = self.sessions.lock();
         if session.id == self.session {
-            session.outstanding.remove(&self.number);
+            session.outstanding_numbers.remove(&self.number);
         }
     }
 }

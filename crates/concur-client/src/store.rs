@@ -3,7 +3,7 @@
 use crate::client::{Client, Options, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::lease::Lease;
-use crate::retry::random;
+use crate::retry::random_nonzero;
 use crate::watch::{Watch, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Level, Wire};
@@ -220,7 +220,9 @@ impl Store {
     pub async fn execute(&self, command: Command) -> Result<Stamped<Reply>, ClientError> {
         let command = match command {
             // A collision of random IDs is practically impossible.
-            Command::LeaseGrant { id: LeaseId(0), ttl_s } => Command::LeaseGrant { id: LeaseId((random() >> 1).max(1) as i64), ttl_s },
+            Command::LeaseGrant { id: LeaseId(0), ttl_s } => {
+                Command::LeaseGrant { id: LeaseId((random_nonzero() >> 1).max(1) as i64), ttl_s }
+            }
             command => command,
         };
         let Stamped { value, stamp } = self.client.execute(command.to_bytes()).await?;

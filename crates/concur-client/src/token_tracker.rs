@@ -19,22 +19,22 @@ struct TrackedToken {
 impl TokenTracker {
     /// The token for a read at this level.
     pub(crate) fn token_for_read(&self, level: Freshness) -> Bytes {
-        let tracked = self.lock();
-        if level.uses_token() && !tracked.token.is_empty() { tracked.token.to_bytes() } else { Bytes::new() }
+        let state = self.lock();
+        if level.uses_token() && !state.token.is_empty() { state.token.to_bytes() } else { Bytes::new() }
     }
 
     /// The token for a command.
     pub(crate) fn token_for_write(&self) -> Bytes {
-        let tracked = self.lock();
-        if tracked.is_invalid || tracked.token.is_empty() { Bytes::new() } else { tracked.token.to_bytes() }
+        let state = self.lock();
+        if state.is_invalid || state.token.is_empty() { Bytes::new() } else { state.token.to_bytes() }
     }
 
     /// Merges the token of a response.
     pub(crate) fn merge_response(&self, token: &Bytes) {
         if let Some(response) = Some(token).filter(|token| !token.is_empty()).and_then(|token| ReadToken::from_bytes(token).ok()) {
-            let mut tracked = self.lock();
-            let is_mismatch = tracked.token.merge_response(&response).is_err();
-            tracked.is_invalid |= is_mismatch;
+            let mut state = self.lock();
+            let is_mismatch = state.token.merge_response(&response).is_err();
+            state.is_invalid |= is_mismatch;
         }
     }
 

@@ -2,11 +2,11 @@
 //!
 //! A broken watch resumes at another member after the last revision seen, so no change is missed or duplicated.
 
-use crate::client::{Attempts, Client};
+use crate::client::{Client, RetryState};
 use crate::error::ClientError;
 use bytes::Bytes;
 use concur_proto::concur::v1 as pb;
-use pb::watch_request::Request as Asked;
+use pb::watch_request::Request as WatchRequestKind;
 use std::time::Instant;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -45,7 +45,7 @@ pub struct Watcher {
     watch: Watch,
     stream: Option<WatchStream>,
     /// Changes that arrived with the first reply.
-    buffered: Vec<Change>,
+    buffered_changes: Vec<Change>,
 }
 
 /// The id of the only watch on a stream.
@@ -60,7 +60,7 @@ struct WatchStream {
 
 impl Watcher {
     pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        let mut watcher = Self { client, watch, stream: None, buffered: Vec::new() };
+        let mut watcher = Self { client, watch, stream: None, buffered_changes: Vec::new() };
         watcher.resume().await?;
         Ok(watcher)
     }
@@ -82,8 +82,8 @@ impl Watcher {
 
     /// The next changes from the current stream; `None` once that stream has ended.
     pub(crate) async fn next_from_stream(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
-        if !self.buffered.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.buffered)));
+        if !self.buffered_changes.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.buffered_changes)));
         }
         // The resume revision advances only with a complete reply, so a partly received reply is requested again.
         while let Some(stream) = &mut self.stream
@@ -115,49 +115,49 @@ impl Watcher {
     async fn resume(&mut self) -> Result<(), ClientError> {
         let client = self.client.clone();
         let deadline = Instant::now() + client.inner.options.timeout;
-        let mut attempts = Attempts::new(&client.inner, deadline, false);
+        let mut retry_state = RetryState::new(&client.inner, deadline, false);
         loop {
-            match self.create_watch(&mut attempts).await? {
+            match self.create_watch(&mut retry_state).await? {
                 Ok(()) => return Ok(()),
-                Err(status) => attempts.handle_failure(&status).await?,
+                Err(status) => retry_state.handle_failure(&status).await?,
             }
         }
     }
 
     /// Creates the watch at the current member. The first reply confirms it.
-    async fn create_watch(&mut self, attempts: &mut Attempts<'_>) -> Result<Result<(), Status>, ClientError> {
+    async fn create_watch(&mut self, retry_state: &mut RetryState<'_>) -> Result<Result<(), Status>, ClientError> {
         let options = &self.client.inner.options;
         let (member_index, mut member) = self.client.inner.members.current(options.answer_bytes_max);
-        attempts.set_member(member_index);
+        retry_state.set_member(member_index);
         let Watch { key, range_end, revision, previous } = self.watch.clone();
-        let create = pb::WatchCreate { id: WATCH_ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
-        let opening = async {
+        let create_request = pb::WatchCreate { id: WATCH_ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
+        let open_stream = async {
             let (requests, stream) = mpsc::channel(1);
-            let request = pb::WatchRequest { request: Some(Asked::Create(create)) };
+            let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };
             requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
             let mut replies = member.watch(ReceiverStream::new(stream)).await?.into_inner();
-            let first = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
-            Ok((first, WatchStream { replies, _requests: requests }))
+            let first_reply = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
+            Ok((first_reply, WatchStream { replies, _requests: requests }))
         };
-        let opened = match tokio::time::timeout(options.attempt_time_max, opening).await {
-            Ok(opened) => opened,
+        let open_result = match tokio::time::timeout(options.attempt_time_max, open_stream).await {
+            Ok(open_result) => open_result,
             Err(_) => Err(Status::deadline_exceeded("the request timed out")),
         };
-        let (first, stream) = match opened {
-            Ok(opened) => opened,
+        let (first_reply, stream) = match open_result {
+            Ok(open_result) => open_result,
             Err(status) => return Ok(Err(status)),
         };
-        if first.elsewhere {
-            return Ok(Err(Status::unavailable(first.ended)));
+        if first_reply.elsewhere {
+            return Ok(Err(Status::unavailable(first_reply.ended)));
         }
         self.stream = Some(stream);
-        self.buffered = self.handle_reply(first)?.unwrap_or_default();
+        self.buffered_changes = self.handle_reply(first_reply)?.unwrap_or_default();
         Ok(Ok(()))
     }
 }
 
 fn change_from_event(event: pb::WatchEvent) -> Change {
-    let deleted = event.kind == pb::watch_event::Kind::Delete as i32;
-    let value = if deleted { None } else { Some(event.value) };
+    let is_deleted = event.kind == pb::watch_event::Kind::Delete as i32;
+    let value = if is_deleted { None } else { Some(event.value) };
     Change { key: event.key, value, revision: event.revision, previous: event.previous }
 }

@@ -1,8 +1,8 @@
 //! Hidden aliases that keep released names working. New code uses the names that they refer to.
 
 use crate::{
-    Change, Delay, Epoch, Freshness, Frontier, GroupId, HistoryMismatch, ModelDisk, Phase, Position, QuorumSystem, RangeSet, ReadToken,
-    Reader, ReplicaSet, Ticket, Value,
+    Change, CommitPath, Epoch, Freshness, Frontier, GroupId, HistoryMismatch, ModelDisk, Phase, Position, QuorumSystem, RangeSet,
+    ReadToken, Reader, ReplicaSet, Ticket, Value,
 };
 use bytes::Bytes;
 use std::ops::Add;
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 #[doc(hidden)]
 pub use crate::{
-    ApplyContext as At, DEADLINE_ALLOWANCE_MS as ELAPSED_MS_AHEAD, HistoryMismatch as OtherHistory, ReconfigEntry as Seal,
+    ApplyContext as At, DEADLINE_TOLERANCE_MS as ELAPSED_MS_AHEAD, HistoryMismatch as OtherHistory, ReconfigEntry as Seal,
     RecoverFn as Recover, StartContext as Start, StoredState as StoredImage, TraceEventKind as Happening, nearest_quorum_rtt as nearest,
     parse_go_duration as go_duration,
 };
 
 #[doc(hidden)]
-impl Delay {
+impl CommitPath {
     pub fn least(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
         self.min_latency(quorums, rtt, leader, site)
     }
@@ -98,5 +98,26 @@ impl Value {
 impl Reader {
     pub fn left(&self) -> usize {
         self.remaining()
+    }
+}
+
+#[doc(hidden)]
+pub use crate::{CommitPath as Delay, duration_to_string as show_duration};
+
+#[doc(hidden)]
+impl RangeSet {
+    pub fn end_of_run(&self, n: u64) -> Option<u64> {
+        self.end_of_range(n)
+    }
+}
+
+#[doc(hidden)]
+impl QuorumSystem {
+    pub fn tolerates(&self) -> usize {
+        self.tolerated_failures()
+    }
+
+    pub fn disjoint(&self, a: Phase, b: Phase) -> Option<(ReplicaSet, ReplicaSet)> {
+        self.find_disjoint_quorums(a, b)
     }
 }

@@ -70,8 +70,8 @@ impl EncodedEntries {
     /// Iterates over the keys and values.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut fields = FieldReader::new(&self.bytes);
-        let mut field = move || fields.next().expect("the fields were counted during encoding or decoding");
-        (0..self.count).map(move |_| (&field()[self.stripped_prefix_len..], field()))
+        let mut next_field = move || fields.next().expect("the fields were counted during encoding or decoding");
+        (0..self.count).map(move |_| (&next_field()[self.stripped_prefix_len..], next_field()))
     }
 
     /// Collects the keys and values as slices of the shared buffer.
@@ -106,40 +106,40 @@ impl Wire for EncodedEntries {
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let count = r.count(2)?;
-        let all = r.clone().slice(r.remaining())?;
-        let mut fields = FieldReader::new(&all);
+        let remaining_bytes = r.clone().slice(r.remaining())?;
+        let mut fields = FieldReader::new(&remaining_bytes);
         (0..2 * count).try_for_each(|_| fields.next().map(drop)).ok_or(Malformed { what: "entries" })?;
-        Ok(Self { count, bytes: r.slice(all.len() - fields.rest.len())?, stripped_prefix_len: 0 })
+        Ok(Self { count, bytes: r.slice(remaining_bytes.len() - fields.unread_bytes.len())?, stripped_prefix_len: 0 })
     }
 }
 
 /// A reader of length-prefixed fields.
 struct FieldReader<'a> {
-    rest: &'a [u8],
+    unread_bytes: &'a [u8],
     /// The length of the suffix that has not been prefetched into the CPU cache.
     unprefetched_bytes: usize,
 }
 
 impl<'a> FieldReader<'a> {
     fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, unprefetched_bytes: bytes.len() }
+        Self { unread_bytes: bytes, unprefetched_bytes: bytes.len() }
     }
 
     /// Each field's position depends on the previous length, so without prefetching the cache misses would be serial.
     #[cold]
     fn prefetch(&mut self) {
-        self.unprefetched_bytes = self.rest.len().saturating_sub(PREFETCH_BYTES);
-        let window = &self.rest[..self.rest.len() - self.unprefetched_bytes];
-        std::hint::black_box(window.iter().step_by(CACHE_LINE_BYTES).fold(0, |all, byte| all ^ byte));
+        self.unprefetched_bytes = self.unread_bytes.len().saturating_sub(PREFETCH_BYTES);
+        let window = &self.unread_bytes[..self.unread_bytes.len() - self.unprefetched_bytes];
+        std::hint::black_box(window.iter().step_by(CACHE_LINE_BYTES).fold(0, |checksum, byte| checksum ^ byte));
     }
 
     #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
-        if self.rest.len() <= self.unprefetched_bytes {
+        if self.unread_bytes.len() <= self.unprefetched_bytes {
             self.prefetch();
         }
-        let length = take_varint(&mut self.rest)?;
-        self.rest.split_off(..usize::try_from(length).ok()?)
+        let length = take_varint(&mut self.unread_bytes)?;
+        self.unread_bytes.split_off(..usize::try_from(length).ok()?)
     }
 }
 
@@ -154,8 +154,11 @@ mod tests {
         assert_eq!((entries.to_bytes(), entries.to_vec()), (bytes.clone(), list.clone()));
         assert_eq!(EncodedEntries::from_bytes(&bytes).as_ref(), Ok(&entries));
         assert!((0..bytes.len()).all(|end| EncodedEntries::from_bytes(&bytes.slice(..end)).is_err()));
-        let stripped = entries.strip_prefix(b'a').expect("every key has the prefix");
-        assert_eq!(stripped.to_bytes(), list.into_iter().map(|(key, value)| (key.slice(1..), value)).collect::<Vec<_>>().to_bytes());
-        assert_eq!(stripped.strip_prefix(b'b'), None);
+        let stripped_entries = entries.strip_prefix(b'a').expect("every key has the prefix");
+        assert_eq!(
+            stripped_entries.to_bytes(),
+            list.into_iter().map(|(key, value)| (key.slice(1..), value)).collect::<Vec<_>>().to_bytes()
+        );
+        assert_eq!(stripped_entries.strip_prefix(b'b'), None);
     }
 }

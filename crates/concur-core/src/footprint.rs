@@ -89,14 +89,14 @@ impl Footprint {
 
 /// Whether a span of `a` shares a key with one of `b`. Takes linear time for the keys of normalised footprints, which large batches have.
 fn spans_overlap(a: &[Span], b: &[Span]) -> bool {
-    let pairwise = |a: &[Span], b: &[Span]| a.iter().any(|x| b.iter().any(|y| x.intersects(y)));
+    let overlap_pairwise = |a: &[Span], b: &[Span]| a.iter().any(|x| b.iter().any(|y| x.intersects(y)));
     if a.len().min(b.len()) <= 2 || !a.is_sorted() || !b.is_sorted() {
-        return pairwise(a, b);
+        return overlap_pairwise(a, b);
     }
     // Single keys sort before ranges.
-    let split = |spans: &[Span]| spans.partition_point(|span| matches!(span, Span::Key(_)));
-    let ((a, ranges_a), (b, ranges_b)) = (a.split_at(split(a)), b.split_at(split(b)));
-    have_common_span(a, b) || pairwise(ranges_a, b) || pairwise(a, ranges_b) || pairwise(ranges_a, ranges_b)
+    let key_count = |spans: &[Span]| spans.partition_point(|span| matches!(span, Span::Key(_)));
+    let ((a, ranges_a), (b, ranges_b)) = (a.split_at(key_count(a)), b.split_at(key_count(b)));
+    have_common_span(a, b) || overlap_pairwise(ranges_a, b) || overlap_pairwise(a, ranges_b) || overlap_pairwise(ranges_a, ranges_b)
 }
 
 /// Whether two sorted lists have a common element.
@@ -181,9 +181,9 @@ mod tests {
     #[test]
     fn sorted_overlap_agrees_with_pairwise_intersection() {
         let mut rng = crate::Rng::new(1);
-        let mut outcomes = [0; 2];
+        let mut outcome_counts = [0; 2];
         for _ in 0..2_000 {
-            let mut draw = || {
+            let mut generate_spans = || {
                 let key = |n: u64| Bytes::copy_from_slice(&n.to_be_bytes());
                 let span = |rng: &mut crate::Rng| match (rng.below(400), rng.below(8)) {
                     (from, 0) => Span::Range { start: key(from), end: key(from + rng.below(9)) },
@@ -194,12 +194,12 @@ mod tests {
                 spans.sort_unstable();
                 spans
             };
-            let (a, b) = (draw(), draw());
+            let (a, b) = (generate_spans(), generate_spans());
             let expected = a.iter().any(|x| b.iter().any(|y| x.intersects(y)));
             assert_eq!(spans_overlap(&a, &b), expected, "{a:?} {b:?}");
-            outcomes[usize::from(expected)] += 1;
+            outcome_counts[usize::from(expected)] += 1;
         }
-        assert!(outcomes.iter().all(|&outcomes| outcomes > 200), "{outcomes:?}");
+        assert!(outcome_counts.iter().all(|&outcome_counts| outcome_counts > 200), "{outcome_counts:?}");
     }
 
     #[test]

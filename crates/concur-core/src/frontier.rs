@@ -1,4 +1,4 @@
-//! The exact set of applied instances.
+//! Frontiers: the exact set of instances that a replica has applied, in each lane (sequence of instances).
 
 use crate::{Epoch, Instance, LaneId, Malformed, RangeSet, Reader, Wire, wire_struct};
 use std::fmt;
@@ -59,8 +59,8 @@ impl Frontier {
         if self.epoch != other.epoch {
             return self.epoch > other.epoch;
         }
-        let empty = Lane::default();
-        other.lanes.iter().enumerate().all(|(i, theirs)| self.lanes.get(i).unwrap_or(&empty).covers(theirs))
+        let empty_lane = Lane::default();
+        other.lanes.iter().enumerate().all(|(i, other_lane)| self.lanes.get(i).unwrap_or(&empty_lane).covers(other_lane))
     }
 
     /// Adds everything in `other`. If the epochs differ, the later frontier remains.
@@ -74,8 +74,8 @@ impl Frontier {
         if self.lanes.len() < other.lanes.len() {
             self.lanes.resize_with(other.lanes.len(), Lane::default);
         }
-        for (mine, theirs) in self.lanes.iter_mut().zip(&other.lanes) {
-            mine.join(theirs);
+        for (own_lane, other_lane) in self.lanes.iter_mut().zip(&other.lanes) {
+            own_lane.join(other_lane);
         }
     }
 
@@ -89,17 +89,17 @@ impl Frontier {
             return;
         }
         self.lanes.truncate(other.lanes.len());
-        for (mine, theirs) in self.lanes.iter_mut().zip(&other.lanes) {
-            *mine = Lane { below: mine.below.min(theirs.below), beyond: RangeSet::new() };
+        for (own_lane, other_lane) in self.lanes.iter_mut().zip(&other.lanes) {
+            *own_lane = Lane { below: own_lane.below.min(other_lane.below), beyond: RangeSet::new() };
         }
     }
 
     /// The first instance in `other`, a frontier of the same epoch, that is not in this one.
     pub fn first_missing(&self, other: &Frontier) -> Option<Instance> {
-        let empty = Lane::default();
+        let empty_lane = Lane::default();
         let mut lanes = other.lanes.iter().enumerate();
-        lanes.find_map(|(index, theirs)| {
-            let number = self.lanes.get(index).unwrap_or(&empty).first_missing(theirs)?;
+        lanes.find_map(|(index, other_lane)| {
+            let number = self.lanes.get(index).unwrap_or(&empty_lane).first_missing(other_lane)?;
             Some(Instance { lane: LaneId(index as u8), number })
         })
     }
@@ -143,20 +143,20 @@ impl Lane {
 
     /// Whether this lane includes everything in `other`.
     pub fn covers(&self, other: &Lane) -> bool {
-        let prefix = other.below <= self.below || self.beyond.end_of_run(self.below).is_some_and(|end| end >= other.below);
-        prefix
+        let covers_prefix = other.below <= self.below || self.beyond.end_of_range(self.below).is_some_and(|end| end >= other.below);
+        covers_prefix
             && other
                 .beyond
                 .iter()
-                .all(|r| r.end <= self.below || self.beyond.end_of_run(r.start.max(self.below)).is_some_and(|e| e >= r.end))
+                .all(|r| r.end <= self.below || self.beyond.end_of_range(r.start.max(self.below)).is_some_and(|e| e >= r.end))
     }
 
     fn first_missing(&self, other: &Lane) -> Option<u64> {
         let prefix = (other.below > 0).then_some(0..other.below);
         prefix.into_iter().chain(other.beyond.iter()).find_map(|range| {
             let first = range.start.max(self.below);
-            let missing = self.beyond.end_of_run(first).unwrap_or(first);
-            (missing < range.end).then_some(missing)
+            let first_missing = self.beyond.end_of_range(first).unwrap_or(first);
+            (first_missing < range.end).then_some(first_missing)
         })
     }
 
@@ -171,7 +171,7 @@ impl Lane {
     /// Moves the numbers of `beyond` that continue the prefix into it.
     fn extend_prefix(&mut self) {
         self.beyond.remove_below(self.below);
-        if let Some(end) = self.beyond.end_of_run(self.below) {
+        if let Some(end) = self.beyond.end_of_range(self.below) {
             self.below = end;
             self.beyond.remove_below(end);
         }
@@ -223,14 +223,14 @@ mod tests {
         assert_eq!(f.lanes[1].below, 1);
         assert!(!f.contains(Instance { lane: LaneId(1), number: 1 }));
         assert!(!f.insert(Instance { lane: LaneId(1), number: 3 }));
-        let partial = f.clone();
+        let partial_frontier = f.clone();
         f.insert(Instance { lane: LaneId(1), number: 1 });
         assert_eq!(f.lanes[1].below, 4);
-        assert!(f.covers(&partial));
-        assert!(!partial.covers(&f));
-        let mut joined = partial.clone();
-        joined.join(&f);
-        assert_eq!(joined, f);
+        assert!(f.covers(&partial_frontier));
+        assert!(!partial_frontier.covers(&f));
+        let mut joined_frontier = partial_frontier.clone();
+        joined_frontier.join(&f);
+        assert_eq!(joined_frontier, f);
         assert!(Frontier::start(Epoch(2)).covers(&f));
         assert_eq!(Frontier::from_bytes(&f.to_bytes()), Ok(f));
     }
@@ -239,26 +239,26 @@ mod tests {
     fn first_missing_is_exact_and_round_up_only_adds_instances() {
         let mut rng = crate::Rng::new(3);
         for _ in 0..500 {
-            let mut draw = |count: u64| {
+            let mut generate_frontier = |count: u64| {
                 let mut f = Frontier::start(Epoch(1));
                 for _ in 0..count {
                     f.insert(Instance { lane: LaneId(rng.below(3) as u8), number: rng.below(12) });
                 }
                 f
             };
-            let (frontier, other) = (draw(12), draw(12));
-            let all = (0..3).flat_map(|lane| (0..12).map(move |number| Instance { lane: LaneId(lane), number }));
-            let missing = all.clone().find(|at| other.contains(*at) && !frontier.contains(*at));
-            assert_eq!(frontier.first_missing(&other), missing, "{frontier:?} and {other:?}");
+            let (frontier, other) = (generate_frontier(12), generate_frontier(12));
+            let all_instances = (0..3).flat_map(|lane| (0..12).map(move |number| Instance { lane: LaneId(lane), number }));
+            let first_missing = all_instances.clone().find(|instance| other.contains(*instance) && !frontier.contains(*instance));
+            assert_eq!(frontier.first_missing(&other), first_missing, "{frontier:?} and {other:?}");
             assert_eq!(frontier.first_missing(&other).is_none(), frontier.covers(&other));
-            for ranges in 0..3 {
-                let mut rounded = frontier.clone();
-                rounded.round_up(ranges);
+            for ranges_max in 0..3 {
+                let mut rounded_frontier = frontier.clone();
+                rounded_frontier.round_up(ranges_max);
                 assert!(
-                    rounded.covers(&frontier) && rounded.lanes.iter().all(|lane| lane.beyond.range_count() <= ranges),
-                    "{frontier:?} {rounded:?}"
+                    rounded_frontier.covers(&frontier) && rounded_frontier.lanes.iter().all(|lane| lane.beyond.range_count() <= ranges_max),
+                    "{frontier:?} {rounded_frontier:?}"
                 );
-                assert_eq!(Frontier::from_bytes(&rounded.to_bytes()), Ok(rounded));
+                assert_eq!(Frontier::from_bytes(&rounded_frontier.to_bytes()), Ok(rounded_frontier));
             }
         }
     }

@@ -131,7 +131,7 @@ impl fmt::Debug for ReplicaSet {
     }
 }
 
-/// One configuration of one group: members, weights, quorum system and strategy.
+/// The number of an epoch: a period in which a group has one configuration of members, weights, quorum system and strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
 
@@ -194,7 +194,7 @@ impl From<Instance> for Run {
     }
 }
 
-/// A durable count of a member's starts. Peers reject a member whose count is lower than a count that they have already seen.
+/// A durable count of a member's starts. Peers reject a member whose count is lower than a count that it has already reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootCount(pub u64);
 
@@ -239,8 +239,8 @@ pub struct Ballot {
     pub owner: ReplicaId,
 }
 
-/// The sequence number of a record that a replica persisted since its process started. "Durable through a ticket" means that this record
-/// and all earlier ones are durable.
+/// A log sequence number: the index of a record among those that a replica has persisted since its process started. "Durable through a
+/// ticket" means that this record and all earlier ones are durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Ticket(pub u64);
 

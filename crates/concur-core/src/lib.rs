@@ -11,7 +11,7 @@
 //! log truncation and membership belong to other crates.
 
 mod aliases;
-mod delay;
+mod commit_path;
 mod encoded_entries;
 mod footprint;
 mod frontier;
@@ -34,7 +34,7 @@ mod value;
 pub mod wire;
 
 pub use aliases::*;
-pub use delay::*;
+pub use commit_path::*;
 pub use encoded_entries::{EncodedEntries, EntriesEncoder};
 pub use footprint::*;
 pub use frontier::*;

@@ -21,14 +21,14 @@ pub struct ModelDisk<R, M> {
     /// The records persisted since the last sync.
     pub unsynced: Vec<R>,
     /// How many records of this run are durable.
-    synced: u64,
-    waiting: Vec<(Ticket, ReplicaSet, M)>,
+    synced_count: u64,
+    held_messages: Vec<(Ticket, ReplicaSet, M)>,
 }
 
 impl<R, M> ModelDisk<R, M> {
     /// Creates a disk that holds these durable records.
     pub fn new(records: Vec<R>) -> Self {
-        Self { durable: records, unsynced: Vec::new(), synced: 0, waiting: Vec::new() }
+        Self { durable: records, unsynced: Vec::new(), synced_count: 0, held_messages: Vec::new() }
     }
 
     /// Appends a record, which is not durable yet.
@@ -38,7 +38,7 @@ impl<R, M> ModelDisk<R, M> {
 
     /// The ticket of the last record persisted in this run.
     pub fn last_ticket(&self) -> Ticket {
-        Ticket(self.synced + self.unsynced.len() as u64)
+        Ticket(self.synced_count + self.unsynced.len() as u64)
     }
 
     /// Makes every persisted record durable.
@@ -48,27 +48,27 @@ impl<R, M> ModelDisk<R, M> {
 
     /// Makes the records up to and including `ticket` durable.
     pub fn sync_through(&mut self, ticket: Ticket) {
-        let count = ticket.0.saturating_sub(self.synced).min(self.unsynced.len() as u64);
+        let count = ticket.0.saturating_sub(self.synced_count).min(self.unsynced.len() as u64);
         self.durable.extend(self.unsynced.drain(..count as usize));
-        self.synced += count;
+        self.synced_count += count;
     }
 
     /// Sends a message as soon as the records up to and including `after` are durable.
     pub fn send(&mut self, after: Ticket, to: ReplicaSet, message: M) {
-        self.waiting.push((after, to, message));
+        self.held_messages.push((after, to, message));
     }
 
     /// Takes the messages whose records are durable, in the order in which they were sent.
     pub fn take_sendable(&mut self) -> Vec<(ReplicaSet, M)> {
-        let synced = Ticket(self.synced);
-        self.waiting.extract_if(.., |(after, ..)| *after <= synced).map(|(_, to, message)| (to, message)).collect()
+        let last_durable_ticket = Ticket(self.synced_count);
+        self.held_messages.extract_if(.., |(after, ..)| *after <= last_durable_ticket).map(|(_, to, message)| (to, message)).collect()
     }
 
-    /// Simulates a crash. The first `surviving` unsynced records become durable, and the rest are lost.
-    pub fn crash(&mut self, surviving: usize) {
-        self.durable.extend(self.unsynced.drain(..).take(surviving));
-        self.synced = 0;
-        self.waiting.clear();
+    /// Simulates a crash. The first `surviving_count` unsynced records become durable, and the rest are lost.
+    pub fn crash(&mut self, surviving_count: usize) {
+        self.durable.extend(self.unsynced.drain(..).take(surviving_count));
+        self.synced_count = 0;
+        self.held_messages.clear();
     }
 
     /// Every record, durable or not.

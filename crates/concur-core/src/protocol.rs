@@ -12,8 +12,8 @@
 //! mechanisms that all protocols share: batching, forwarding, retries, deduplication and catch-up by snapshot.
 
 use crate::{
-    BatchId, BootCount, Delay, Epoch, Frontier, GroupId, Instance, LaneId, Phase, QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng, Run,
-    Ticket, Time, Value, Wire,
+    BatchId, BootCount, CommitPath, Epoch, Frontier, GroupId, Instance, LaneId, Phase, QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng,
+    Run, Ticket, Time, Value, Wire,
 };
 use std::fmt;
 use std::hash::Hash;
@@ -22,8 +22,8 @@ use std::time::Duration;
 
 /// One voter's consensus logic for one epoch of one group.
 ///
-/// `step` cannot fail. It drops a malformed or stale message with a trace note, and panics if an internal invariant is violated. Links
-/// lose, duplicate, delay and reorder messages; a protocol retransmits on timers.
+/// `step` cannot fail. It drops a malformed or stale message with a trace note (a short fixed text in the trace), and panics if an internal
+/// invariant is violated. Links lose, duplicate, delay and reorder messages; a protocol retransmits on timers.
 pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     /// The messages that replicas send each other.
     type Message: Wire + Clone + Hash + fmt::Debug + Urgent;
@@ -210,8 +210,8 @@ pub enum Effect<P: Protocol> {
         /// The last record that must be durable first.
         after: Ticket,
     },
-    /// Send to a quorum that includes this replica. `Volume` (in `concur-network`) selects the receivers: attempt 0 may go to a single
-    /// quorum, and later attempts go to every voter.
+    /// Send to a quorum that includes this replica. The fan-out policy (`Fanout` in `concur-network`) selects the receivers: attempt 0 may
+    /// go to a single quorum, and later attempts go to every voter.
     Solicit {
         /// The phase that the quorum is for.
         phase: Phase,
@@ -294,8 +294,8 @@ pub struct Config {
     pub quorums: QuorumSystem,
     /// The heartbeat interval of an idle leader or coordinator.
     pub heartbeat: Duration,
-    /// The election timeout: how long a leader may be silent before another replica takes over. Each protocol draws its timeouts from one
-    /// to two times this value.
+    /// The election timeout: how long a leader may be unresponsive before another replica takes over. Each protocol randomises its timeouts
+    /// between one and two times this value.
     pub election: Duration,
     /// The maximum number of undecided proposals per proposer.
     pub window_max: usize,
@@ -366,15 +366,15 @@ impl<P: Protocol> Context<P> {
         }
     }
 
-    /// Sends to a quorum for `phase`, including this replica, once everything persisted so far is durable. The group's `Volume` setting
+    /// Sends to a quorum for `phase`, including this replica, once everything persisted so far is durable. The group's fan-out policy
     /// selects the receivers.
     pub fn solicit(&mut self, phase: Phase, attempt: u32, message: P::Message) {
         self.effects.push(Effect::Solicit { phase, attempt, message, after: self.persisted });
     }
 
     /// Delivers `timer` after a duration. Re-arming a timer replaces its deadline.
-    pub fn arm(&mut self, timer: P::Timer, after: Duration) {
-        let due = self.now + after;
+    pub fn arm(&mut self, timer: P::Timer, delay: Duration) {
+        let due = self.now + delay;
         self.effects.push(Effect::Arm { timer, due });
     }
 
@@ -422,9 +422,9 @@ impl<P: Protocol> Context<P> {
     }
 
     /// Like [`take_effects`](Self::take_effects), but swaps them into a buffer whose allocation is reused.
-    pub fn swap_effects(&mut self, into: &mut Vec<Effect<P>>) {
-        into.clear();
-        std::mem::swap(&mut self.effects, into);
+    pub fn swap_effects(&mut self, buffer: &mut Vec<Effect<P>>) {
+        buffer.clear();
+        std::mem::swap(&mut self.effects, buffer);
     }
 }
 
@@ -435,7 +435,7 @@ pub enum Family {
     Classic,
     /// One leader proposes (Raft, Multi-Paxos).
     Leadership,
-    /// Ownership of slots rotates (Mencius).
+    /// Rotating ownership: the voters own the slots in turn (Mencius).
     Ballots,
     /// Any replica proposes, and a collision costs another round (Fast Paxos, EPaxos).
     Optimistic,
@@ -481,16 +481,16 @@ pub struct Traits {
     /// has its own ballot, and the protocol reports the highest among the undecided instances.
     pub one_ballot: bool,
     /// The latency of a write in an idle system, as a closed form of the round-trip times.
-    pub delay: Delay,
+    pub delay: CommitPath,
     /// The message delays until a client colocated with a replica receives its reply.
     pub delays: &'static str,
     /// A description of its quorums.
     pub quorums: &'static str,
     /// How it serves linearizable reads.
     pub reads: &'static str,
-    /// When to choose it.
+    /// A description of the deployments that it suits.
     pub choose: &'static str,
-    /// When to choose another.
+    /// A description of the deployments that it does not suit.
     pub avoid: &'static str,
     /// The transitions that the conformance suite must see; the protocol reports each through [`Context::note`].
     pub transitions: &'static [&'static str],
@@ -499,9 +499,9 @@ pub struct Traits {
 /// One replica's view of its protocol's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Inspection {
-    /// "leader", "follower", "candidate", "replica".
+    /// The replica's role: "leader", "follower", "candidate" or "replica".
     pub role: &'static str,
-    /// The highest ballot, term or round that it has seen.
+    /// The highest ballot, term or round that the replica has seen.
     pub ballot: u64,
     /// The leader, if the protocol has one and the replica knows it.
     pub leader: Option<ReplicaId>,

@@ -1,7 +1,7 @@
 //! Quorum systems: majorities, weighted votes and flexible quorums.
 //!
 //! A protocol tests whether a set of replicas is a quorum for a phase, and never compares sizes itself. The same protocol therefore works
-//! with every quorum system. [`QuorumSystem::disjoint`] finds two quorums that violate a required intersection.
+//! with every quorum system. [`QuorumSystem::find_disjoint_quorums`] finds two quorums that violate a required intersection.
 
 use crate::{ReplicaId, ReplicaSet};
 
@@ -61,13 +61,13 @@ impl QuorumSystem {
         }
     }
 
-    /// Whether a fast round may have chosen a value, given that `responders` responded and `voted` of them voted for it. It may if the
-    /// non-responders could complete a fast quorum (Lamport 2006 §2.2, O4).
+    /// Whether a fast round may have chosen a value, given that `responders` responded and `value_voters` of them voted for it. It may if
+    /// the non-responders could complete a fast quorum (Lamport 2006 §2.2, O4).
     ///
     /// For example, a fast quorum is 4 of 5. If replicas 0, 1 and 2 respond and only 0 and 1 voted for `v`, then 3 and 4 may also have
     /// voted for it: `v` may be chosen. If only 0 voted for `v`, it has at most 3 votes and is not chosen.
-    pub fn may_be_chosen(&self, responders: ReplicaSet, voted: ReplicaSet) -> bool {
-        self.is_quorum(Phase::Fast, self.voters.minus(responders).union(voted))
+    pub fn may_be_chosen(&self, responders: ReplicaSet, value_voters: ReplicaSet) -> bool {
+        self.is_quorum(Phase::Fast, self.voters.minus(responders).union(value_voters))
     }
 
     /// The size of the smallest quorum of `phase`.
@@ -84,80 +84,80 @@ impl QuorumSystem {
     }
 
     /// The number of arbitrary replica failures after which the prepare and accept phases still have a quorum.
-    pub fn tolerates(&self) -> usize {
-        let lightest_first = |set: ReplicaSet| {
+    pub fn tolerated_failures(&self) -> usize {
+        let sort_by_weight = |set: ReplicaSet| {
             let mut ids: Vec<ReplicaId> = set.iter().collect();
             if let QuorumRule::Weighted { weights } = &self.rule {
                 ids.sort_by_key(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0));
             }
             ids
         };
-        let ids = lightest_first(self.voters);
-        let has_quorum_without = |lost: usize| {
-            let left: ReplicaSet = ids[..ids.len() - lost].iter().copied().collect();
-            self.is_quorum(Phase::Prepare, left) && self.is_quorum(Phase::Accept, left)
+        let ids = sort_by_weight(self.voters);
+        let has_quorum_without = |failure_count: usize| {
+            let survivors: ReplicaSet = ids[..ids.len() - failure_count].iter().copied().collect();
+            self.is_quorum(Phase::Prepare, survivors) && self.is_quorum(Phase::Accept, survivors)
         };
-        (0..ids.len()).take_while(|&lost| has_quorum_without(lost)).last().unwrap_or(0)
+        (0..ids.len()).take_while(|&failure_count| has_quorum_without(failure_count)).last().unwrap_or(0)
     }
 
     /// Finds two disjoint quorums, one of each phase, if any exist. Every protocol needs prepare quorums to intersect accept quorums; only
     /// some need two accept quorums, or two prepare quorums, to intersect.
-    pub fn disjoint(&self, a: Phase, b: Phase) -> Option<(ReplicaSet, ReplicaSet)> {
+    pub fn find_disjoint_quorums(&self, a: Phase, b: Phase) -> Option<(ReplicaSet, ReplicaSet)> {
         match &self.rule {
             QuorumRule::Weighted { .. } => None, // Two weighted majorities always intersect.
             _ => {
-                let (first, second) = (self.size(a), self.size(b));
-                if first.saturating_add(second) > self.voters.len() {
+                let (size_a, size_b) = (self.size(a), self.size(b));
+                if size_a.saturating_add(size_b) > self.voters.len() {
                     return None;
                 }
-                let left: ReplicaSet = self.voters.iter().take(first).collect();
-                let right = self.voters.iter().skip(first).take(second).collect();
-                Some((left, right))
+                let quorum_a: ReplicaSet = self.voters.iter().take(size_a).collect();
+                let quorum_b = self.voters.iter().skip(size_a).take(size_b).collect();
+                Some((quorum_a, quorum_b))
             }
         }
     }
 }
 
-/// The sum is wide, so that weights which validation has yet to reject cannot overflow.
+/// The sum is a `u128`, so that it cannot overflow even with weights that have not been validated yet.
 fn total_weight(weights: &[u64], set: ReplicaSet) -> u128 {
     set.iter().map(|id| u128::from(weights.get(usize::from(id.0)).copied().unwrap_or(0))).sum()
 }
 
 fn smallest_weighted_quorum_size(weights: &[u64], voters: ReplicaSet) -> usize {
-    let mut descending: Vec<u64> = voters.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).collect();
-    descending.sort_unstable_by(|a, b| b.cmp(a));
+    let mut descending_weights: Vec<u64> = voters.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).collect();
+    descending_weights.sort_unstable_by(|a, b| b.cmp(a));
     let total = total_weight(weights, voters);
     let mut sum = 0;
-    let needed = descending.iter().position(|weight| {
+    let last_needed_index = descending_weights.iter().position(|weight| {
         sum += u128::from(*weight);
         2 * sum > total
     });
-    needed.map_or(voters.len().max(1), |i| i + 1)
+    last_needed_index.map_or(voters.len().max(1), |i| i + 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn set(ids: &[u8]) -> ReplicaSet {
+    fn replica_set(ids: &[u8]) -> ReplicaSet {
         ids.iter().map(|&n| ReplicaId(n)).collect()
     }
 
     #[test]
     fn majority_is_more_than_half_of_the_voters() {
-        let q = QuorumSystem::majority(ReplicaSet::first(4));
-        assert!(!q.is_quorum(Phase::Accept, set(&[0, 1])));
-        assert!(q.is_quorum(Phase::Accept, set(&[0, 1, 3])));
-        assert!(!q.is_quorum(Phase::Accept, set(&[0, 1, 9])));
-        assert_eq!(q.tolerates(), 1);
-        assert_eq!(q.disjoint(Phase::Prepare, Phase::Accept), None);
+        let quorums = QuorumSystem::majority(ReplicaSet::first(4));
+        assert!(!quorums.is_quorum(Phase::Accept, replica_set(&[0, 1])));
+        assert!(quorums.is_quorum(Phase::Accept, replica_set(&[0, 1, 3])));
+        assert!(!quorums.is_quorum(Phase::Accept, replica_set(&[0, 1, 9])));
+        assert_eq!(quorums.tolerated_failures(), 1);
+        assert_eq!(quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept), None);
     }
 
     #[test]
-    fn disjoint_finds_quorums_that_share_no_voter() {
+    fn quorums_that_share_no_voter_are_found() {
         let rule = QuorumRule::Counts { prepare: 2, accept: 2, fast: 4 };
-        let q = QuorumSystem { voters: ReplicaSet::first(4), rule };
-        assert_eq!(q.disjoint(Phase::Prepare, Phase::Accept), Some((set(&[0, 1]), set(&[2, 3]))));
+        let quorums = QuorumSystem { voters: ReplicaSet::first(4), rule };
+        assert_eq!(quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept), Some((replica_set(&[0, 1]), replica_set(&[2, 3]))));
     }
 
     #[test]
@@ -170,16 +170,16 @@ mod tests {
     #[test]
     fn weighted_quorum_counts_weights_not_voters() {
         let rule = QuorumRule::Weighted { weights: vec![3, 1, 1, 1] };
-        let q = QuorumSystem { voters: ReplicaSet::first(4), rule };
-        assert!(q.is_quorum(Phase::Accept, set(&[0, 2])));
-        assert!(!q.is_quorum(Phase::Accept, set(&[1, 2, 3])));
-        assert_eq!(q.size(Phase::Accept), 2);
+        let quorums = QuorumSystem { voters: ReplicaSet::first(4), rule };
+        assert!(quorums.is_quorum(Phase::Accept, replica_set(&[0, 2])));
+        assert!(!quorums.is_quorum(Phase::Accept, replica_set(&[1, 2, 3])));
+        assert_eq!(quorums.size(Phase::Accept), 2);
     }
 
     #[test]
-    fn fast_value_may_be_chosen_if_silent_voters_complete_it() {
-        let q = QuorumSystem::majority(ReplicaSet::first(5)); // fast: 4 of 5
-        assert!(q.may_be_chosen(set(&[0, 1, 2]), set(&[0, 1])));
-        assert!(!q.may_be_chosen(set(&[0, 1, 2]), set(&[0])));
+    fn fast_value_may_be_chosen_if_non_responders_complete_its_quorum() {
+        let quorums = QuorumSystem::majority(ReplicaSet::first(5)); // A fast quorum is 4 of 5.
+        assert!(quorums.may_be_chosen(replica_set(&[0, 1, 2]), replica_set(&[0, 1])));
+        assert!(!quorums.may_be_chosen(replica_set(&[0, 1, 2]), replica_set(&[0])));
     }
 }

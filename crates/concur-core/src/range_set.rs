@@ -64,7 +64,7 @@ impl RangeSet {
     }
 
     /// The end of the range that contains `n`, if one does.
-    pub fn end_of_run(&self, n: u64) -> Option<u64> {
+    pub fn end_of_range(&self, n: u64) -> Option<u64> {
         self.ranges.range(..=n).next_back().filter(|&(_, &end)| n < end).map(|(_, &end)| end)
     }
 
@@ -100,7 +100,7 @@ impl RangeSet {
 
     /// Whether `other` contains every number of this set.
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.iter().all(|r| other.end_of_run(r.start).is_some_and(|end| end >= r.end))
+        self.iter().all(|r| other.end_of_range(r.start).is_some_and(|end| end >= r.end))
     }
 }
 

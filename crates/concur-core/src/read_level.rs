@@ -1,6 +1,6 @@
 //! Read consistency levels.
 
-use crate::{Frontier, Malformed, parse_duration, show_duration};
+use crate::{Frontier, Malformed, duration_to_string, parse_duration};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -73,8 +73,8 @@ impl fmt::Display for Freshness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())?;
         let Self::Bounded(age) = self else { return Ok(()) };
-        let formatted = show_duration(*age).replace(' ', "");
-        if parse_duration(&formatted) == Some(*age) { write!(f, "={formatted}") } else { write!(f, "={}ns", age.as_nanos()) }
+        let bound_text = duration_to_string(*age).replace(' ', "");
+        if parse_duration(&bound_text) == Some(*age) { write!(f, "={bound_text}") } else { write!(f, "={}ns", age.as_nanos()) }
     }
 }
 
@@ -83,17 +83,17 @@ impl FromStr for Freshness {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let malformed = Malformed { what: "read level" };
+        let error = Malformed { what: "read level" };
         let text = text.trim().to_lowercase().replace('_', "-");
         if let Some((name, age)) = text.split_once(['=', ':']) {
             let age = parse_duration(age).filter(|_| name.trim() == "bounded");
-            return age.map(Self::Bounded).ok_or(malformed);
+            return age.map(Self::Bounded).ok_or(error);
         }
         match &text[..] {
             "linearizable" => Ok(Self::Strong),
             "serializable" => Ok(Self::Eventual),
-            "bounded" => Err(malformed),
-            name => Self::ALL.into_iter().find(|level| level.name() == name).ok_or(malformed),
+            "bounded" => Err(error),
+            name => Self::ALL.into_iter().find(|level| level.name() == name).ok_or(error),
         }
     }
 }
@@ -141,11 +141,14 @@ mod tests {
         for level in Freshness::ALL {
             assert_eq!(level.to_string().parse(), Ok(level));
         }
-        let odd = Freshness::Bounded(Duration::from_nanos(1_234_567));
-        assert_eq!((odd.to_string().parse(), " Bounded = 1m30s".parse()), (Ok(odd), Ok(Freshness::Bounded(Duration::from_secs(90)))));
+        let fractional_bound = Freshness::Bounded(Duration::from_nanos(1_234_567));
+        assert_eq!(
+            (fractional_bound.to_string().parse(), " Bounded = 1m30s".parse()),
+            (Ok(fractional_bound), Ok(Freshness::Bounded(Duration::from_secs(90))))
+        );
         assert_eq!(("READ_YOUR_WRITES".parse(), "serializable".parse()), (Ok(Freshness::ReadYourWrites), Ok(Freshness::Eventual)));
-        for invalid in ["", "bounded", "bounded=", "bounded=2", "causal=2s", "weak"] {
-            assert!(invalid.parse::<Freshness>().is_err(), "{invalid}");
+        for invalid_text in ["", "bounded", "bounded=", "bounded=2", "causal=2s", "weak"] {
+            assert!(invalid_text.parse::<Freshness>().is_err(), "{invalid_text}");
         }
     }
 }

@@ -43,11 +43,11 @@ pub struct Position {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct GroupPosition {
     history: Epoch,
-    seen: Frontier,
-    written: Frontier,
+    read_frontier: Frontier,
+    write_frontier: Frontier,
 }
 
-wire_struct!(GroupPosition { history, seen, written });
+wire_struct!(GroupPosition { history, read_frontier, write_frontier });
 
 /// A token belongs to a different history than the member's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,8 +70,8 @@ impl ReadToken {
     }
 
     /// Records a response at this position: to a write if `is_write`, otherwise to a read.
-    pub fn record(&mut self, at: Position, is_write: bool) {
-        let Position { cluster, group, history, applied } = at;
+    pub fn record(&mut self, position: Position, is_write: bool) {
+        let Position { cluster, group, history, applied } = position;
         if self.cluster != cluster {
             *self = Self { cluster, ..Self::default() };
         }
@@ -79,9 +79,9 @@ impl ReadToken {
         if entry.history != history {
             *entry = GroupPosition { history, ..GroupPosition::default() };
         }
-        let known = if is_write { &mut entry.written } else { &mut entry.seen };
-        known.join(&applied);
-        known.round_up(RANGES_MAX);
+        let frontier = if is_write { &mut entry.write_frontier } else { &mut entry.read_frontier };
+        frontier.join(&applied);
+        frontier.round_up(RANGES_MAX);
     }
 
     /// Merges another client's token. Its reads and writes both count as reads of this client.
@@ -103,13 +103,14 @@ impl ReadToken {
     }
 
     fn merge(&mut self, other: &Self, is_own: bool) -> Result<(), HistoryMismatch> {
-        let differs =
-            |(group, entry): (&GroupId, &GroupPosition)| self.positions.get(group).is_some_and(|known| known.history != entry.history);
-        if !self.is_empty() && !other.is_empty() && (self.cluster != other.cluster || other.positions.iter().any(differs)) {
+        let has_other_history = |(group, entry): (&GroupId, &GroupPosition)| {
+            self.positions.get(group).is_some_and(|own_entry| own_entry.history != entry.history)
+        };
+        if !self.is_empty() && !other.is_empty() && (self.cluster != other.cluster || other.positions.iter().any(has_other_history)) {
             return Err(HistoryMismatch);
         }
-        for (&group, GroupPosition { history, seen, written }) in &other.positions {
-            for (applied, is_write) in [(seen, false), (written, is_own)] {
+        for (&group, GroupPosition { history, read_frontier, write_frontier }) in &other.positions {
+            for (applied, is_write) in [(read_frontier, false), (write_frontier, is_own)] {
                 if *applied != Frontier::default() {
                     self.record(Position { cluster: other.cluster, group, history: *history, applied: applied.clone() }, is_write);
                 }
@@ -153,35 +154,35 @@ impl ReadToken {
         if self.cluster != cluster || entry.is_some_and(|entry| entry.history != history) {
             return Err(HistoryMismatch);
         }
-        let Some(GroupPosition { seen, written, .. }) = entry else { return Ok(None) };
-        let mut after = if level == Freshness::ReadYourWrites { Frontier::default() } else { seen.clone() };
+        let Some(GroupPosition { read_frontier, write_frontier, .. }) = entry else { return Ok(None) };
+        let mut frontier = if level == Freshness::ReadYourWrites { Frontier::default() } else { read_frontier.clone() };
         if level != Freshness::Monotonic {
-            after.join(written);
+            frontier.join(write_frontier);
         }
-        Ok((after != Frontier::default()).then_some(after))
+        Ok((frontier != Frontier::default()).then_some(frontier))
     }
 }
 
 impl Wire for ReadToken {
     fn put(&self, out: &mut Vec<u8>) {
-        let from = out.len();
+        let start = out.len();
         VERSION.put(out);
         self.cluster.put(out);
         self.positions.put(out);
-        let hash = checksum(&out[from..]);
+        let hash = checksum(&out[start..]);
         hash.put(out);
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        let malformed = Malformed { what: "token" };
-        let mut all = r.clone();
-        let before = r.remaining();
+        let error = Malformed { what: "token" };
+        let mut checksum_reader = r.clone();
+        let remaining_before = r.remaining();
         if u8::get(r)? != VERSION {
-            return Err(malformed);
+            return Err(error);
         }
-        let this = Self { cluster: Wire::get(r)?, positions: Wire::get(r)? };
-        let read = all.slice(before - r.remaining())?;
-        if u32::get(r)? == checksum(&read) { Ok(this) } else { Err(malformed) }
+        let token = Self { cluster: Wire::get(r)?, positions: Wire::get(r)? };
+        let encoded_bytes = checksum_reader.slice(remaining_before - r.remaining())?;
+        if u32::get(r)? == checksum(&encoded_bytes) { Ok(token) } else { Err(error) }
     }
 }
 
@@ -204,17 +205,17 @@ impl FromStr for ReadToken {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let malformed = Malformed { what: "token" };
+        let error = Malformed { what: "token" };
         let digits = text.trim().as_bytes();
         if digits.is_empty() {
             return Ok(Self::default());
         }
         if digits.len() / 2 > BYTES_MAX || !digits.len().is_multiple_of(2) {
-            return Err(malformed);
+            return Err(error);
         }
         let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
         let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
-        Self::from_bytes(&bytes.ok_or(malformed)?.into())
+        Self::from_bytes(&bytes.ok_or(error)?.into())
     }
 }
 
@@ -260,10 +261,10 @@ mod tests {
         let is_accepted =
             |token: &ReadToken, cluster, history| token.required_frontier(Freshness::Causal, cluster, GroupId(1), Epoch(history)).is_ok();
         assert!(is_accepted(&token, 7, 1000) && !is_accepted(&token, 7, 0) && !is_accepted(&token, 8, 1000));
-        let mut restored = ReadToken::default();
-        restored.record(position(1, 2000, 1), false);
+        let mut restored_token = ReadToken::default();
+        restored_token.record(position(1, 2000, 1), false);
         assert_eq!(
-            (token.merge_response(&restored), token.join(&restored)),
+            (token.merge_response(&restored_token), token.join(&restored_token)),
             (Err(HistoryMismatch), Err(HistoryMismatch)),
             "histories must not be merged"
         );
@@ -280,12 +281,12 @@ mod tests {
         token.record(position(9, 0, 1 << 40), true);
         let text = token.to_string();
         assert_eq!((text.parse().as_ref(), text.to_uppercase().parse().as_ref()), (Ok(&token), Ok(&token)));
-        for entry in 0..text.len() {
-            let truncated: Result<ReadToken, _> = text[..entry].parse();
-            assert!(entry == 0 || truncated.is_err(), "truncated at {entry}");
-            let other = if &text[entry..=entry] == "0" { "1" } else { "0" };
-            let changed: Result<ReadToken, _> = format!("{}{other}{}", &text[..entry], &text[entry + 1..]).parse();
-            assert!(changed.is_err(), "changed at {entry}");
+        for offset in 0..text.len() {
+            let truncated_token: Result<ReadToken, _> = text[..offset].parse();
+            assert!(offset == 0 || truncated_token.is_err(), "a token truncated at offset {offset} was accepted");
+            let other_digit = if &text[offset..=offset] == "0" { "1" } else { "0" };
+            let corrupted_token: Result<ReadToken, _> = format!("{}{other_digit}{}", &text[..offset], &text[offset + 1..]).parse();
+            assert!(corrupted_token.is_err(), "a token corrupted at offset {offset} was accepted");
         }
         assert!("zz".parse::<ReadToken>().is_err());
     }

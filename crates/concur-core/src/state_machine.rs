@@ -17,11 +17,11 @@ pub trait StateMachine: 'static {
     fn footprint(&self, command: &[u8]) -> Footprint;
 
     /// Applies a command and returns the reply. A rejection is also a reply; a malformed command must be rejected and change nothing.
-    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes;
+    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes;
 
     /// Applies a command whose reply no client waits for. It must change the state exactly as [`apply`](Self::apply) does.
-    fn apply_unanswered(&mut self, command: &Bytes, at: &ApplyContext) {
-        self.apply(command, at);
+    fn apply_unanswered(&mut self, command: &Bytes, context: &ApplyContext) {
+        self.apply(command, context);
     }
 
     /// Applies a command, or begins to, and builds only the replies in `needs`. This is the method that a replica calls. The default calls
@@ -30,12 +30,12 @@ pub trait StateMachine: 'static {
     /// A machine overrides it to bound large replies, or to split a long command so that heartbeats continue. After
     /// [`ApplyStep::Pending`] the replica calls [`continue_apply`](Self::continue_apply) until the command is done. Meanwhile it applies,
     /// reads and stores nothing else.
-    fn begin_apply(&mut self, command: &Bytes, at: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
-        if !needs.answer && needs.session_bytes_max.is_none() {
-            self.apply_unanswered(command, at);
+    fn begin_apply(&mut self, command: &Bytes, context: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
+        if !needs.is_client_waiting && needs.session_bytes_max.is_none() {
+            self.apply_unanswered(command, context);
             return ApplyStep::done(Bytes::new());
         }
-        ApplyStep::done(self.apply(command, at))
+        ApplyStep::done(self.apply(command, context))
     }
 
     /// Does the next few milliseconds of work on the command that is [pending](ApplyStep::Pending).
@@ -46,28 +46,28 @@ pub trait StateMachine: 'static {
     /// Receives the commands that are about to be applied, so that the machine can prefetch their data into the CPU cache.
     fn preload_commands(&self, _commands: &mut dyn Iterator<Item = &[u8]>) {}
 
-    /// Advances group time by `by_ms` milliseconds. Every replica gets the same call at the same position in the command sequence,
-    /// regardless of its wall clock. Use [`ApplyContext::time_ms`] for dates and this for durations: group time never runs ahead of real
-    /// time, and it stops while the group cannot commit. The first call passes 0; while [`awaits_time`](Self::awaits_time) holds, further
-    /// calls pass at most [`ELAPSED_MS_MAX`].
-    fn elapse(&mut self, _by_ms: u64) {}
+    /// Advances *group time*, the group's replicated clock, by `elapsed_ms` milliseconds. Every replica gets the same call at the same
+    /// position in the command sequence, regardless of its wall clock. Use [`ApplyContext::time_ms`] for dates and this for durations:
+    /// group time never runs ahead of real time, and it stops while the group cannot commit. The first call passes 0; while
+    /// [`awaits_time`](Self::awaits_time) holds, further calls pass at most [`ELAPSED_MS_MAX`].
+    fn elapse(&mut self, _elapsed_ms: u64) {}
 
     /// Whether the state contains anything that expires, so that the group must advance group time.
     fn awaits_time(&self) -> bool {
         false
     }
 
-    /// The allowance added to new deadlines, if the group may change it; `None` if it is always [`DEADLINE_ALLOWANCE_MS`]. With a fixed
-    /// allowance, group time falls behind if a commit takes more than 250 ms. The value is replicated state, and starts at
-    /// [`DEADLINE_ALLOWANCE_MS`].
-    fn deadline_allowance_ms(&self) -> Option<u64> {
+    /// The tolerance added to new deadlines, if the group may change it; `None` if it is always [`DEADLINE_TOLERANCE_MS`]. With a fixed
+    /// tolerance, group time falls behind if a commit takes more than 250 ms. The value is replicated state, and starts at
+    /// [`DEADLINE_TOLERANCE_MS`].
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
         None
     }
 
-    /// Sets the [allowance](Self::deadline_allowance_ms) of the deadlines that later commands set.
-    fn set_deadline_allowance_ms(&mut self, _allowance_ms: u64) {}
+    /// Sets the [tolerance](Self::deadline_tolerance_ms) of the deadlines that later commands set.
+    fn set_deadline_tolerance_ms(&mut self, _tolerance_ms: u64) {}
 
-    /// Evaluates a read-only query against the current state.
+    /// Evaluates a *query* against the current state: a read-only request, in this machine's own encoding.
     fn query(&self, query: &[u8]) -> Bytes;
 
     /// The read set of a query.
@@ -115,10 +115,10 @@ pub trait StateMachine: 'static {
         let mut loader = self.loader();
         loader.stored_in(state.clone());
         let mut chunk = read_chunk(state.as_ref(), &[])?;
-        while let Some((last, _)) = chunk.last() {
-            let next = [&last[..], &[0]].concat();
+        while let Some((last_key, _)) = chunk.last() {
+            let next_key = [&last_key[..], &[0]].concat();
             loader.add(chunk)?;
-            chunk = read_chunk(state.as_ref(), &next)?;
+            chunk = read_chunk(state.as_ref(), &next_key)?;
         }
         loader.finish(self)
     }
@@ -144,15 +144,15 @@ pub trait StateMachine: 'static {
 #[non_exhaustive]
 pub struct ReplyNeeds {
     /// Whether a client of this replica waits for the reply. It differs between replicas, so it must not affect the state.
-    pub answer: bool,
+    pub is_client_waiting: bool,
     /// If the command belongs to a session: the size above which the session should keep a short reply. Equal on all replicas.
     pub session_bytes_max: Option<usize>,
 }
 
 impl ReplyNeeds {
     /// Creates the value from its fields.
-    pub fn new(answer: bool, session_bytes_max: Option<usize>) -> Self {
-        Self { answer, session_bytes_max }
+    pub fn new(is_client_waiting: bool, session_bytes_max: Option<usize>) -> Self {
+        Self { is_client_waiting, session_bytes_max }
     }
 }
 
@@ -163,7 +163,7 @@ pub enum ApplyStep {
     /// The command is applied. A reply that is not needed may be empty.
     Done {
         /// The reply for the client that waits at this replica.
-        answer: Bytes,
+        client_reply: Bytes,
         /// The reply that the session keeps for a retry. It is replicated state, so all replicas must return the same bytes.
         session_reply: Bytes,
     },
@@ -174,13 +174,17 @@ pub enum ApplyStep {
 impl ApplyStep {
     /// A completed command whose client and session get the same reply.
     pub fn done(reply: Bytes) -> Self {
-        Self::Done { answer: reply.clone(), session_reply: reply }
+        Self::Done { client_reply: reply.clone(), session_reply: reply }
     }
 }
 
 /// Builds a new state for a running state machine of type `M`. See [`StateMachine::loader`].
 pub trait Loader<M> {
     /// Adds the next entries, in key order.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if an entry is invalid.
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt>;
 
     /// Like [`add`](Self::add), with the entries still encoded. Suits a loader that retains few of them.
@@ -191,16 +195,20 @@ pub trait Loader<M> {
     /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
     fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
 
-    /// Replaces the machine's state with the loaded state. On an error the machine is unchanged.
+    /// Replaces the machine's state with the loaded state.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the loaded state is invalid. The machine is then unchanged.
     fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt>;
 }
 
 /// The approximate size of the chunks in which a loader receives the stored state.
 const CHUNK_BYTES: usize = 256 << 10;
 
-fn read_chunk(stored: &dyn StoredState, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+fn read_chunk(stored_state: &dyn StoredState, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
     let (mut bytes, mut lengths) = (BytesMut::new(), Vec::new());
-    stored.scan(from, &mut |key, value| {
+    stored_state.scan(from, &mut |key, value| {
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(value);
         lengths.push((key.len(), value.len()));
@@ -227,9 +235,9 @@ impl<M: StateMachine> Loader<M> for BufferingLoader {
 /// The maximum interval that one call of [`StateMachine::elapse`] reports, in milliseconds.
 pub const ELAPSED_MS_MAX: u64 = 400;
 
-/// The allowance added to a deadline counted by [`StateMachine::elapse`], in milliseconds, so that it never expires early: part of the
+/// The tolerance added to a deadline counted by [`StateMachine::elapse`], in milliseconds, so that it never expires early: part of the
 /// first reported interval may have passed before the deadline was set.
-pub const DEADLINE_ALLOWANCE_MS: u64 = 500;
+pub const DEADLINE_TOLERANCE_MS: u64 = 500;
 
 /// The context in which a command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -255,8 +263,8 @@ impl Change {
     /// Converts a full state into changes, followed by a marker which means that all other keys are deleted. Use it for a state that was
     /// replaced, or whose changes are not worth tracking.
     pub fn full_state(state: impl Iterator<Item = (Bytes, Bytes)>) -> Vec<Change> {
-        let last = Change { key: Bytes::from_static(FULL_STATE_MARKER), value: None };
-        state.map(|(key, value)| Change { key, value: Some(value) }).chain([last]).collect()
+        let marker = Change { key: Bytes::from_static(FULL_STATE_MARKER), value: None };
+        state.map(|(key, value)| Change { key, value: Some(value) }).chain([marker]).collect()
     }
 
     /// Whether this change marks a full-state report. The marker may come from the machine itself, or from a nested machine whose keys were
@@ -275,8 +283,8 @@ mod tests {
     fn full_state_marker_is_detected_under_a_prefix() {
         let state = [(Bytes::from_static(b"a"), Bytes::from_static(b"1"))];
         let changes = Change::full_state(state.into_iter());
-        let prefixed = changes.iter().map(|change| Change { key: [b"inner/", &change.key[..]].concat().into(), ..change.clone() });
+        let prefixed_changes = changes.iter().map(|change| Change { key: [b"inner/", &change.key[..]].concat().into(), ..change.clone() });
         assert_eq!(changes.iter().map(Change::is_full_state_marker).collect::<Vec<_>>(), [false, true]);
-        assert_eq!(prefixed.map(|change| change.is_full_state_marker()).collect::<Vec<_>>(), [false, true]);
+        assert_eq!(prefixed_changes.map(|change| change.is_full_state_marker()).collect::<Vec<_>>(), [false, true]);
     }
 }

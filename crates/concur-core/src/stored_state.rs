@@ -12,10 +12,18 @@ use std::sync::Arc;
 /// changes are stored too, and may evict them from memory. The lag differs between replicas, so replies and state changes must not depend
 /// on it.
 pub trait StoredState: Debug + Send + Sync {
-    /// The value of a key.
+    /// The value of a key; `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the stored state cannot be read.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt>;
 
     /// Visits the entries starting at `from`, in key order and from one consistent view, until `visit` returns false.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the stored state cannot be read.
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt>;
 
     /// Like [`scan`](Self::scan), but visits only the keys, so that the engine need not read the values.

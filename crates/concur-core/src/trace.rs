@@ -1,4 +1,6 @@
 //! Trace events: the common format of scenarios, the simulator, server logs and diagrams.
+//!
+//! A *trace note* is a short fixed text with which a protocol or a replica reports a transition or a dropped message.
 
 use crate::{Instance, ReplicaId, Time};
 use std::fmt;

@@ -119,7 +119,7 @@ pub enum AnyEffect {
         /// The last record that must be durable first.
         after: Ticket,
     },
-    /// Send to a quorum once `after` is durable. The group's `Volume` setting selects the receivers.
+    /// Send to a quorum once `after` is durable. The group's fan-out policy selects the receivers.
     Solicit {
         /// The phase that the quorum is for.
         phase: Phase,
@@ -242,9 +242,9 @@ fn recover<P: Protocol>(boot: AnyBoot, start: StartContext, out: &mut Vec<AnyEff
     let mut context = Context::new(start.now, start.rng, start.config);
     let protocol = P::recover(boot, &mut context)?;
     let timers = Timers { by_deadline: BTreeSet::new(), deadlines: BTreeMap::new() };
-    let mut erased = ErasedProtocol { protocol, context, timers, effects: Vec::new() };
-    erased.drain_effects(out);
-    Ok(Box::new(erased))
+    let mut erased_protocol = ErasedProtocol { protocol, context, timers, effects: Vec::new() };
+    erased_protocol.drain_effects(out);
+    Ok(Box::new(erased_protocol))
 }
 
 fn describe<P: Protocol>(message: &Bytes) -> String {

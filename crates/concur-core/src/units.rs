@@ -29,8 +29,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 pub fn parse_go_duration(text: &str) -> Option<Duration> {
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, suffix) = rest.split_at(digits);
+        let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, suffix) = rest.split_at(number_len);
         let unit_len = suffix.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(suffix.len());
         let (unit, suffix) = suffix.split_at(unit_len);
         let seconds = match unit {
@@ -42,8 +42,8 @@ pub fn parse_go_duration(text: &str) -> Option<Duration> {
             "ns" => 1e-9,
             _ => return None,
         };
-        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        total = total.checked_add(part)?;
+        let component = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
+        total = total.checked_add(component)?;
         rest = suffix;
     }
     (!text.is_empty()).then_some(total)
@@ -72,24 +72,26 @@ fn split_number(text: &str) -> Option<(f64, &str)> {
     let number = match text[..end].split_once(',') {
         None => text[..end].replace('_', ""),
         // A decimal comma. Before three digits it is ambiguous: it could be a thousands separator.
-        Some((whole, part)) if part.len() != 3 && part.chars().all(|c| c.is_ascii_digit()) => format!("{whole}.{part}"),
+        Some((integer_part, fraction)) if fraction.len() != 3 && fraction.chars().all(|c| c.is_ascii_digit()) => {
+            format!("{integer_part}.{fraction}")
+        }
         Some(_) => return None,
     };
     Some((number.parse().ok()?, text[end..].trim_start()))
 }
 
 /// Formats a duration in a suitable unit, in a form that [`parse_duration`] accepts.
-pub fn show_duration(duration: Duration) -> String {
+pub fn duration_to_string(duration: Duration) -> String {
     let nanos = duration.as_nanos();
-    let (unit, name) = match nanos {
+    let (unit_ns, unit_name) = match nanos {
         0..1_000_000 => (1_000, "µs"),
         1_000_000..10_000_000_000 => (1_000_000, "ms"),
         _ => (1_000_000_000, "s"),
     };
-    let whole = nanos / unit;
-    match nanos % unit * 10 / unit {
-        0 => format!("{whole} {name}"),
-        tenth => format!("{whole}.{tenth} {name}"),
+    let integer_part = nanos / unit_ns;
+    match nanos % unit_ns * 10 / unit_ns {
+        0 => format!("{integer_part} {unit_name}"),
+        tenth => format!("{integer_part}.{tenth} {unit_name}"),
     }
 }
 
@@ -102,8 +104,8 @@ mod tests {
         for (text, seconds) in [("2h", 7200.0), ("1h30m", 5400.0), ("1.5s", 1.5), ("1.h", 3600.0), ("100ms", 0.1), ("0s", 0.0)] {
             assert_eq!(parse_go_duration(text), Some(Duration::from_secs_f64(seconds)), "{text}");
         }
-        for invalid in ["", "5", "5x", "h", ".s", "1h-5m", "-1s", "1e400h", "9999999999999999999h"] {
-            assert_eq!(parse_go_duration(invalid), None, "{invalid}");
+        for invalid_text in ["", "5", "5x", "h", ".s", "1h-5m", "-1s", "1e400h", "9999999999999999999h"] {
+            assert_eq!(parse_go_duration(invalid_text), None, "{invalid_text}");
         }
     }
 
@@ -120,7 +122,7 @@ mod tests {
         }
         assert_eq!(parse_size("0.3 B"), None);
         for (ms, text) in [(100, "100 ms"), (1500, "1500 ms"), (120_000, "120 s")] {
-            assert_eq!(show_duration(Duration::from_millis(ms)), text);
+            assert_eq!(duration_to_string(Duration::from_millis(ms)), text);
         }
     }
 }

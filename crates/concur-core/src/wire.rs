@@ -1,8 +1,8 @@
 //! The binary encoding of everything that is persisted or sent.
 //!
-//! Integers have a fixed width and are little-endian, lengths are varints, and an enum starts with a tag byte. A [`Reader`] holds a
-//! [`Bytes`], so payloads are slices of the frame in which they arrived, never copies. Every length is checked against the remaining bytes
-//! before memory is allocated. Decoding never panics: wrong input gives [`Malformed`].
+//! A `u64` and a length are varints, other integers have a fixed width and are little-endian, and an enum starts with a tag byte. A
+//! [`Reader`] holds a [`Bytes`], so payloads are slices of the frame in which they arrived, never copies. Every length is checked against
+//! the remaining bytes before memory is allocated. Decoding never panics: wrong input gives [`Malformed`].
 //!
 //! There is no derive macro: [`wire_struct!`](crate::wire_struct) and [`wire_enum!`](crate::wire_enum) list the fields in the order in
 //! which they are written. The envelope around a message or record carries the version, not each value.
@@ -83,11 +83,19 @@ impl Reader {
     }
 
     /// Checks that all bytes have been read.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if unread bytes remain.
     pub fn finish(&self) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed { what: "trailing bytes" }) }
     }
 
     /// The next `n` bytes, as a slice without a copy.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if fewer than `n` bytes remain.
     #[inline]
     pub fn slice(&mut self, n: usize) -> Result<Bytes, Malformed> {
         if n > self.remaining() {
@@ -99,6 +107,10 @@ impl Reader {
     }
 
     /// The next byte.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if no byte remains.
     #[inline]
     pub fn byte(&mut self) -> Result<u8, Malformed> {
         let b = *self.bytes.get(self.offset).ok_or(Malformed { what: "byte" })?;
@@ -107,6 +119,10 @@ impl Reader {
     }
 
     /// The next `N` bytes, copied.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if fewer than `N` bytes remain.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         if N > self.remaining() {
             return Err(Malformed { what: "integer" });
@@ -118,6 +134,10 @@ impl Reader {
     }
 
     /// A variable-length unsigned integer (LEB128, at most ten bytes).
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the integer is truncated or exceeds 64 bits.
     #[inline]
     pub fn varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0u64;
@@ -134,7 +154,11 @@ impl Reader {
         Err(Malformed { what: "varint" })
     }
 
-    /// Reads an element count, and checks that the remaining input can hold that many elements of at least `element_bytes_min` bytes.
+    /// Reads the number of elements in a collection.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the number is invalid, or the remaining input cannot hold that many elements of at least `element_bytes_min` bytes.
     #[inline]
     pub fn count(&mut self, element_bytes_min: usize) -> Result<usize, Malformed> {
         let n = usize::try_from(self.varint()?).map_err(|_| Malformed { what: "count" })?;
@@ -216,8 +240,8 @@ fn take_long_varint(rest: &mut &[u8]) -> Option<u64> {
 /// The length of the common prefix of two keys.
 #[inline]
 pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
-    let whole = 8 * a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
-    whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
+    let word_prefix_len = 8 * a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
+    word_prefix_len + a[word_prefix_len..].iter().zip(&b[word_prefix_len..]).take_while(|(a, b)| a == b).count()
 }
 
 macro_rules! fixed {
@@ -462,19 +486,19 @@ mod tests {
         for value in [Sample::Empty, Sample::Pair { a: u64::MAX, b: Bytes::from_static(b"xyz") }, Sample::One("é".into())] {
             assert_eq!(Sample::from_bytes(&value.to_bytes()), Ok(value));
         }
-        let nested: Vec<(u64, Option<Bytes>)> = vec![(1, None), (300, Some(Bytes::from_static(b"")))];
-        assert_eq!(Vec::from_bytes(&nested.to_bytes()), Ok(nested));
+        let nested_values: Vec<(u64, Option<Bytes>)> = vec![(1, None), (300, Some(Bytes::from_static(b"")))];
+        assert_eq!(Vec::from_bytes(&nested_values.to_bytes()), Ok(nested_values));
     }
 
     #[test]
     fn wire_rejects_truncated_input_and_oversized_lengths() {
-        let whole = Sample::Pair { a: 77, b: Bytes::from_static(b"payload") }.to_bytes();
-        for n in 0..whole.len() {
-            assert!(Sample::from_bytes(&whole.slice(..n)).is_err(), "{n}");
+        let encoded_bytes = Sample::Pair { a: 77, b: Bytes::from_static(b"payload") }.to_bytes();
+        for n in 0..encoded_bytes.len() {
+            assert!(Sample::from_bytes(&encoded_bytes.slice(..n)).is_err(), "{n}");
         }
-        let huge = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]);
-        assert!(Vec::<u64>::from_bytes(&huge).is_err());
-        assert!(Bytes::from_bytes(&huge).is_err());
+        let huge_length = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]);
+        assert!(Vec::<u64>::from_bytes(&huge_length).is_err());
+        assert!(Bytes::from_bytes(&huge_length).is_err());
         assert!(Sample::from_bytes(&Bytes::from_static(&[9])).is_err());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The store checks most calls, against the users and roles at the time that it applies the command or serves the read. Calls that bypass
 //! the store (membership, leadership, disk maintenance) are checked here against this node's applied state, as in etcd. The match is
-//! exhaustive, so a new call must be classified, and a handler cannot reach the store without a [`Caller`].
+//! exhaustive, so a new call must be classified, and a handler cannot reach the store without a [`RequestContext`].
 
 use concur_kv_grpc::auth_status;
 use std::future::Future;
@@ -11,7 +11,7 @@ use std::time::Instant;
 use concur_kv::Account;
 use tonic::{Request, Status};
 
-use super::{Caller, Etcd, full_read_footprint, kv_error};
+use super::{Etcd, RequestContext, full_read_footprint, kv_error_status};
 use crate::metrics::Call;
 use concur_kv_service::auth::Credentials;
 use concur_node::handle::Level;
@@ -29,7 +29,7 @@ enum Requirement {
     Root,
 }
 
-fn requirement(call: Call) -> Requirement {
+fn requirement_of(call: Call) -> Requirement {
     match call {
         Call::Authenticate | Call::HealthCheck | Call::HealthWatch => Requirement::Public,
         // This call is open to all, but a token must be valid if one is sent.
@@ -57,41 +57,45 @@ fn requirement(call: Call) -> Requirement {
 }
 
 impl Etcd {
-    /// Identifies the caller, and checks the call's requirement.
-    pub(super) fn caller<R>(&self, call: Call, request: &Request<R>) -> impl Future<Output = Result<Caller, Status>> + Send {
+    /// Identifies the client's user, and checks the call's requirement.
+    pub(super) fn authorize_request<R>(
+        &self,
+        call: Call,
+        request: &Request<R>,
+    ) -> impl Future<Output = Result<RequestContext, Status>> + Send {
         // While auth is disabled, credentials are neither parsed nor copied.
-        let needs_auth = requirement(call) != Requirement::Public && self.store.serving_state().auth().is_enabled();
+        let needs_auth = requirement_of(call) != Requirement::Public && self.store.serving_state().auth().is_enabled();
         let credentials = needs_auth.then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
         let deadline = self.deadline(request.metadata());
         async move {
             let deadline = deadline?;
             match credentials {
-                None => Ok(Caller { deadline, asker: Account::Nobody }),
+                None => Ok(RequestContext { deadline, account: Account::Nobody }),
                 // Boxed, so that the future of every call stays small.
                 Some(credentials) => Box::pin(self.authorize(call, &credentials, deadline)).await,
             }
         }
     }
 
-    /// Identifies the caller again, for the next message of a stream.
-    pub(super) async fn reauthenticate(&self, call: Call, credentials: &Credentials) -> Result<Caller, Status> {
-        let deadline = Instant::now() + self.limits.request_time_max;
+    /// Identifies the client's user again, for the next message of a stream.
+    pub(super) async fn reauthenticate(&self, call: Call, credentials: &Credentials) -> Result<RequestContext, Status> {
+        let deadline = Instant::now() + self.limits.request_timeout;
         if !self.store.serving_state().auth().is_enabled() {
-            return Ok(Caller { deadline, asker: Account::Nobody });
+            return Ok(RequestContext { deadline, account: Account::Nobody });
         }
         self.authorize(call, credentials, deadline).await
     }
 
-    async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<Caller, Status> {
-        let asker = self.authenticator.identify(&self.store, credentials, deadline).await.map_err(auth_status)?;
-        let caller = Caller { deadline, asker };
-        let user = caller.asker.clone();
-        match requirement(call) {
-            Requirement::Public | Requirement::CheckedByStore => return Ok(caller),
-            Requirement::User => self.read(Level::Eventual, full_read_footprint(), &caller, move |kv| kv.auth().check_user(&user)).await?,
-            Requirement::Root => self.read(Level::Eventual, full_read_footprint(), &caller, move |kv| kv.auth().check_root(&user)).await?,
+    async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {
+        let account = self.authenticator.identify(&self.store, credentials, deadline).await.map_err(auth_status)?;
+        let context = RequestContext { deadline, account };
+        let user = context.account.clone();
+        match requirement_of(call) {
+            Requirement::Public | Requirement::CheckedByStore => return Ok(context),
+            Requirement::User => self.read(Level::Eventual, full_read_footprint(), &context, move |kv| kv.auth().check_user(&user)).await?,
+            Requirement::Root => self.read(Level::Eventual, full_read_footprint(), &context, move |kv| kv.auth().check_root(&user)).await?,
         }
-        .map_err(kv_error)?;
-        Ok(caller)
+        .map_err(kv_error_status)?;
+        Ok(context)
     }
 }

@@ -1,10 +1,11 @@
 //! The plain HTTP admin endpoints: health, readiness, version and metrics.
 //!
-//! The endpoints, their checks and their query parameters are etcd's. `/health` succeeds if no alarm is armed, a leader is known and a
+//! The endpoints, their checks and their query parameters are etcd's. `/health` succeeds if no alarm is active, a leader is known and a
 //! linearizable read completes. `/livez` reports that the node responds, and `/readyz` that it can serve. Both list their checks with
 //! `?verbose` and skip those named in `?exclude`. Each check also has its own path (`/readyz/linearizable_read`).
 //!
-//! These endpoints check etcd's namespace. With `?namespace=NAME` the node's monitor checks that one instead.
+//! These endpoints check the namespace that the etcd API serves. With `?namespace=NAME` the node's monitor checks the named namespace
+//! instead.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -56,13 +57,13 @@ pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFutu
             "/metrics" => metrics_response(&etcd, &headers).await,
             path if is_get_only(path) && !is_get => probe::method_not_allowed(),
             "/health" => handle_health(&etcd, &params).await,
-            "/livez" => checks_response(&liveness(&etcd).await, &params),
-            "/readyz" => checks_response(&readiness(&etcd, &params).await, &params),
+            "/livez" => checks_response(&run_liveness_checks(&etcd).await, &params),
+            "/readyz" => checks_response(&run_readiness_checks(&etcd, &params).await, &params),
             "/version" => version_response(),
-            "/debug/vars" => debug_vars(),
+            "/debug/vars" => debug_vars_response(),
             path => match (path.strip_prefix("/livez/"), path.strip_prefix("/readyz/")) {
-                (Some(name), _) => single_check_response(liveness(&etcd).await, name, &params),
-                (_, Some(name)) => single_check_response(readiness(&etcd, &HealthQuery::default()).await, name, &params),
+                (Some(name), _) => single_check_response(run_liveness_checks(&etcd).await, name, &params),
+                (_, Some(name)) => single_check_response(run_readiness_checks(&etcd, &HealthQuery::default()).await, name, &params),
                 _ => probe::not_found(),
             },
         })
@@ -71,8 +72,8 @@ pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFutu
 
 /// Whether etcd accepts only GET on this path.
 fn is_get_only(path: &str) -> bool {
-    let matches_endpoint = |page: &str, checks: &[&str]| {
-        path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.strip_prefix('/').is_some_and(|name| checks.contains(&name)))
+    let matches_endpoint = |endpoint: &str, checks: &[&str]| {
+        path.strip_prefix(endpoint).is_some_and(|rest| rest.is_empty() || rest.strip_prefix('/').is_some_and(|name| checks.contains(&name)))
     };
     matches_endpoint("/health", &[])
         || matches_endpoint("/version", &[])
@@ -84,15 +85,15 @@ const LIVENESS_CHECKS: [&str; 1] = ["serializable_read"];
 const READINESS_CHECKS: [&str; 4] = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
 
 async fn handle_health(etcd: &Etcd, params: &HealthQuery) -> Response<Body> {
-    let (healthy, reason) = match unhealthy_reason(etcd, params).await {
+    let (is_healthy, reason) = match unhealthy_reason(etcd, params).await {
         Some(reason) => (false, reason),
         // Any client can fill a namespace without auth, and that must not take a protected namespace out of service.
         None => other_namespace_alarm(etcd, params)
             .await
             .map_or((true, String::new()), |alarm| (etcd.store.serving_state().auth().is_enabled(), alarm)),
     };
-    if healthy { &etcd.metrics.health_successes } else { &etcd.metrics.health_failures }.inc();
-    probe::health_response(healthy, &reason)
+    if is_healthy { &etcd.metrics.health_successes } else { &etcd.metrics.health_failures }.inc();
+    probe::health_response(is_healthy, &reason)
 }
 
 /// The first `NOSPACE` alarm of another namespace.
@@ -107,19 +108,19 @@ async fn other_namespace_alarm(etcd: &Etcd, params: &HealthQuery) -> Option<Stri
 
 /// Returns the first failure, in etcd's wording. The cheapest checks run first.
 async fn unhealthy_reason(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
-    let deadline = Instant::now() + etcd.limits.request_time_max;
+    let deadline = Instant::now() + etcd.limits.request_timeout;
     let store = match store_status(etcd, deadline).await {
         Ok(store) => store,
         Err(reason) => return Some(format!("RANGE ERROR:{reason}")),
     };
-    let armed = store.alarms.iter().map(|alarm| alarm_name(alarm.kind)).find(|name| !params.excludes(name));
-    if let Some(name) = armed {
+    let active_alarm = store.alarms.iter().map(|alarm| alarm_name(alarm.kind)).find(|name| !params.excludes(name));
+    if let Some(name) = active_alarm {
         return Some(format!("ALARM {name}"));
     }
     // This node cannot write, regardless of the leader. Probes treat that like etcd's cluster-wide alarm.
     if !params.excludes("NOSPACE")
-        && let Ok(node) = etcd.store.status().await
-        && let Some(error) = node.errors.into_iter().next()
+        && let Ok(node_status) = etcd.store.status().await
+        && let Some(error) = node_status.errors.into_iter().next()
     {
         return Some(error);
     }
@@ -130,39 +131,39 @@ async fn unhealthy_reason(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
     if etcd.store.serving_state().leader() == 0 {
         return Some("RAFT NO LEADER".into());
     }
-    let read = etcd.store.read(Level::Strong, full_read_footprint(), deadline, |_| ()).await;
-    read.err().map(|refusal| format!("RANGE ERROR:{refusal}"))
+    let read_result = etcd.store.read(Level::Strong, full_read_footprint(), deadline, |_| ()).await;
+    read_result.err().map(|rejection| format!("RANGE ERROR:{rejection}"))
 }
 
 /// Checks that the driver responds. A store read could block behind a long command, and a liveness probe would then kill the node.
-async fn liveness(etcd: &Etcd) -> Vec<CheckResult> {
-    let status = tokio::time::timeout(etcd.limits.request_time_max, etcd.store.status()).await.unwrap_or(Err(StoreRequestError::TimedOut));
-    vec![("serializable_read".into(), status.map(drop).map_err(|refusal| refusal.to_string()))]
+async fn run_liveness_checks(etcd: &Etcd) -> Vec<CheckResult> {
+    let status = tokio::time::timeout(etcd.limits.request_timeout, etcd.store.status()).await.unwrap_or(Err(StoreRequestError::TimedOut));
+    vec![("serializable_read".into(), status.map(drop).map_err(|rejection| rejection.to_string()))]
 }
 
 /// Runs the readiness checks that are not excluded.
-async fn readiness(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckResult> {
+async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckResult> {
     let mut checks: Vec<CheckResult> = Vec::new();
-    let deadline = Instant::now() + etcd.limits.request_time_max;
+    let deadline = Instant::now() + etcd.limits.request_timeout;
     let store = store_status(etcd, deadline).await;
-    let corrupt = store.as_ref().is_ok_and(|store| store.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt));
-    checks.push(("data_corruption".into(), if corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }));
+    let is_corrupt = store.as_ref().is_ok_and(|store| store.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt));
+    checks.push(("data_corruption".into(), if is_corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }));
     checks.push(("serializable_read".into(), store.map(drop)));
     if !params.excludes("linearizable_read") {
         wait_for_startup(etcd, deadline).await;
-        let read = match etcd.store.serving_state().leader() {
+        let read_result = match etcd.store.serving_state().leader() {
             0 => Err("etcdserver: no leader".into()),
             _ => etcd
                 .store
                 .read(Level::Strong, full_read_footprint(), deadline, |_| ())
                 .await
                 .map(drop)
-                .map_err(|refusal| refusal.to_string()),
+                .map_err(|rejection| rejection.to_string()),
         };
-        checks.push(("linearizable_read".into(), read));
+        checks.push(("linearizable_read".into(), read_result));
     }
     if !params.excludes("non_learner") {
-        let is_learner = etcd.store.status().await.is_ok_and(|status| status.observer);
+        let is_learner = etcd.store.status().await.is_ok_and(|status| status.is_observer);
         checks.push(("non_learner".into(), if is_learner { Err("not supported for learner".into()) } else { Ok(()) }));
     }
     if etcd.store.serving_state().is_removed() {
@@ -183,14 +184,14 @@ async fn store_status(etcd: &Etcd, deadline: Instant) -> Result<StoreStatus, Str
     match response {
         Ok(Answer::Status(store)) => Ok(store),
         Ok(_) => Err("the store returned no status".into()),
-        Err(refusal) => Err(refusal.to_string()),
+        Err(rejection) => Err(rejection.to_string()),
     }
 }
 
 /// The response for a single named check.
 fn single_check_response(checks: Vec<CheckResult>, name: &str, params: &HealthQuery) -> Response<Body> {
-    let found: Vec<CheckResult> = checks.into_iter().filter(|(check_name, _)| *check_name == name).collect();
-    if found.is_empty() { probe::not_found() } else { checks_response(&found, params) }
+    let matching_checks: Vec<CheckResult> = checks.into_iter().filter(|(check_name, _)| *check_name == name).collect();
+    if matching_checks.is_empty() { probe::not_found() } else { checks_response(&matching_checks, params) }
 }
 
 fn version_response() -> Response<Body> {
@@ -205,21 +206,21 @@ fn version_response() -> Response<Body> {
 }
 
 /// The subset of Go's expvar output that tools read. Arguments are omitted, because the endpoint is unauthenticated.
-fn debug_vars() -> Response<Body> {
-    let program = std::env::args_os().next().unwrap_or_default();
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let vars = serde_json::json!({ "cmdline": [program.to_string_lossy()], "file_descriptor_limit": files });
+fn debug_vars_response() -> Response<Body> {
+    let binary_path = std::env::args_os().next().unwrap_or_default();
+    let fd_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let vars = serde_json::json!({ "cmdline": [binary_path.to_string_lossy()], "file_descriptor_limit": fd_limit });
     text_response(StatusCode::OK, JSON, vars.to_string())
 }
 
 async fn metrics_response(etcd: &Etcd, headers: &HeaderMap) -> Response<Body> {
-    let deadline = Instant::now() + etcd.limits.request_time_max;
-    let (node, store) = (etcd.store.status().await, store_status(etcd, deadline).await);
-    match (node, store) {
-        (Ok(node), Ok(store)) => {
-            etcd.monitor.metrics_response(etcd.metrics.render(&etcd.store, etcd.identity(), &node, &store), headers).await
+    let deadline = Instant::now() + etcd.limits.request_timeout;
+    let (node_status, store) = (etcd.store.status().await, store_status(etcd, deadline).await);
+    match (node_status, store) {
+        (Ok(node_status), Ok(store)) => {
+            etcd.monitor.metrics_response(etcd.metrics.render(&etcd.store, etcd.identity(), &node_status, &store), headers).await
         }
-        (Err(refusal), _) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{refusal}\n")),
+        (Err(rejection), _) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{rejection}\n")),
         (_, Err(reason)) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{reason}\n")),
     }
 }

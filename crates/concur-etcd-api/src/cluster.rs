@@ -8,7 +8,7 @@ use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_server::Cluster;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Caller, Etcd, errors, refusal_status};
+use super::{Etcd, RequestContext, errors, rejection_status};
 use crate::metrics::Call;
 use concur_core::Wire;
 use concur_kv_service::Member;
@@ -17,47 +17,47 @@ use std::time::{Duration, Instant};
 
 /// The interval between retries of a change that failed with a transient error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a change waits for a quorum. Live members can be silent for a while after an epoch change or a disk stall.
-const QUORUM_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a change waits for a quorum. Live members can be unresponsive for a while after an epoch change or a disk stall.
+const QUORUM_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tonic::async_trait]
 impl Cluster for Etcd {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
-        self.metrics.count(Call::MemberAdd, self.do_member_add(request)).await
+        self.metrics.record_call(Call::MemberAdd, self.handle_member_add(request)).await
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        self.metrics.count(Call::MemberRemove, self.do_member_remove(request)).await
+        self.metrics.record_call(Call::MemberRemove, self.handle_member_remove(request)).await
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        self.metrics.count(Call::MemberUpdate, self.do_member_update(request)).await
+        self.metrics.record_call(Call::MemberUpdate, self.handle_member_update(request)).await
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.metrics.count(Call::MemberList, self.do_member_list(request)).await
+        self.metrics.record_call(Call::MemberList, self.handle_member_list(request)).await
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        self.metrics.count(Call::MemberPromote, self.do_member_promote(request)).await
+        self.metrics.record_call(Call::MemberPromote, self.handle_member_promote(request)).await
     }
 }
 
 impl Etcd {
-    async fn do_member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
-        let caller = self.caller(Call::MemberList, &request).await?;
+    async fn handle_member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
+        let context = self.authorize_request(Call::MemberList, &request).await?;
         if request.get_ref().linearizable {
-            self.read(Level::Strong, super::full_read_footprint(), &caller, |_| ()).await?;
+            self.read(Level::Strong, super::full_read_footprint(), &context, |_| ()).await?;
         }
         Ok(Response::new(pb::MemberListResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
     }
 
-    async fn do_member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let caller = self.caller(Call::MemberAdd, &request).await?;
+    async fn handle_member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
+        let context = self.authorize_request(Call::MemberAdd, &request).await?;
         let message = request.into_inner();
         let peer = peer_address(&message.peer_ur_ls)?;
-        let newcomer = Newcomer { name: concur_tls::host_port(&peer).to_owned(), peer: peer.clone(), ..Newcomer::default() };
-        self.change_membership(&caller, Change::Add { newcomer, votes: !message.is_learner }).await?;
+        let new_member = Newcomer { name: concur_tls::host_port(&peer).to_owned(), peer: peer.clone(), ..Newcomer::default() };
+        self.change_membership(&context, Change::Add { newcomer: new_member, votes: !message.is_learner }).await?;
         let mut members = self.proto_members().await?;
         let member = members.iter_mut().find(|member| member.peer_ur_ls == [concur_tls::url(&peer)]).map(|member| {
             // Report the requested role, although a voter first catches up as a learner.
@@ -67,56 +67,59 @@ impl Etcd {
         Ok(Response::new(pb::MemberAddResponse { header: self.header_without_revision(), member, members }))
     }
 
-    async fn do_member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let caller = self.caller(Call::MemberRemove, &request).await?;
+    async fn handle_member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+        let context = self.authorize_request(Call::MemberRemove, &request).await?;
         let message = request.into_inner();
         let id = self.find_member(message.id).await?.replica_id;
-        self.change_membership(&caller, Change::Remove { id }).await?;
+        self.change_membership(&context, Change::Remove { id }).await?;
         Ok(Response::new(pb::MemberRemoveResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
     }
 
-    async fn do_member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let caller = self.caller(Call::MemberUpdate, &request).await?;
+    async fn handle_member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+        let context = self.authorize_request(Call::MemberUpdate, &request).await?;
         let message = request.into_inner();
         let member = self.find_member(message.id).await?;
         let client = member.client_urls.first().map(|url| concur_tls::address(url)).unwrap_or_default();
         let peer = peer_address(&message.peer_ur_ls)?;
-        self.change_membership(&caller, Change::Move { id: member.replica_id, peer, client }).await?;
+        self.change_membership(&context, Change::Move { id: member.replica_id, peer, client }).await?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
     }
 
-    async fn do_member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let caller = self.caller(Call::MemberPromote, &request).await?;
+    async fn handle_member_promote(
+        &self,
+        request: Request<pb::MemberPromoteRequest>,
+    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+        let context = self.authorize_request(Call::MemberPromote, &request).await?;
         let message = request.into_inner();
         let id = self.find_member(message.id).await?.replica_id;
-        self.change_membership(&caller, Change::Promote { id, incarnation: 0 }).await?;
+        self.change_membership(&context, Change::Promote { id, incarnation: 0 }).await?;
         Ok(Response::new(pb::MemberPromoteResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
     }
 
     /// Transfers leadership to a member.
-    pub(super) async fn transfer_leadership(&self, caller: &Caller, target: u64) -> Result<(), Status> {
-        let status = self.store.status().await.map_err(refusal_status)?;
-        if status.leader == target {
+    pub(super) async fn transfer_leadership(&self, context: &RequestContext, target_id: u64) -> Result<(), Status> {
+        let status = self.store.status().await.map_err(rejection_status)?;
+        if status.leader == target_id {
             return Ok(());
         }
-        let member = status.members.iter().find(|member| member.id == target && !member.observer);
+        let member = status.members.iter().find(|member| member.id == target_id && !member.is_observer);
         let Some(member) = member else { return Err(errors::BAD_TRANSFEREE.into()) };
-        self.change_membership(caller, Change::Lead { id: member.replica_id }).await.map(drop)
+        self.change_membership(context, Change::Lead { id: member.replica_id }).await.map(drop)
     }
 
     /// Commits a membership change. etcd's clients send changes back to back and expect each to succeed, so a change is retried until the
     /// previous one has completed.
-    async fn change_membership(&self, caller: &Caller, change: Change) -> Result<Configuration, Status> {
+    async fn change_membership(&self, context: &RequestContext, change: Change) -> Result<Configuration, Status> {
         let start = Instant::now();
         loop {
-            let body = self.store.change(change.clone(), caller.deadline).await.map_err(refusal_status)?;
+            let body = self.store.change_membership(change.clone(), context.deadline).await.map_err(rejection_status)?;
             let error = match Outcome::from_bytes(&body) {
                 Ok(Outcome::Done(configuration)) => return Ok(configuration),
                 Ok(Outcome::Refused(error)) => error,
                 Err(_) => return Err(Status::internal("cannot decode the result of the membership change")),
             };
             let retry_at = Instant::now() + RETRY_INTERVAL;
-            if retry_at >= caller.deadline || !is_transient(&error, start.elapsed()) {
+            if retry_at >= context.deadline || !is_transient(&error, start.elapsed()) {
                 return Err(change_error_status(&error));
             }
             tokio::time::sleep_until(retry_at.into()).await;
@@ -124,19 +127,19 @@ impl Etcd {
     }
 
     async fn find_member(&self, id: u64) -> Result<Member, Status> {
-        let status = self.store.status().await.map_err(refusal_status)?;
-        let found = status.members.into_iter().find(|member| member.id == id);
-        found.ok_or_else(|| errors::MEMBER_NOT_FOUND.into())
+        let status = self.store.status().await.map_err(rejection_status)?;
+        let member_with_id = status.members.into_iter().find(|member| member.id == id);
+        member_with_id.ok_or_else(|| errors::MEMBER_NOT_FOUND.into())
     }
 
     async fn proto_members(&self) -> Result<Vec<pb::Member>, Status> {
-        let status = self.store.status().await.map_err(refusal_status)?;
+        let status = self.store.status().await.map_err(rejection_status)?;
         let member = |member: Member| pb::Member {
             id: member.id,
             name: if has_started(&member) { member.name } else { String::new() },
             peer_ur_ls: member.peer_urls,
             client_ur_ls: member.client_urls,
-            is_learner: member.observer,
+            is_learner: member.is_observer,
         };
         Ok(status.members.into_iter().map(member).collect())
     }
@@ -144,16 +147,16 @@ impl Etcd {
 
 /// Whether a member that was added without a name has started. Until then, etcd's clients see an empty name.
 fn has_started(member: &Member) -> bool {
-    let unnamed = member.peer_urls.iter().any(|url| concur_tls::host_port(&concur_tls::address(url)) == member.name);
-    !unnamed || !member.client_urls.is_empty()
+    let is_unnamed = member.peer_urls.iter().any(|url| concur_tls::host_port(&concur_tls::address(url)) == member.name);
+    !is_unnamed || !member.client_urls.is_empty()
 }
 
-/// Whether a change that has been failing with `error` for `waited` is worth retrying.
-fn is_transient(error: &ChangeError, waited: Duration) -> bool {
+/// Whether a change that has been failing with `error` for `elapsed` is worth retrying.
+fn is_transient(error: &ChangeError, elapsed: Duration) -> bool {
     match error {
         ChangeError::UnderWay { .. } | ChangeError::Superseded { .. } => true,
         // Either the peers have not yet sent a message in a new epoch, or they are down.
-        ChangeError::NoQuorum { .. } => waited < QUORUM_WAIT_MAX,
+        ChangeError::NoQuorum { .. } => elapsed < QUORUM_WAIT_TIMEOUT,
         _ => false,
     }
 }
@@ -170,13 +173,14 @@ fn is_valid_peer_url(url: &str) -> bool {
     if let Some(("unix" | "unixs", path)) = url.split_once("://") {
         return !path.is_empty();
     }
-    let known = url.starts_with("http://") || concur_tls::is_tls(url);
-    known && concur_tls::host_port(url).rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    let has_valid_scheme = url.starts_with("http://") || concur_tls::is_tls(url);
+    has_valid_scheme
+        && concur_tls::host_port(url).rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 /// Converts a `ChangeError` to etcd's equivalent status, or to a Concur-specific one if there is none.
 fn change_error_status(error: &ChangeError) -> Status {
-    let known = match error {
+    let etcd_error = match error {
         ChangeError::NoMember { .. } => errors::MEMBER_NOT_FOUND,
         ChangeError::AddressTaken { .. } => errors::PEER_URL_EXISTS,
         ChangeError::NameTaken { .. } => errors::MEMBER_EXISTS,
@@ -188,5 +192,5 @@ fn change_error_status(error: &ChangeError) -> Status {
         ChangeError::NotIn => errors::NOT_FOR_LEARNER,
         other => return Status::new(Code::FailedPrecondition, format!("concur: {other}")),
     };
-    known.into()
+    etcd_error.into()
 }

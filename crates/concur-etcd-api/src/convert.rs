@@ -27,8 +27,8 @@ pub(crate) fn check_range(range: &pb::RangeRequest) -> Result<(), KvError> {
 
 /// Validates a transaction request. The store detects duplicate writes.
 pub(crate) fn check_txn(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), KvError> {
-    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let nested_ops_max = ops_max.checked_sub(longest).ok_or(KvError::TooManyOps)?;
+    let longest_list_len = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let nested_ops_max = ops_max.checked_sub(longest_list_len).ok_or(KvError::TooManyOps)?;
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(KvError::EmptyKey);
     }
@@ -97,10 +97,10 @@ pub(crate) fn txn(txn: pb::TxnRequest) -> Result<store::Txn, KvError> {
 
 fn op(op: pb::RequestOp) -> Result<store::Op, KvError> {
     Ok(match op.request.ok_or(KvError::KeyNotFound)? {
-        Request::RequestRange(r) => store::Op::Range(range(r)?),
-        Request::RequestPut(p) => store::Op::Put(put(p)),
-        Request::RequestDeleteRange(d) => store::Op::DeleteRange(delete(d)),
-        Request::RequestTxn(t) => store::Op::Txn(txn(t)?),
+        Request::RequestRange(range_request) => store::Op::Range(range(range_request)?),
+        Request::RequestPut(put_request) => store::Op::Put(put(put_request)),
+        Request::RequestDeleteRange(delete_request) => store::Op::DeleteRange(delete(delete_request)),
+        Request::RequestTxn(txn_request) => store::Op::Txn(txn(txn_request)?),
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The table matches etcd 3.7.3. Conversions that only one service needs are in that service's module.
 
-pub(crate) use concur_kv_grpc::{kv_error, oversized_status, refusal_status, token_refusal_status};
+pub(crate) use concur_kv_grpc::{kv_error_status, oversized_status, rejection_status, token_rejection_status};
 use concur_kv_service::watch::{CreateError, StreamEndReason};
 use tonic::{Code, Status};
 
@@ -104,17 +104,20 @@ pub(crate) fn translate_decode_error(status: Status) -> Status {
     if status.code() == Code::Internal && status.message().contains("recursion limit reached") {
         return TOO_MANY_OPS.into();
     }
-    let sizes = || {
+    let parse_sizes = || {
         let details = status.message().strip_prefix("Error, decoded message length too large: found ")?;
-        let (found, limit) = details.split_once(" bytes, the limit is: ")?;
-        Some((found.to_owned(), limit.strip_suffix(" bytes")?.to_owned()))
+        let (actual_size, limit) = details.split_once(" bytes, the limit is: ")?;
+        Some((actual_size.to_owned(), limit.strip_suffix(" bytes")?.to_owned()))
     };
-    let inflated = status.message().strip_prefix("Error decompressing: size limit, of ").and_then(|details| details.split_once(" bytes"));
-    if let Some((limit, _)) = inflated {
+    let decompressed_sizes =
+        status.message().strip_prefix("Error decompressing: size limit, of ").and_then(|details| details.split_once(" bytes"));
+    if let Some((limit, _)) = decompressed_sizes {
         return Status::resource_exhausted(format!("grpc: received message after decompression larger than max {limit}"));
     }
-    match sizes().filter(|_| status.code() == Code::OutOfRange) {
-        Some((found, limit)) => Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {limit})")),
+    match parse_sizes().filter(|_| status.code() == Code::OutOfRange) {
+        Some((actual_size, limit)) => {
+            Status::resource_exhausted(format!("grpc: received message larger than max ({actual_size} vs. {limit})"))
+        }
         None => status,
     }
 }
@@ -135,9 +138,9 @@ pub(crate) fn format_cancel_reason(status: &Status) -> String {
 /// The cancel reason for a watch that could not be created.
 pub(crate) fn watch_creation_reason(reason: &CreateError) -> String {
     match reason {
-        CreateError::NoRevision => COMPACTED.text.to_owned(),
-        CreateError::TooMany => TOO_MANY_REQUESTS.text.to_owned(),
-        CreateError::Denied(error) => format_cancel_reason(&kv_error(*error)),
+        CreateError::InvalidRevision => COMPACTED.text.to_owned(),
+        CreateError::TooManyWatches => TOO_MANY_REQUESTS.text.to_owned(),
+        CreateError::PermissionDenied(error) => format_cancel_reason(&kv_error_status(*error)),
         reason => reason.to_string(),
     }
 }
@@ -147,7 +150,7 @@ pub(crate) fn watch_end_status(reason: StreamEndReason) -> Status {
     match reason {
         StreamEndReason::NoLeader => NO_LEADER.into(),
         StreamEndReason::Stopped => STOPPED.into(),
-        StreamEndReason::TooMany => TOO_MANY_REQUESTS.into(),
+        StreamEndReason::Overloaded => TOO_MANY_REQUESTS.into(),
         StreamEndReason::InvalidRequest { code, message: reason } => Status::new(Code::from(code), reason),
     }
 }

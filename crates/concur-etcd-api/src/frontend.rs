@@ -149,7 +149,7 @@ impl EtcdFrontend {
     fn dispatch(&self, request: Request<Body>) -> ResponseFuture {
         let services = &self.services;
         let state = services.etcd.store.serving_state();
-        if state.holds_clients() {
+        if state.is_holding_clients() {
             let (frontend, state) = (self.clone(), state.clone());
             return Box::pin(async move {
                 state.wait_until_serving().await;

@@ -40,7 +40,7 @@ const JSON: &str = "application/json";
 const STREAM_QUEUE_MAX: usize = 4;
 
 /// Messages of at least this size are converted on a blocking thread.
-const LARGE_BYTES: usize = 64 << 10;
+const LARGE_MESSAGE_BYTES: usize = 64 << 10;
 
 pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
@@ -49,43 +49,43 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
 /// Handles a request under `/v3/`.
 pub(crate) fn handle_request(frontend: EtcdFrontend, request: Request<Body>) -> ResponseFuture {
     Box::pin(async move {
-        let Some(call) = paths::find_route(request.uri().path()) else {
+        let Some(route) = paths::find_route(request.uri().path()) else {
             return Ok(error_response(&Status::not_found("Not Found")));
         };
         if request.method() != Method::POST {
             return Ok(error_response(&Status::unimplemented("Method Not Allowed")));
         }
-        Ok(forward_call(frontend, call, request).await.unwrap_or_else(|status| error_response(&status)))
+        Ok(forward_call(frontend, route, request).await.unwrap_or_else(|status| error_response(&status)))
     })
 }
 
-async fn forward_call(frontend: EtcdFrontend, call: Route, request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn forward_call(frontend: EtcdFrontend, route: Route, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     let bytes_max = frontend.message_bytes_max() * 2;
-    let grpc_body = if call.client_streams {
+    let grpc_body = if route.is_client_streaming {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
-        tokio::spawn(read_request_stream(body, call.input.clone(), bytes_max, sender));
+        tokio::spawn(read_request_stream(body, route.input.clone(), bytes_max, sender));
         Body::new(StreamBody::new(ReceiverStream::new(receiver)))
     } else {
-        let read = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
-        let read = read.map_err(|error| match error.downcast::<Status>() {
+        let body_result = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
+        let body_result = body_result.map_err(|error| match error.downcast::<Status>() {
             Ok(status) => *status,
             Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
         })?;
-        let message = json::parse_message(&call.input, &read.to_bytes())?;
+        let message = json::parse_message(&route.input, &body_result.to_bytes())?;
         Body::new(http_body_util::Full::new(frame_message(&message)))
     };
     let mut grpc_request = Request::new(grpc_body);
     *grpc_request.method_mut() = Method::POST;
-    *grpc_request.uri_mut() = call.path.parse().map_err(|_| Status::internal("the call has no path"))?;
+    *grpc_request.uri_mut() = route.path.parse().map_err(|_| Status::internal("the call has no path"))?;
     *grpc_request.version_mut() = http::Version::HTTP_2;
     *grpc_request.headers_mut() = grpc_metadata(&parts.headers);
     *grpc_request.extensions_mut() = parts.extensions;
-    // As in etcd's gateway, a certificate only admits the connection. The caller is identified by a token.
+    // As in etcd's gateway, a certificate only admits the connection. The user is identified by a token.
     grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
     let mut grpc_response = frontend.call_service(grpc_request).await.unwrap_or_else(|never| match never {});
-    if let Some(large) = grpc_response.extensions_mut().remove::<LargeRange>() {
-        let mut response = Response::new(large.into_json(|message| json::to_json(&call.output, message))?);
+    if let Some(large_range) = grpc_response.extensions_mut().remove::<LargeRange>() {
+        let mut response = Response::new(large_range.into_json(|message| json::to_json(&route.output, message))?);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         return Ok(response);
     }
@@ -93,27 +93,27 @@ async fn forward_call(frontend: EtcdFrontend, call: Route, request: Request<Body
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
-    let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: call.output };
-    if call.server_streams { streaming_response(responses).await } else { unary_response(&mut responses).await }
+    let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: route.output };
+    if route.is_server_streaming { streaming_response(responses).await } else { unary_response(&mut responses).await }
 }
 
 async fn unary_response(responses: &mut ResponseReader) -> Result<Response<Body>, Status> {
-    let message = responses.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
+    let message = responses.next_message().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
     let json_text = message_to_json(&responses.output, message).await?;
     // The status follows the message, in the trailers.
-    responses.next().await?;
+    responses.next_message().await?;
     Ok(text_response(StatusCode::OK, JSON, json_text))
 }
 
 /// Streams one line per message. An error before the first message sets the HTTP status.
 async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
-    let first = match responses.next().await {
-        Ok(first) => first,
+    let first_message = match responses.next_message().await {
+        Ok(first_message) => first_message,
         Err(status) => return Ok(text_response(http_status(status.code()), JSON, error_line(&status))),
     };
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, Status>>(STREAM_QUEUE_MAX);
     tokio::spawn(async move {
-        let mut next = Ok(first);
+        let mut next = Ok(first_message);
         loop {
             let line = match next {
                 Ok(Some(message)) => message_to_json(&responses.output, message).await.map(|json| format!("{{\"result\":{json}}}\n")),
@@ -126,7 +126,7 @@ async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Bo
             }
             next = tokio::select! {
                 () = sender.closed() => return,
-                next = responses.next() => next,
+                next = responses.next_message() => next,
             };
         }
     });
@@ -144,7 +144,7 @@ struct ResponseReader {
 
 impl ResponseReader {
     /// Returns the next message, `None` at the end, or the error status that ended the call.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = take_message(&mut self.buffer)? {
                 return Ok(Some(message));
@@ -166,7 +166,7 @@ impl ResponseReader {
 }
 
 async fn message_to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
-    if message.len() < LARGE_BYTES {
+    if message.len() < LARGE_MESSAGE_BYTES {
         return json::to_json(descriptor, message);
     }
     let descriptor = descriptor.clone();
@@ -219,11 +219,11 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
 
 /// Frames a message for gRPC: uncompressed and length-prefixed.
 fn frame_message(message: &[u8]) -> Bytes {
-    let mut framed = BytesMut::with_capacity(message.len() + 5);
-    framed.extend_from_slice(&[0]);
-    framed.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
-    framed.extend_from_slice(message);
-    framed.freeze()
+    let mut frame_bytes = BytesMut::with_capacity(message.len() + 5);
+    frame_bytes.extend_from_slice(&[0]);
+    frame_bytes.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
+    frame_bytes.extend_from_slice(message);
+    frame_bytes.freeze()
 }
 
 /// Removes the first message from the buffer, if it is complete.
@@ -281,8 +281,8 @@ fn http_status(code: Code) -> StatusCode {
 /// Converts an encoded range response to JSON in one piece.
 #[cfg(test)]
 pub(crate) fn range_to_json(message: Bytes) -> Result<String, Status> {
-    let call = paths::find_route("/v3/kv/range").ok_or_else(|| Status::internal("no such call"))?;
-    json::to_json(&call.output, message)
+    let route = paths::find_route("/v3/kv/range").ok_or_else(|| Status::internal("the gateway has no route for ranges"))?;
+    json::to_json(&route.output, message)
 }
 
 #[cfg(test)]
@@ -291,9 +291,9 @@ mod tests {
 
     #[test]
     fn fragmented_frames_are_reassembled() {
-        let framed = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
+        let frame_bytes = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
         let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
-        for byte in framed {
+        for byte in frame_bytes {
             buffer.extend_from_slice(&[byte]);
             messages.extend(take_message(&mut buffer).unwrap());
         }

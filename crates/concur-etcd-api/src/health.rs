@@ -26,14 +26,14 @@ impl Health for Etcd {
                 status => Ok(Response::new(HealthCheckResponse { status: status as i32 })),
             }
         };
-        self.metrics.count(Call::HealthCheck, response).await
+        self.metrics.record_call(Call::HealthCheck, response).await
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (changes, stream) = mpsc::channel(1);
+        let (sender, stream) = mpsc::channel(1);
         let service = request.into_inner().service;
-        tokio::spawn(self.clone().send_status_changes(service, changes));
-        self.metrics.count(Call::HealthWatch, async { Ok(Response::new(ReceiverStream::new(stream))) }).await
+        tokio::spawn(self.clone().send_status_changes(service, sender));
+        self.metrics.record_call(Call::HealthWatch, async { Ok(Response::new(ReceiverStream::new(stream))) }).await
     }
 }
 
@@ -46,16 +46,17 @@ impl Etcd {
         if state.leader() == 0 || state.is_stopping() || state.is_removed() { ServingStatus::NotServing } else { ServingStatus::Serving }
     }
 
-    async fn send_status_changes(self, service: String, changes: mpsc::Sender<Result<HealthCheckResponse, Status>>) {
+    async fn send_status_changes(self, service: String, sender: mpsc::Sender<Result<HealthCheckResponse, Status>>) {
         let mut interval = tokio::time::interval(POLL_INTERVAL);
-        let mut last = None;
+        let mut last_status = None;
         loop {
             tokio::select! {
-                _ = changes.closed() => return,
+                _ = sender.closed() => return,
                 _ = interval.tick() => {}
             }
             let status = self.serving_status(&service);
-            if last.replace(status) != Some(status) && changes.send(Ok(HealthCheckResponse { status: status as i32 })).await.is_err() {
+            if last_status.replace(status) != Some(status) && sender.send(Ok(HealthCheckResponse { status: status as i32 })).await.is_err()
+            {
                 return;
             }
         }

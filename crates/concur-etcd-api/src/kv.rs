@@ -1,7 +1,7 @@
 //! The KV service.
 
 use super::read_levels::ReadMetadata;
-use super::{Caller, Etcd, LargeRange, RangeReader, convert, full_read_footprint, kv_error, split_txn, unexpected_reply};
+use super::{Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, split_txn, unexpected_reply};
 use crate::metrics::Call;
 use concur_core::Freshness;
 use concur_kv::{Account, Answer, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
@@ -19,7 +19,7 @@ const CHUNK_QUEUE_MAX: usize = 2;
 const CHUNK_BYTES_MAX: usize = 8 << 20;
 
 /// The number of keys in the first chunk of a streamed range.
-const CHUNK_KEYS_FIRST: i64 = 64;
+const FIRST_CHUNK_KEYS: i64 = 64;
 
 /// How often a physical compaction polls for completion.
 const COMPACTION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
@@ -30,150 +30,155 @@ impl Kv for Etcd {
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let (head, request) = split_request(request);
-        self.metrics.count(Call::Range, self.do_range(&head, request)).await
+        self.metrics.record_call(Call::Range, self.handle_range(&head, request)).await
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let (head, request) = split_request(request);
-        self.metrics.count(Call::Put, self.do_put(&head, request)).await
+        self.metrics.record_call(Call::Put, self.handle_put(&head, request)).await
     }
 
     async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (head, request) = split_request(request);
-        self.metrics.count(Call::DeleteRange, self.do_delete(&head, request)).await
+        self.metrics.record_call(Call::DeleteRange, self.handle_delete(&head, request)).await
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let (head, request) = split_request(request);
-        self.metrics.count(Call::Txn, self.do_txn(&head, request)).await
+        self.metrics.record_call(Call::Txn, self.handle_txn(&head, request)).await
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.metrics.count(Call::Compact, self.do_compact(request)).await
+        self.metrics.record_call(Call::Compact, self.handle_compact(request)).await
     }
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.metrics.count(Call::RangeStream, self.do_range_stream(request)).await
+        self.metrics.record_call(Call::RangeStream, self.handle_range_stream(request)).await
     }
 }
 
 impl Etcd {
-    pub(super) async fn do_range(&self, head: &Request<()>, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
-        let caller = self.caller(Call::Range, head).await?;
+    pub(super) async fn handle_range(&self, head: &Request<()>, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
+        let context = self.authorize_request(Call::Range, head).await?;
         let read_metadata = ReadMetadata::from_metadata(head.metadata())?;
         let freshness = read_metadata.as_ref().and_then(ReadMetadata::level).unwrap_or_else(|| read_level(request.serializable).into());
         let level = read_level(freshness != Freshness::Strong);
-        convert::check_range(&request).map_err(kv_error)?;
-        let query = convert::range(request).map_err(kv_error)?;
+        convert::check_range(&request).map_err(kv_error_status)?;
+        let query = convert::range(request).map_err(kv_error_status)?;
         if let Some(read_metadata) = &read_metadata {
-            self.wait_for_level(read_metadata, freshness, &caller).await?;
+            self.wait_for_level(read_metadata, freshness, &context).await?;
         }
-        let answer = RangeReader { store: &self.store, asker: &caller.asker, deadline: caller.deadline }.read(query, level).await?;
+        let answer = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).await?;
         let answer = match LargeRange::try_new(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_response(header, answer)),
-            Ok(large) => {
+            Ok(large_range) => {
                 let mut response = Response::new(pb::RangeResponse::default());
-                response.extensions_mut().insert(large);
+                response.extensions_mut().insert(large_range);
                 response
             }
         };
         match read_metadata {
-            Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &caller, answer).await,
+            Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
             None => Ok(answer),
         }
     }
 
-    pub(super) async fn do_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
-        let caller = self.caller(Call::Put, head).await?;
-        let read_metadata = self.before_write(head, &caller).await?;
-        let answer = match self.execute(Command::Put(convert::put(request)), &caller).await? {
+    pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
+        let context = self.authorize_request(Call::Put, head).await?;
+        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let response = match self.execute(Command::Put(convert::put(request)), &context).await? {
             Reply::Put(reply) => convert::put_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
-        self.after_write(read_metadata, &caller, answer).await
+        self.attach_write_token(read_metadata, &context, response).await
     }
 
-    pub(super) async fn do_delete(
+    pub(super) async fn handle_delete(
         &self,
         head: &Request<()>,
         request: pb::DeleteRangeRequest,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let caller = self.caller(Call::DeleteRange, head).await?;
-        let read_metadata = self.before_write(head, &caller).await?;
-        let answer = match self.execute(Command::DeleteRange(convert::delete(request)), &caller).await? {
+        let context = self.authorize_request(Call::DeleteRange, head).await?;
+        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let response = match self.execute(Command::DeleteRange(convert::delete(request)), &context).await? {
             Reply::DeleteRange(reply) => convert::delete_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
-        self.after_write(read_metadata, &caller, answer).await
+        self.attach_write_token(read_metadata, &context, response).await
     }
 
     /// If the request carries a read token, waits until this member has applied everything that the token covers.
-    async fn before_write(&self, head: &Request<()>, caller: &Caller) -> Result<Option<Box<ReadMetadata>>, Status> {
+    async fn wait_for_read_token(&self, head: &Request<()>, context: &RequestContext) -> Result<Option<Box<ReadMetadata>>, Status> {
         let Some(read_metadata) = ReadMetadata::from_metadata(head.metadata())?.map(Box::new) else { return Ok(None) };
-        Box::pin(self.wait_for_level(&read_metadata, Freshness::Causal, caller)).await?;
+        Box::pin(self.wait_for_level(&read_metadata, Freshness::Causal, context)).await?;
         Ok(Some(read_metadata))
     }
 
     /// If the request carried read metadata, adds a token that covers the write.
-    async fn after_write<A>(&self, read_metadata: Option<Box<ReadMetadata>>, caller: &Caller, answer: A) -> Result<Response<A>, Status> {
+    async fn attach_write_token<A>(
+        &self,
+        read_metadata: Option<Box<ReadMetadata>>,
+        context: &RequestContext,
+        message: A,
+    ) -> Result<Response<A>, Status> {
         match read_metadata {
             Some(read_metadata) => {
-                Box::pin(self.attach_token(*read_metadata, Freshness::Strong, true, caller, Response::new(answer))).await
+                Box::pin(self.attach_token(*read_metadata, Freshness::Strong, true, context, Response::new(message))).await
             }
-            None => Ok(Response::new(answer)),
+            None => Ok(Response::new(message)),
         }
     }
 
-    pub(super) async fn do_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
-        let caller = self.caller(Call::Txn, head).await?;
-        let read_metadata = self.before_write(head, &caller).await?;
-        let answer = self.run_txn(request, &caller).await?;
-        self.after_write(read_metadata, &caller, answer).await
+    pub(super) async fn handle_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
+        let context = self.authorize_request(Call::Txn, head).await?;
+        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let response = self.run_txn(request, &context).await?;
+        self.attach_write_token(read_metadata, &context, response).await
     }
 
-    async fn run_txn(&self, request: pb::TxnRequest, caller: &Caller) -> Result<pb::TxnResponse, Status> {
-        let serializable = all_serializable(&request);
-        convert::check_txn(&request, self.limits.txn_ops_max).map_err(kv_error)?;
-        let txn = convert::txn(request).map_err(kv_error)?;
-        let (txn, split_lists) = split_txn::split(txn).map_err(kv_error)?;
+    async fn run_txn(&self, request: pb::TxnRequest, context: &RequestContext) -> Result<pb::TxnResponse, Status> {
+        let is_serializable = is_all_serializable(&request);
+        convert::check_txn(&request, self.limits.txn_ops_max).map_err(kv_error_status)?;
+        let txn = convert::txn(request).map_err(kv_error_status)?;
+        let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
-            match self.query(Query::Txn(txn), read_level(serializable), caller).await? {
+            match self.query(Query::Txn(txn), read_level(is_serializable), context).await? {
                 Answer::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }
         } else {
-            match self.execute(Command::Txn(txn), caller).await? {
+            match self.execute(Command::Txn(txn), context).await? {
                 Reply::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }
         };
-        Ok(convert::txn_response(self.header(reply.revision), split_txn::join(reply, split_lists)))
+        Ok(convert::txn_response(self.header(reply.revision), split_txn::flatten_reply(reply, split_lists)))
     }
 
-    async fn do_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        let mut caller = self.caller(Call::Compact, &request).await?;
+    async fn handle_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
+        let mut context = self.authorize_request(Call::Compact, &request).await?;
         let pb::CompactionRequest { revision, physical } = request.into_inner();
-        let Reply::Done { revision } = self.execute(Command::Compact { revision: Revision(revision) }, &caller).await? else {
+        let Reply::Done { revision } = self.execute(Command::Compact { revision: Revision(revision) }, &context).await? else {
             return Err(unexpected_reply());
         };
         // As in etcd, this waits until the versions are removed, or the client gives up.
-        while physical && self.read(Level::Eventual, full_read_footprint(), &caller, concur_kv::Kv::is_compacting).await? {
+        while physical && self.read(Level::Eventual, full_read_footprint(), &context, concur_kv::Kv::is_compacting).await? {
             tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
-            caller.deadline = std::time::Instant::now() + self.limits.request_time_max;
+            context.deadline = std::time::Instant::now() + self.limits.request_timeout;
         }
         Ok(Response::new(pb::CompactionResponse { header: self.header(revision) }))
     }
 
     /// Streams a range in chunks, all at the revision of the first.
-    async fn do_range_stream(
+    async fn handle_range_stream(
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<ReceiverStream<Result<pb::RangeStreamResponse, Status>>>, Status> {
-        let caller = self.caller(Call::RangeStream, &request).await?;
+        let context = self.authorize_request(Call::RangeStream, &request).await?;
         let request = request.into_inner();
         let level = read_level(request.serializable);
-        convert::check_range(&request).map_err(kv_error)?;
-        let query = convert::range(request).map_err(kv_error)?;
+        convert::check_range(&request).map_err(kv_error_status)?;
+        let query = convert::range(request).map_err(kv_error_status)?;
         if !query.is_in_default_order() {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
@@ -182,11 +187,16 @@ impl Etcd {
         }
         let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_MAX);
         // With a sort target but no sort order, etcd sorts after applying the limit. That requires a single chunk.
-        let keys = if query.sort_target == SortTarget::Key { CHUNK_KEYS_FIRST } else { i64::MAX };
-        let first = self.read_chunk(&query, query.limit, keys, level, &caller).await?;
-        let streamer =
-            RangeStreamer { etcd: self.clone(), asker: caller.asker, remaining_limit: query.limit, chunk_keys: CHUNK_KEYS_FIRST, query };
-        tokio::spawn(streamer.send(first, chunks));
+        let keys_max = if query.sort_target == SortTarget::Key { FIRST_CHUNK_KEYS } else { i64::MAX };
+        let first_chunk = self.read_chunk(&query, query.limit, keys_max, level, &context).await?;
+        let streamer = RangeStreamer {
+            etcd: self.clone(),
+            account: context.account,
+            remaining_limit: query.limit,
+            chunk_keys: FIRST_CHUNK_KEYS,
+            query,
+        };
+        tokio::spawn(streamer.send(first_chunk, chunks));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -194,18 +204,18 @@ impl Etcd {
         &self,
         query: &RangeQuery,
         remaining_limit: i64,
-        keys: i64,
+        keys_max: i64,
         level: Level,
-        caller: &Caller,
+        context: &RequestContext,
     ) -> Result<RangeAnswer, Status> {
-        let mut limit = if remaining_limit > 0 { remaining_limit.min(keys) } else { keys };
+        let mut limit = if remaining_limit > 0 { remaining_limit.min(keys_max) } else { keys_max };
         let answer = loop {
             let can_shrink = limit > 1 && query.sort_target == SortTarget::Key;
             let query = Query::Range(RangeQuery { limit: if query.count_only { 0 } else { limit }, ..query.clone() });
             if !can_shrink {
-                break self.query(query, level, caller).await?;
+                break self.query(query, level, context).await?;
             }
-            match self.query_within(query, CHUNK_BYTES_MAX, level, caller).await? {
+            match self.query_within(query, CHUNK_BYTES_MAX, level, context).await? {
                 Ok(answer) => break answer,
                 Err(_) => limit = (limit / 8).max(1),
             }
@@ -221,7 +231,7 @@ impl Etcd {
 struct RangeStreamer {
     etcd: Etcd,
     /// The store checks the permission for each chunk.
-    asker: Account,
+    account: Account,
     query: RangeQuery,
     /// The remainder of the client's limit, or 0 for no limit.
     remaining_limit: i64,
@@ -230,19 +240,19 @@ struct RangeStreamer {
 }
 
 impl RangeStreamer {
-    async fn send(mut self, first: RangeAnswer, chunks: mpsc::Sender<Result<pb::RangeStreamResponse, Status>>) {
-        let count = first.count;
-        let header = self.etcd.header(first.revision);
+    async fn send(mut self, first_chunk: RangeAnswer, chunks: mpsc::Sender<Result<pb::RangeStreamResponse, Status>>) {
+        let count = first_chunk.count;
+        let header = self.etcd.header(first_chunk.revision);
         if self.query.revision == Revision::CURRENT {
-            self.query.revision = first.revision;
+            self.query.revision = first_chunk.revision;
         }
-        let mut answer = first;
+        let mut answer = first_chunk;
         loop {
-            let sent = answer.kvs.len() as i64;
-            let exhausted = self.remaining_limit > 0 && self.remaining_limit <= sent;
-            let is_last = !answer.more || exhausted;
+            let sent_count = answer.kvs.len() as i64;
+            let is_limit_reached = self.remaining_limit > 0 && self.remaining_limit <= sent_count;
+            let is_last = !answer.more || is_limit_reached;
             self.chunk_keys = self.next_chunk_keys(&answer);
-            self.remaining_limit -= if self.remaining_limit > 0 { sent } else { 0 };
+            self.remaining_limit -= if self.remaining_limit > 0 { sent_count } else { 0 };
             if let Some(kv) = answer.kvs.last() {
                 self.query.key = [&kv.key[..], &[0]].concat().into();
             }
@@ -256,10 +266,10 @@ impl RangeStreamer {
             if chunks.send(Ok(pb::RangeStreamResponse { range_response: Some(chunk) })).await.is_err() || is_last {
                 return;
             }
-            let deadline = std::time::Instant::now() + self.etcd.limits.request_time_max;
-            let caller = Caller { deadline, asker: self.asker.clone() };
+            let deadline = std::time::Instant::now() + self.etcd.limits.request_timeout;
+            let context = RequestContext { deadline, account: self.account.clone() };
             // An eventual read suffices: the first chunk waited for the read barrier, and a revision is the same on every member.
-            match self.etcd.read_chunk(&self.query, self.remaining_limit, self.chunk_keys, Level::Eventual, &caller).await {
+            match self.etcd.read_chunk(&self.query, self.remaining_limit, self.chunk_keys, Level::Eventual, &context).await {
                 Ok(next) => answer = next,
                 Err(status) => {
                     let _ = chunks.send(Err(status)).await;
@@ -270,9 +280,9 @@ impl RangeStreamer {
     }
 
     /// Estimates from the previous chunk how many keys fill the next one.
-    fn next_chunk_keys(&self, previous: &RangeAnswer) -> i64 {
-        let bytes: usize = previous.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum();
-        let bytes_per_key = (bytes / previous.kvs.len().max(1)).max(1);
+    fn next_chunk_keys(&self, previous_chunk: &RangeAnswer) -> i64 {
+        let bytes: usize = previous_chunk.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum();
+        let bytes_per_key = (bytes / previous_chunk.kvs.len().max(1)).max(1);
         ((self.etcd.limits.range_chunk_bytes / bytes_per_key).max(1) as i64).min(self.chunk_keys * 8)
     }
 }
@@ -283,12 +293,12 @@ fn split_request<Q>(request: Request<Q>) -> (Request<()>, Q) {
     (Request::from_parts(metadata, extensions, ()), message)
 }
 
-fn read_level(serializable: bool) -> Level {
-    if serializable { Level::Eventual } else { Level::Strong }
+fn read_level(is_serializable: bool) -> Level {
+    if is_serializable { Level::Eventual } else { Level::Strong }
 }
 
 /// Whether every operation of a transaction is a serializable range.
-fn all_serializable(txn: &pb::TxnRequest) -> bool {
+fn is_all_serializable(txn: &pb::TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
         Some(pb::request_op::Request::RequestRange(range)) => range.serializable,
         _ => false,

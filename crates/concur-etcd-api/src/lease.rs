@@ -13,7 +13,7 @@ use concur_proto::etcdserverpb::lease_server::Lease;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Caller, Etcd, check_client_version, errors, requires_leader, unexpected_reply};
+use super::{Etcd, RequestContext, check_client_version, errors, requires_leader, unexpected_reply};
 use crate::metrics::{Call, CountedStream};
 use concur_kv_service::auth::Credentials;
 use concur_node::handle::Level;
@@ -29,67 +29,71 @@ impl Lease for Etcd {
     type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        self.metrics.count(Call::LeaseGrant, self.do_grant(request)).await
+        self.metrics.record_call(Call::LeaseGrant, self.handle_grant(request)).await
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        self.metrics.count(Call::LeaseRevoke, self.do_revoke(request)).await
+        self.metrics.record_call(Call::LeaseRevoke, self.handle_revoke(request)).await
     }
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.metrics.count_stream(Call::LeaseKeepAlive, self.do_keep_alive(request)).await
+        self.metrics.record_stream(Call::LeaseKeepAlive, self.handle_keep_alive(request)).await
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        self.metrics.count(Call::LeaseTimeToLive, self.do_time_to_live(request)).await
+        self.metrics.record_call(Call::LeaseTimeToLive, self.handle_time_to_live(request)).await
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        self.metrics.count(Call::LeaseLeases, self.do_leases(request)).await
+        self.metrics.record_call(Call::LeaseLeases, self.handle_leases(request)).await
     }
 }
 
 impl Etcd {
-    async fn do_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let caller = self.caller(Call::LeaseGrant, &request).await?;
-        self.grant(request.into_inner(), &caller).await.map(Response::new)
+    async fn handle_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let context = self.authorize_request(Call::LeaseGrant, &request).await?;
+        self.grant_lease(request.into_inner(), &context).await.map(Response::new)
     }
 
-    pub(super) async fn grant(&self, request: pb::LeaseGrantRequest, caller: &Caller) -> Result<pb::LeaseGrantResponse, Status> {
-        let ttl_s = request.ttl.max(self.limits.lease_ttl_s_min);
-        let mut attempts = 0;
+    pub(super) async fn grant_lease(
+        &self,
+        request: pb::LeaseGrantRequest,
+        context: &RequestContext,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        let ttl_s = request.ttl.max(self.limits.lease_ttl_min_s);
+        let mut attempt_count = 0;
         loop {
             let id = LeaseId(if request.id == 0 { random_id() } else { request.id });
-            attempts += 1;
-            match self.execute(Command::LeaseGrant { id, ttl_s }, caller).await {
+            attempt_count += 1;
+            match self.execute(Command::LeaseGrant { id, ttl_s }, context).await {
                 Ok(Reply::LeaseGranted { revision, id, ttl_s }) => {
                     let header = self.header(revision);
                     return Ok(pb::LeaseGrantResponse { header, id: id.0, ttl: ttl_s, error: String::new() });
                 }
                 Ok(_) => return Err(unexpected_reply()),
-                Err(status) if request.id == 0 && attempts < ID_ATTEMPTS_MAX && is_error(&status, KvError::LeaseExists) => {}
+                Err(status) if request.id == 0 && attempt_count < ID_ATTEMPTS_MAX && is_error(&status, KvError::LeaseExists) => {}
                 Err(status) => return Err(status),
             }
         }
     }
 
-    async fn do_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let caller = self.caller(Call::LeaseRevoke, &request).await?;
+    async fn handle_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let context = self.authorize_request(Call::LeaseRevoke, &request).await?;
         let id = LeaseId(request.into_inner().id);
-        match self.execute(Command::LeaseRevoke { id }, &caller).await? {
+        match self.execute(Command::LeaseRevoke { id }, &context).await? {
             Reply::Done { revision } => Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(revision) })),
             _ => Err(unexpected_reply()),
         }
     }
 
     /// Batches renewals: all pending requests go into one command, and those that arrive meanwhile into the next. The stream needs no task.
-    async fn do_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+    async fn handle_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
         check_client_version(request.metadata())?;
         let leader_lost = requires_leader(request.metadata()).then(|| {
             let state = self.store.serving_state().clone();
@@ -102,39 +106,39 @@ impl Etcd {
             credentials,
             leader_lost,
             requests,
-            ended: None,
-            renewing: None,
+            end_status: None,
+            pending_renewal: None,
             responses: VecDeque::new(),
         }))
     }
 
-    async fn renew(self, ids: Vec<LeaseId>, credentials: Arc<Credentials>) -> RenewOutcome {
-        let mut renewed = self.renew_batch(&ids, &credentials).await;
-        if renewed.1.as_ref().is_some_and(|error| ids.len() > 1 && is_error(error, KvError::PermissionDenied)) {
+    async fn renew_leases(self, ids: Vec<LeaseId>, credentials: Arc<Credentials>) -> RenewOutcome {
+        let mut outcome = self.renew_batch(&ids, &credentials).await;
+        if outcome.1.as_ref().is_some_and(|error| ids.len() > 1 && is_error(error, KvError::PermissionDenied)) {
             // Renew one by one, so that the leases before the denied one still succeed.
-            renewed = (VecDeque::new(), None);
+            outcome = (VecDeque::new(), None);
             for id in &ids {
                 let (response, error) = self.renew_batch(std::slice::from_ref(id), &credentials).await;
-                renewed.0.extend(response);
-                renewed.1 = error;
-                if renewed.1.is_some() {
+                outcome.0.extend(response);
+                outcome.1 = error;
+                if outcome.1.is_some() {
                     break;
                 }
             }
         }
-        renewed
+        outcome
     }
 
     async fn renew_batch(&self, ids: &[LeaseId], credentials: &Credentials) -> RenewOutcome {
         match self.try_renew(ids, credentials).await {
-            Ok(answers) => (answers, None),
+            Ok(responses) => (responses, None),
             Err(status) => (VecDeque::new(), Some(status)),
         }
     }
 
     async fn try_renew(&self, ids: &[LeaseId], credentials: &Credentials) -> Result<RenewResponses, Status> {
-        let caller = self.reauthenticate(Call::LeaseKeepAlive, credentials).await?;
-        match self.execute(Command::LeaseRenew { ids: ids.to_vec() }, &caller).await? {
+        let context = self.reauthenticate(Call::LeaseKeepAlive, credentials).await?;
+        match self.execute(Command::LeaseRenew { ids: ids.to_vec() }, &context).await? {
             Reply::LeasesRenewed { revision, ttls_s } if ttls_s.len() == ids.len() => {
                 let header = self.header(revision);
                 let response = |(id, ttl): (&LeaseId, i64)| pb::LeaseKeepAliveResponse { header, id: id.0, ttl };
@@ -144,11 +148,14 @@ impl Etcd {
         }
     }
 
-    async fn do_time_to_live(&self, request: Request<pb::LeaseTimeToLiveRequest>) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = self.caller(Call::LeaseTimeToLive, &request).await?;
+    async fn handle_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let context = self.authorize_request(Call::LeaseTimeToLive, &request).await?;
         let request = request.into_inner();
         let query = Query::LeaseTimeToLive { id: LeaseId(request.id), keys: request.keys, now_ms: now_ms() };
-        match self.query(query, Level::Strong, &caller).await? {
+        match self.query(query, Level::Strong, &context).await? {
             Answer::Lease(lease) => Ok(Response::new(pb::LeaseTimeToLiveResponse {
                 header: self.header(lease.revision),
                 id: request.id,
@@ -160,9 +167,9 @@ impl Etcd {
         }
     }
 
-    async fn do_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let caller = self.caller(Call::LeaseLeases, &request).await?;
-        match self.query(Query::Leases, Level::Strong, &caller).await? {
+    async fn handle_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        let context = self.authorize_request(Call::LeaseLeases, &request).await?;
+        match self.query(Query::Leases, Level::Strong, &context).await? {
             Answer::Leases { revision, ids } => Ok(Response::new(pb::LeaseLeasesResponse {
                 header: self.header(revision),
                 leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect(),
@@ -185,8 +192,8 @@ pub struct KeepAliveStream {
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     requests: Streaming<pb::LeaseKeepAliveRequest>,
     /// Set when the request stream has ended, with its error if there was one.
-    ended: Option<Option<Status>>,
-    renewing: Option<Pin<Box<dyn Future<Output = RenewOutcome> + Send>>>,
+    end_status: Option<Option<Status>>,
+    pending_renewal: Option<Pin<Box<dyn Future<Output = RenewOutcome> + Send>>>,
     responses: RenewResponses,
 }
 
@@ -198,25 +205,25 @@ impl Stream for KeepAliveStream {
             if let Some(response) = self.responses.pop_front() {
                 return Poll::Ready(Some(Ok(response)));
             }
-            if self.leader_lost.as_mut().is_some_and(|orphaned| orphaned.as_mut().poll(cx).is_ready()) {
-                (self.leader_lost, self.renewing, self.ended) = (None, None, Some(Some(errors::NO_LEADER.into())));
+            if self.leader_lost.as_mut().is_some_and(|leader_lost| leader_lost.as_mut().poll(cx).is_ready()) {
+                (self.leader_lost, self.pending_renewal, self.end_status) = (None, None, Some(Some(errors::NO_LEADER.into())));
             }
-            if let Some(renewing) = &mut self.renewing {
-                let renewed = std::task::ready!(renewing.as_mut().poll(cx));
-                self.renewing = None;
-                let (answers, error) = renewed;
-                self.responses = answers;
+            if let Some(renewal) = &mut self.pending_renewal {
+                let outcome = std::task::ready!(renewal.as_mut().poll(cx));
+                self.pending_renewal = None;
+                let (responses, error) = outcome;
+                self.responses = responses;
                 if error.is_some() {
-                    self.ended = Some(error);
+                    self.end_status = Some(error);
                 }
                 continue;
             }
             let ids = self.drain_requests(cx);
             if !ids.is_empty() {
-                self.renewing = Some(Box::pin(self.etcd.clone().renew(ids, self.credentials.clone())));
+                self.pending_renewal = Some(Box::pin(self.etcd.clone().renew_leases(ids, self.credentials.clone())));
                 continue;
             }
-            return match &mut self.ended {
+            return match &mut self.end_status {
                 None => Poll::Pending,
                 Some(end_error) => Poll::Ready(end_error.take().map(Err)),
             };
@@ -228,11 +235,11 @@ impl KeepAliveStream {
     /// Takes the lease ids of all pending requests.
     fn drain_requests(&mut self, cx: &mut Context<'_>) -> Vec<LeaseId> {
         let mut ids = Vec::new();
-        while ids.len() < RENEWALS_MAX && self.ended.is_none() {
+        while ids.len() < RENEWALS_MAX && self.end_status.is_none() {
             match Pin::new(&mut self.requests).poll_next(cx) {
-                Poll::Ready(Some(Ok(asked))) => ids.push(LeaseId(asked.id)),
-                Poll::Ready(Some(Err(status))) => self.ended = Some(Some(errors::translate_decode_error(status))),
-                Poll::Ready(None) => self.ended = Some(None),
+                Poll::Ready(Some(Ok(request))) => ids.push(LeaseId(request.id)),
+                Poll::Ready(Some(Err(status))) => self.end_status = Some(Some(errors::translate_decode_error(status))),
+                Poll::Ready(None) => self.end_status = Some(None),
                 Poll::Pending => break,
             }
         }
@@ -255,5 +262,5 @@ fn random_id() -> i64 {
 }
 
 fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since_epoch| since_epoch.as_millis() as u64)
 }

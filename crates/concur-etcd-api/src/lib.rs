@@ -8,8 +8,9 @@
 //!
 //! Reads are linearizable unless the request is marked serializable. A transaction without writes is served as a read.
 //!
-//! Every handler starts with `Etcd::caller`, which identifies the caller and checks the call's requirement (`access`). The store cannot be
-//! reached without a caller. The store checks key permissions when it applies the command or serves the read.
+//! Every handler starts with `Etcd::authorize_request`, which identifies the user and checks the call's requirement (`access`). The store
+//! cannot be reached without the `RequestContext` that it returns. The store checks key permissions when it applies the command or serves
+//! the read.
 //!
 //! A downgrade is validated as in etcd and then rejected, because there is no older version to downgrade to.
 
@@ -47,7 +48,7 @@ use concur_kv_service::{alarm_name, full_read_footprint};
 use concur_node::Identity;
 use concur_node::monitor::Monitor;
 pub(crate) use convert::key_value;
-pub(crate) use errors::{kv_error, oversized_status, refusal_status};
+pub(crate) use errors::{kv_error_status, oversized_status, rejection_status};
 pub(crate) use large_range::LargeRange;
 pub use split_txn::SPLIT_TXN_OPS_MAX;
 pub(crate) use watch::serve_watch;
@@ -55,7 +56,7 @@ pub(crate) use watch::serve_watch;
 use crate::metrics::Metrics;
 use bytes::Bytes;
 use concur_core::{Footprint, Wire};
-use concur_kv::{ANSWER_BYTES_MAX, Account, Answer, Command, Oversized, Query, Reply, Revision};
+use concur_kv::{Account, Answer, Command, Oversized, Query, RESPONSE_BYTES_MAX, Reply, Revision};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Authenticator;
 use concur_node::handle::Level;
@@ -75,11 +76,11 @@ pub struct EtcdLimits {
     /// How much a gRPC message may exceed `request_bytes_max`.
     pub request_overhead_bytes: usize,
     /// The request timeout, unless the client's deadline is shorter.
-    pub request_time_max: Duration,
+    pub request_timeout: Duration,
     /// The maximum number of operations in each list of a transaction.
     pub txn_ops_max: usize,
     /// The minimum lease TTL: one and a half election timeouts, rounded up.
-    pub lease_ttl_s_min: i64,
+    pub lease_ttl_min_s: i64,
     /// The target size of a chunk of a streamed range.
     pub range_chunk_bytes: usize,
 }
@@ -89,9 +90,9 @@ impl Default for EtcdLimits {
         Self {
             request_bytes_max: 3 << 19,
             request_overhead_bytes: 512 << 10,
-            request_time_max: Duration::from_secs(7),
+            request_timeout: Duration::from_secs(7),
             txn_ops_max: concur_kv::TXN_OPS_MAX,
-            lease_ttl_s_min: 2,
+            lease_ttl_min_s: 2,
             range_chunk_bytes: 512 << 10,
         }
     }
@@ -114,7 +115,7 @@ pub struct Etcd {
     pub(crate) authenticator: Arc<Authenticator>,
 }
 
-/// Each snapshot takes a thread, and keeps the engine from reusing its pages.
+/// The maximum number of concurrent snapshot streams. Each takes a thread, and keeps the engine from reusing its pages.
 const SNAPSHOTS_MAX: usize = 2;
 
 impl Etcd {
@@ -152,40 +153,40 @@ impl Etcd {
         self.limits.request_bytes_max + self.limits.request_overhead_bytes
     }
 
-    fn execute(&self, command: Command, caller: &Caller) -> impl Future<Output = Result<Reply, Status>> + Send {
+    fn execute(&self, command: Command, context: &RequestContext) -> impl Future<Output = Result<Reply, Status>> + Send {
         // Encode eagerly, so that the future of every call stays small.
-        let (bytes, changes_users) = (self.encode(&command, caller), matches!(command, Command::Auth(_)));
+        let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));
         async move {
             let bytes = bytes?;
-            let reply = self.store.execute(bytes, caller.deadline).await.map_err(refusal_status)?;
-            if changes_users {
-                Box::pin(self.refresh_auth_cache(caller)).await;
+            let reply = self.store.execute(bytes, context.deadline).await.map_err(rejection_status)?;
+            if is_auth_command {
+                Box::pin(self.refresh_auth_cache(context)).await;
             }
             match Reply::from_bytes(&reply) {
-                Ok(Reply::Refused(error)) => Err(kv_error(error)),
+                Ok(Reply::Refused(error)) => Err(kv_error_status(error)),
                 Ok(reply) => Ok(reply),
-                Err(_) => Err(Oversized::in_reply(&reply)
+                Err(_) => Err(Oversized::from_reply(&reply)
                     .map_or_else(|| Status::internal("concur: cannot decode the store's reply"), oversized_status)),
             }
         }
     }
 
-    fn encode(&self, command: &Command, caller: &Caller) -> Result<Bytes, Status> {
-        concur_kv::check(command, self.limits.txn_ops_max).map_err(kv_error)?;
-        let bytes = command.to_bytes_as(&caller.asker);
+    fn encode(&self, command: &Command, context: &RequestContext) -> Result<Bytes, Status> {
+        concur_kv::check(command, self.limits.txn_ops_max).map_err(kv_error_status)?;
+        let bytes = command.to_bytes_as(&context.account);
         if bytes.len() > self.limits.request_bytes_max { Err(errors::REQUEST_TOO_LARGE.into()) } else { Ok(bytes) }
     }
 
     /// Publishes an auth change to all frontends before its client gets the response. The driver publishes only at the end of its loop
     /// iteration, and another thread may receive that client's next request before then.
-    async fn refresh_auth_cache(&self, caller: &Caller) {
+    async fn refresh_auth_cache(&self, context: &RequestContext) {
         let state = self.store.serving_state().clone();
         // The change is already applied, even if the node rejects this read.
-        let _ = self.read(Level::Eventual, full_read_footprint(), caller, move |kv| state.auth().observe(kv.auth())).await;
+        let _ = self.read(Level::Eventual, full_read_footprint(), context, move |kv| state.auth().update_from(kv.auth())).await;
     }
 
-    async fn query(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
-        self.query_within(query, ANSWER_BYTES_MAX, level, caller).await?.map_err(oversized_status)
+    async fn query(&self, query: Query, level: Level, context: &RequestContext) -> Result<Answer, Status> {
+        self.query_within(query, RESPONSE_BYTES_MAX, level, context).await?.map_err(oversized_status)
     }
 
     async fn query_within(
@@ -193,21 +194,21 @@ impl Etcd {
         query: Query,
         bytes_max: usize,
         level: Level,
-        caller: &Caller,
+        context: &RequestContext,
     ) -> Result<Result<Answer, Oversized>, Status> {
-        let asker = caller.asker.clone();
-        match self.read(level, full_read_footprint(), caller, move |kv| kv.answer_within(&asker, &query, bytes_max)).await? {
-            Ok(Answer::Refused(error)) => Err(kv_error(error)),
+        let account = context.account.clone();
+        match self.read(level, full_read_footprint(), context, move |kv| kv.serve_query_with_limit(&account, &query, bytes_max)).await? {
+            Ok(Answer::Refused(error)) => Err(kv_error_status(error)),
             answer => Ok(answer),
         }
     }
 
-    async fn read<T, F>(&self, level: Level, footprint: Footprint, caller: &Caller, read_fn: F) -> Result<T, Status>
+    async fn read<T, F>(&self, level: Level, footprint: Footprint, context: &RequestContext, read_fn: F) -> Result<T, Status>
     where
         T: Send + 'static,
         F: FnOnce(&concur_kv::Kv) -> T + Send + 'static,
     {
-        self.store.read(level, footprint, caller.deadline, read_fn).await.map_err(refusal_status)
+        self.store.read(level, footprint, context.deadline, read_fn).await.map_err(rejection_status)
     }
 
     fn header(&self, revision: Revision) -> Option<ResponseHeader> {
@@ -227,15 +228,15 @@ impl Etcd {
             return Err(errors::NO_LEADER.into());
         }
         let client_timeout = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
-        let wait = client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_time_max);
-        Ok(Instant::now() + wait)
+        let timeout = client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_timeout);
+        Ok(Instant::now() + timeout)
     }
 }
 
 /// A request's user and deadline.
-struct Caller {
+struct RequestContext {
     deadline: Instant,
-    asker: Account,
+    account: Account,
 }
 
 /// The first header with this name. Requests have so few headers that a linear search is faster than hashing the name.
@@ -297,10 +298,10 @@ mod tests {
     #[test]
     fn store_errors_match_the_etcd_error_table() {
         for error in KvError::ALL {
-            let status = kv_error(error);
+            let status = kv_error_status(error);
             if status.message().starts_with("etcdserver: ") {
                 assert!(
-                    errors::ALL.iter().any(|known| known.code == status.code() && known.text == status.message()),
+                    errors::ALL.iter().any(|etcd_error| etcd_error.code == status.code() && etcd_error.text == status.message()),
                     "{status:?} is not in the table"
                 );
             }

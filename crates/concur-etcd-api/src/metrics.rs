@@ -111,14 +111,14 @@ struct HandledLabels {
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
-    started: Vec<Counter>,
-    succeeded: Vec<Counter>,
-    handled: Family<HandledLabels, Counter>,
+    started_counters: Vec<Counter>,
+    success_counters: Vec<Counter>,
+    handled_family: Family<HandledLabels, Counter>,
     /// The duration of each kind of unary call, created at its first use.
-    handling: Vec<OnceLock<Histogram>>,
-    handling_family: Family<StartedLabels, Histogram, fn() -> Histogram>,
-    scraped: ScrapedMetrics,
-    epochs: Mutex<EpochTotals>,
+    latency_histograms: Vec<OnceLock<Histogram>>,
+    latency_family: Family<StartedLabels, Histogram, fn() -> Histogram>,
+    scraped_metrics: ScrapedMetrics,
+    epoch_totals: Mutex<EpochTotals>,
     /// The id that `etcd_server_id` was registered with.
     member_id: u64,
     /// Bytes to and from clients.
@@ -136,23 +136,23 @@ struct ScrapedMetrics {
     is_leader: Gauge,
     is_learner: Gauge,
     leader_changes: Counter,
-    committed: Counter,
-    applied: Counter,
-    pending: Gauge,
-    failed: Counter,
-    quota: Gauge<u64, AtomicU64>,
-    storage: Gauge<u64, AtomicU64>,
-    storage_used: Gauge<u64, AtomicU64>,
+    committed_proposals: Counter,
+    applied_proposals: Counter,
+    pending_proposals: Gauge,
+    failed_proposals: Counter,
+    quota_bytes: Gauge<u64, AtomicU64>,
+    storage_bytes: Gauge<u64, AtomicU64>,
+    storage_used_bytes: Gauge<u64, AtomicU64>,
     keys: Gauge<u64, AtomicU64>,
     revision: Gauge,
-    compacted: Gauge,
+    compacted_revision: Gauge,
     leases: Gauge<u64, AtomicU64>,
     watch_streams: Gauge,
     watchers: Gauge,
     slow_watchers: Gauge,
     watch_events: Counter,
-    client_received: Counter,
-    client_sent: Counter,
+    client_received_bytes: Counter,
+    client_sent_bytes: Counter,
     ranges: Counter,
     puts: Counter,
     deletes: Counter,
@@ -162,20 +162,20 @@ struct ScrapedMetrics {
 impl Metrics {
     pub(crate) fn new(identity: Identity) -> Self {
         let mut registry = Registry::default();
-        let started = Family::<StartedLabels, Counter>::default();
-        let handled = Family::<HandledLabels, Counter>::default();
-        registry.register("grpc_server_started", "Total number of RPCs started on the server", started.clone());
-        registry.register("grpc_server_handled", "Total number of RPCs completed on the server, by status code", handled.clone());
-        let handling_family = Family::new_with_constructor(handling_seconds as fn() -> Histogram);
-        registry.register("grpc_server_handling_seconds", "Latency of unary RPCs in seconds", handling_family.clone());
+        let started_family = Family::<StartedLabels, Counter>::default();
+        let handled_family = Family::<HandledLabels, Counter>::default();
+        registry.register("grpc_server_started", "Total number of RPCs started on the server", started_family.clone());
+        registry.register("grpc_server_handled", "Total number of RPCs completed on the server, by status code", handled_family.clone());
+        let latency_family = Family::new_with_constructor(new_latency_histogram as fn() -> Histogram);
+        registry.register("grpc_server_handling_seconds", "Latency of unary RPCs in seconds", latency_family.clone());
         let metrics = Self {
-            started: CALLS.iter().map(|&call| started.get_or_create_owned(&started_labels(call))).collect(),
-            succeeded: CALLS.iter().map(|&call| handled.get_or_create_owned(&handled_labels(call, "OK"))).collect(),
-            handled,
-            handling: CALLS.iter().map(|_| OnceLock::new()).collect(),
-            handling_family,
-            scraped: ScrapedMetrics::default(),
-            epochs: Mutex::default(),
+            started_counters: CALLS.iter().map(|&call| started_family.get_or_create_owned(&started_labels(call))).collect(),
+            success_counters: CALLS.iter().map(|&call| handled_family.get_or_create_owned(&handled_labels(call, "OK"))).collect(),
+            handled_family,
+            latency_histograms: CALLS.iter().map(|_| OnceLock::new()).collect(),
+            latency_family,
+            scraped_metrics: ScrapedMetrics::default(),
+            epoch_totals: Mutex::default(),
 
             member_id: identity.member,
             traffic: Arc::default(),
@@ -195,33 +195,37 @@ impl Metrics {
     }
 
     fn register_scraped(&self, registry: &mut Registry, identity: Identity) {
-        let scraped = &self.scraped;
-        registry.register("etcd_server_has_leader", "Whether a leader is known", scraped.has_leader.clone());
-        registry.register("etcd_server_is_leader", "Whether this member is the leader", scraped.is_leader.clone());
-        registry.register("etcd_server_is_learner", "Whether this member is a learner", scraped.is_learner.clone());
-        registry.register("etcd_server_leader_changes_seen", "Total number of leader changes seen", scraped.leader_changes.clone());
-        registry.register("etcd_server_proposals_committed", "Total number of committed proposals", scraped.committed.clone());
-        registry.register("etcd_server_proposals_applied", "Total number of applied proposals", scraped.applied.clone());
-        registry.register("etcd_server_proposals_pending", "Number of pending proposals", scraped.pending.clone());
-        registry.register("etcd_server_proposals_failed", "Total number of failed proposals", scraped.failed.clone());
-        registry.register("etcd_server_quota_backend_bytes", "The store's quota in bytes", scraped.quota.clone());
-        registry.register("etcd_mvcc_db_total_size_in_bytes", "Size of the storage on disk in bytes", scraped.storage.clone());
-        registry.register("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the storage in use in bytes", scraped.storage_used.clone());
-        registry.register("etcd_debugging_mvcc_keys_total", "Number of keys in the store", scraped.keys.clone());
-        registry.register("etcd_debugging_mvcc_current_revision", "The current revision", scraped.revision.clone());
-        registry.register("etcd_debugging_mvcc_compact_revision", "The compacted revision", scraped.compacted.clone());
-        registry.register("etcd_network_client_grpc_received_bytes", "Bytes received from clients", scraped.client_received.clone());
-        registry.register("etcd_network_client_grpc_sent_bytes", "Bytes sent to clients", scraped.client_sent.clone());
+        let metrics = &self.scraped_metrics;
+        registry.register("etcd_server_has_leader", "Whether a leader is known", metrics.has_leader.clone());
+        registry.register("etcd_server_is_leader", "Whether this member is the leader", metrics.is_leader.clone());
+        registry.register("etcd_server_is_learner", "Whether this member is a learner", metrics.is_learner.clone());
+        registry.register("etcd_server_leader_changes_seen", "Total number of leader changes seen", metrics.leader_changes.clone());
+        registry.register("etcd_server_proposals_committed", "Total number of committed proposals", metrics.committed_proposals.clone());
+        registry.register("etcd_server_proposals_applied", "Total number of applied proposals", metrics.applied_proposals.clone());
+        registry.register("etcd_server_proposals_pending", "Number of pending proposals", metrics.pending_proposals.clone());
+        registry.register("etcd_server_proposals_failed", "Total number of failed proposals", metrics.failed_proposals.clone());
+        registry.register("etcd_server_quota_backend_bytes", "The store's quota in bytes", metrics.quota_bytes.clone());
+        registry.register("etcd_mvcc_db_total_size_in_bytes", "Size of the storage on disk in bytes", metrics.storage_bytes.clone());
+        registry.register(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Size of the storage in use in bytes",
+            metrics.storage_used_bytes.clone(),
+        );
+        registry.register("etcd_debugging_mvcc_keys_total", "Number of keys in the store", metrics.keys.clone());
+        registry.register("etcd_debugging_mvcc_current_revision", "The current revision", metrics.revision.clone());
+        registry.register("etcd_debugging_mvcc_compact_revision", "The compacted revision", metrics.compacted_revision.clone());
+        registry.register("etcd_network_client_grpc_received_bytes", "Bytes received from clients", metrics.client_received_bytes.clone());
+        registry.register("etcd_network_client_grpc_sent_bytes", "Bytes sent to clients", metrics.client_sent_bytes.clone());
         for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
-            registry.register(format!("{prefix}_range"), "Total number of range requests served by this member", scraped.ranges.clone());
-            registry.register(format!("{prefix}_put"), "Total number of put requests served by this member", scraped.puts.clone());
-            registry.register(format!("{prefix}_delete"), "Total number of delete requests served by this member", scraped.deletes.clone());
-            registry.register(format!("{prefix}_txn"), "Total number of transactions served by this member", scraped.txns.clone());
+            registry.register(format!("{prefix}_range"), "Total number of range requests served by this member", metrics.ranges.clone());
+            registry.register(format!("{prefix}_put"), "Total number of put requests served by this member", metrics.puts.clone());
+            registry.register(format!("{prefix}_delete"), "Total number of delete requests served by this member", metrics.deletes.clone());
+            registry.register(format!("{prefix}_txn"), "Total number of transactions served by this member", metrics.txns.clone());
         }
 
         let id = format!("{:x}", identity.member);
         registry.register("etcd_server_id", "The member's id", info_gauge(vec![("server_id", id)]));
-        let cluster = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor).to_owned();
+        let cluster = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(major_minor, _)| major_minor).to_owned();
         registry.register(
             "etcd_cluster_version",
             "The major and minor version of the etcd API",
@@ -235,16 +239,28 @@ impl Metrics {
     }
 
     fn register_counters(&self, registry: &mut Registry) {
-        registry.register("etcd_debugging_mvcc_watch_stream_total", "Number of open watch streams", self.scraped.watch_streams.clone());
-        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.scraped.watchers.clone());
-        registry.register("etcd_debugging_mvcc_slow_watcher_total", "Number of lagging watchers", self.scraped.slow_watchers.clone());
+        registry.register(
+            "etcd_debugging_mvcc_watch_stream_total",
+            "Number of open watch streams",
+            self.scraped_metrics.watch_streams.clone(),
+        );
+        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.scraped_metrics.watchers.clone());
+        registry.register(
+            "etcd_debugging_mvcc_slow_watcher_total",
+            "Number of lagging watchers",
+            self.scraped_metrics.slow_watchers.clone(),
+        );
         registry.register("etcd_server_health_success", "Total number of successful health checks", self.health_successes.clone());
         registry.register("etcd_server_health_failures", "Total number of failed health checks", self.health_failures.clone());
-        registry.register("etcd_debugging_mvcc_events", "Total number of events sent to watch streams", self.scraped.watch_events.clone());
+        registry.register(
+            "etcd_debugging_mvcc_events",
+            "Total number of events sent to watch streams",
+            self.scraped_metrics.watch_events.clone(),
+        );
     }
 
     /// Records the start, status and duration of a unary call.
-    pub async fn count<T, F>(&self, call: Call, response: F) -> Result<T, Status>
+    pub async fn record_call<T, F>(&self, call: Call, response: F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -256,25 +272,25 @@ impl Metrics {
 
     /// Records the start of a unary call.
     pub(crate) fn record_start(&self, call: Call) -> Instant {
-        self.started[call as usize].inc();
+        self.started_counters[call as usize].inc();
         Instant::now()
     }
 
     /// Records the status and duration of a unary call.
     pub(crate) fn record_response<T>(&self, call: Call, start: Instant, response: &Result<T, Status>) {
-        let handling =
-            self.handling[call as usize].get_or_init(|| self.handling_family.get_or_create_owned(&started_labels(CALLS[call as usize])));
-        handling.observe(start.elapsed().as_secs_f64());
+        let histogram = self.latency_histograms[call as usize]
+            .get_or_init(|| self.latency_family.get_or_create_owned(&started_labels(CALLS[call as usize])));
+        histogram.observe(start.elapsed().as_secs_f64());
         self.record_end(call, response.as_ref().err().map_or(Code::Ok, Status::code));
     }
 
     /// Records the start of a streaming call, and its status when the stream ends.
-    pub async fn count_stream<S, F>(self: &Arc<Self>, call: Call, answer: F) -> Result<Response<CountedStream<S>>, Status>
+    pub async fn record_stream<S, F>(self: &Arc<Self>, call: Call, response_future: F) -> Result<Response<CountedStream<S>>, Status>
     where
         F: Future<Output = Result<Response<S>, Status>>,
     {
-        self.started[call as usize].inc();
-        match answer.await {
+        self.started_counters[call as usize].inc();
+        match response_future.await {
             Ok(response) => Ok(response.map(|stream| CountedStream::new(stream, self.clone(), call))),
             Err(status) => {
                 self.record_end(call, status.code());
@@ -286,63 +302,67 @@ impl Metrics {
     /// Records the end of a call.
     pub fn record_end(&self, call: Call, code: Code) {
         if code == Code::Ok {
-            self.succeeded[call as usize].inc();
+            self.success_counters[call as usize].inc();
         } else {
-            self.handled.get_or_create(&handled_labels(CALLS[call as usize], code_name(code))).inc();
+            self.handled_family.get_or_create(&handled_labels(CALLS[call as usize], code_name(code))).inc();
         }
     }
 
     /// Renders the metrics as OpenMetrics text, without the end marker.
-    pub(crate) fn render(&self, handle: &StoreHandle, identity: Identity, node: &NodeStatus, store: &StoreStatus) -> String {
-        let scraped = &self.scraped;
-        scraped.has_leader.set(i64::from(node.leader != 0));
-        scraped.is_leader.set(i64::from(node.leader == identity.member && node.leader != 0));
-        scraped.is_learner.set(i64::from(node.observer));
-        advance_counter(&scraped.leader_changes, handle.serving_state().leader_changes());
-        let (decided, executed) =
-            self.epochs.lock().unwrap_or_else(PoisonError::into_inner).totals(node.epoch.0, node.decided, node.executed);
-        advance_counter(&scraped.committed, decided);
-        advance_counter(&scraped.applied, executed);
-        scraped.pending.set(node.pending as i64);
-        advance_counter(&scraped.failed, node.failed);
-        scraped.quota.set(store.quota_bytes);
-        scraped.storage.set(node.storage_bytes);
-        scraped.storage_used.set(node.storage_used_bytes);
-        scraped.keys.set(store.keys);
-        scraped.revision.set(store.revision.0);
-        scraped.compacted.set(store.compacted.0);
-        scraped.leases.set(store.leases);
-        scraped.watch_streams.set(handle.watch_stats().streams.get());
-        scraped.watchers.set(handle.watch_stats().watchers.get());
-        scraped.slow_watchers.set(handle.watch_stats().lagging.get());
-        advance_counter(&scraped.watch_events, handle.watch_stats().events_sent.load(Ordering::Relaxed));
-        advance_counter(&scraped.client_received, self.traffic.received());
-        advance_counter(&scraped.client_sent, self.traffic.sent());
+    pub(crate) fn render(&self, handle: &StoreHandle, identity: Identity, node_status: &NodeStatus, store_status: &StoreStatus) -> String {
+        let metrics = &self.scraped_metrics;
+        metrics.has_leader.set(i64::from(node_status.leader != 0));
+        metrics.is_leader.set(i64::from(node_status.leader == identity.member && node_status.leader != 0));
+        metrics.is_learner.set(i64::from(node_status.is_observer));
+        advance_counter(&metrics.leader_changes, handle.serving_state().leader_change_count());
+        let (committed_count, applied_count) = self.epoch_totals.lock().unwrap_or_else(PoisonError::into_inner).record_sample(
+            node_status.epoch.0,
+            node_status.committed_count,
+            node_status.applied_count,
+        );
+        advance_counter(&metrics.committed_proposals, committed_count);
+        advance_counter(&metrics.applied_proposals, applied_count);
+        metrics.pending_proposals.set(node_status.pending_count as i64);
+        advance_counter(&metrics.failed_proposals, node_status.failed_count);
+        metrics.quota_bytes.set(store_status.quota_bytes);
+        metrics.storage_bytes.set(node_status.storage_bytes);
+        metrics.storage_used_bytes.set(node_status.storage_used_bytes);
+        metrics.keys.set(store_status.keys);
+        metrics.revision.set(store_status.revision.0);
+        metrics.compacted_revision.set(store_status.compacted.0);
+        metrics.leases.set(store_status.leases);
+        metrics.watch_streams.set(handle.watch_stats().streams.get());
+        metrics.watchers.set(handle.watch_stats().watchers.get());
+        metrics.slow_watchers.set(handle.watch_stats().lagging_watchers.get());
+        advance_counter(&metrics.watch_events, handle.watch_stats().events_sent.load(Ordering::Relaxed));
+        advance_counter(&metrics.client_received_bytes, self.traffic.received_bytes());
+        advance_counter(&metrics.client_sent_bytes, self.traffic.sent_bytes());
         let operations =
-            [(&scraped.ranges, Call::Range), (&scraped.puts, Call::Put), (&scraped.deletes, Call::DeleteRange), (&scraped.txns, Call::Txn)];
+            [(&metrics.ranges, Call::Range), (&metrics.puts, Call::Put), (&metrics.deletes, Call::DeleteRange), (&metrics.txns, Call::Txn)];
         for (counter, call) in operations {
-            advance_counter(counter, self.succeeded[call as usize].get());
+            advance_counter(counter, self.success_counters[call as usize].get());
         }
 
-        let mut page = String::with_capacity(16 << 10);
-        if text::encode_registry(&mut page, &self.registry).is_err() {
-            page.clear();
+        let mut exposition = String::with_capacity(16 << 10);
+        if text::encode_registry(&mut exposition, &self.registry).is_err() {
+            exposition.clear();
         }
         if identity.member != self.member_id {
-            page = page.replace(&format!("server_id=\"{:x}\"", self.member_id), &format!("server_id=\"{:x}\"", identity.member));
+            exposition =
+                exposition.replace(&format!("server_id=\"{:x}\"", self.member_id), &format!("server_id=\"{:x}\"", identity.member));
         }
-        page
+        exposition
     }
 }
 
 /// Creates a latency histogram with the default Prometheus buckets.
-fn handling_seconds() -> Histogram {
+fn new_latency_histogram() -> Histogram {
     Histogram::new([0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
 }
 
 /// Advances a counter to a total that is maintained elsewhere and never decreases while the process runs.
-fn advance_counter(counter: &Counter, to: u64) {
-    counter.inner().fetch_max(to, Ordering::Relaxed);
+fn advance_counter(counter: &Counter, total: u64) {
+    counter.inner().fetch_max(total, Ordering::Relaxed);
 }
 
 /// Creates a gauge with the constant value 1, whose labels carry the information.

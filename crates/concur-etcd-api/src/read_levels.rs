@@ -8,8 +8,8 @@
 //! Only the KV service uses these headers, and transactions use only the token. The member waits until its state satisfies the level,
 //! reads, and then reports its applied position. A token may therefore cover slightly more than the response, but never less.
 
-use super::errors::token_refusal_status;
-use super::{Caller, Etcd, find_header, refusal_status};
+use super::errors::token_rejection_status;
+use super::{Etcd, RequestContext, find_header, rejection_status};
 use concur_core::{Freshness, ReadToken};
 use concur_node::handle::TokenRequest;
 use http::HeaderValue;
@@ -53,11 +53,16 @@ fn parse_header<T: std::str::FromStr>(value: &HeaderValue, error_message: &str) 
 
 impl Etcd {
     /// Waits until this member has applied enough for a read at this level. A strong read waits in the read itself.
-    pub(super) async fn wait_for_level(&self, read_metadata: &ReadMetadata, level: Freshness, caller: &Caller) -> Result<(), Status> {
+    pub(super) async fn wait_for_level(
+        &self,
+        read_metadata: &ReadMetadata,
+        level: Freshness,
+        context: &RequestContext,
+    ) -> Result<(), Status> {
         if level == Freshness::Strong || (level.uses_token() && read_metadata.token.is_empty()) {
             return Ok(());
         }
-        self.token_request(read_metadata.token.clone(), TokenRequest::Wait { level }, caller).await.map(|_| ())
+        self.token_request(read_metadata.token.clone(), TokenRequest::Wait { level }, context).await.map(|_| ())
     }
 
     /// Adds the served level to the response, and a token that covers all of the client's reads and writes so far.
@@ -66,10 +71,10 @@ impl Etcd {
         read_metadata: ReadMetadata,
         level: Freshness,
         is_write: bool,
-        caller: &Caller,
+        context: &RequestContext,
         mut response: Response<T>,
     ) -> Result<Response<T>, Status> {
-        let token = self.token_request(read_metadata.token, TokenRequest::Refresh { is_write }, caller).await?;
+        let token = self.token_request(read_metadata.token, TokenRequest::Refresh { is_write }, context).await?;
         for (name, text) in [(LEVEL_HEADER, level.to_string()), (TOKEN_HEADER, token.to_string())] {
             if let Ok(value) = text.parse() {
                 response.metadata_mut().insert(name, value);
@@ -78,12 +83,12 @@ impl Etcd {
         Ok(response)
     }
 
-    async fn token_request(&self, token: ReadToken, operation: TokenRequest, caller: &Caller) -> Result<ReadToken, Status> {
-        let timeout = caller.deadline.saturating_duration_since(Instant::now());
+    async fn token_request(&self, token: ReadToken, operation: TokenRequest, context: &RequestContext) -> Result<ReadToken, Status> {
+        let timeout = context.deadline.saturating_duration_since(Instant::now());
         // Boxed, so that calls without a token have small futures.
         let response = Box::pin(self.store.with_token(token, operation, timeout)).await;
         response
             .map(|(_, token)| token)
-            .map_err(|reason| token_refusal_status(reason, |reason| refusal_status(self.store.to_store_error(reason))))
+            .map_err(|reason| token_rejection_status(reason, |reason| rejection_status(self.store.to_store_error(reason))))
     }
 }

@@ -4,7 +4,7 @@
 //! snapshot contains every write acknowledged before the request. Without a quorum it contains everything that this member has applied, as
 //! in etcd.
 
-use super::{ETCD_VERSION, Etcd, full_read_footprint, kv_error, refusal_status};
+use super::{ETCD_VERSION, Etcd, full_read_footprint, kv_error_status, rejection_status};
 use crate::storage_format::{ExportError, ExportMetadata, Exporter};
 use concur_bolt::BoltError;
 use concur_http::chunked_response::{self, ProducerError};
@@ -19,46 +19,46 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 /// How long the node waits for a read index.
-const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Stream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
 impl Etcd {
-    pub(super) async fn do_snapshot(&self) -> Result<Response<Stream>, Status> {
-        let busy = || {
+    pub(super) async fn handle_snapshot(&self) -> Result<Response<Stream>, Status> {
+        let busy_status = || {
             Status::resource_exhausted(
                 "concur: this member is sending other snapshots; retry when they have finished, or use another member",
             )
         };
-        let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy())?;
-        let deadline = Instant::now() + CATCH_UP_MAX;
+        let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let ordering =
-            self.store.read(Level::Eventual, full_read_footprint(), deadline, |kv| kv.config().ordering).await.map_err(refusal_status)?;
+            self.store.read(Level::Eventual, full_read_footprint(), deadline, |kv| kv.config().ordering).await.map_err(rejection_status)?;
         if ordering == Ordering::PerKey {
-            return Err(kv_error(KvError::OrderedPerKey));
+            return Err(kv_error_status(KvError::OrderedPerKey));
         }
-        let source = self.store.snapshot_source(deadline).await.map_err(refusal_status)?;
-        let status = self.store.status().await.map_err(refusal_status)?;
-        let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis());
-        let origin = ExportMetadata {
-            index: status.applied_index(),
+        let source = self.store.snapshot_source(deadline).await.map_err(rejection_status)?;
+        let status = self.store.status().await.map_err(rejection_status)?;
+        let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since_epoch| since_epoch.as_millis());
+        let metadata = ExportMetadata {
+            applied_index: status.applied_index(),
             members: status.members,
             term: status.term,
             now_ms: u64::try_from(now_ms).unwrap_or(u64::MAX),
         };
         let remaining_counter = Arc::new(AtomicU64::new(0));
-        let remaining = remaining_counter.clone();
+        let producer_counter = remaining_counter.clone();
         let to_response = move |blob: bytes::Bytes| {
-            let before = remaining_counter.load(Atomically::Relaxed);
-            let remaining_bytes = before.saturating_sub(blob.len() as u64);
+            let remaining_before = remaining_counter.load(Atomically::Relaxed);
+            let remaining_bytes = remaining_before.saturating_sub(blob.len() as u64);
             remaining_counter.store(remaining_bytes, Atomically::Relaxed);
             pb::SnapshotResponse { header: None, remaining_bytes, blob, version: ETCD_VERSION.into() }
         };
         Ok(Response::new(chunked_response::stream(permit, to_response, move |out| {
             let view = source.view().map_err(|error| ProducerError::Internal(error.to_string()))?;
-            let export = Exporter::measure(view, origin).map_err(export_failure)?;
-            remaining.store(export.bytes(), Atomically::Relaxed);
-            let hash = export.write(&mut *out).map_err(export_failure)?;
+            let exporter = Exporter::measure(view, metadata).map_err(export_failure)?;
+            producer_counter.store(exporter.size_bytes(), Atomically::Relaxed);
+            let hash = exporter.write(&mut *out).map_err(export_failure)?;
             // The hash goes in a separate chunk.
             out.flush()?;
             out.write_all(&hash)?;

@@ -17,8 +17,8 @@ pub const SPLIT_TXN_OPS_MAX: usize = NESTED_TXNS_MAX * (TXN_OPS_MAX - NESTED_TXN
 /// Which lists of a transaction were split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct SplitLists {
-    success: bool,
-    failure: bool,
+    is_success_split: bool,
+    is_failure_split: bool,
 }
 
 /// Returns an equivalent transaction within the store's limits.
@@ -29,33 +29,36 @@ pub(super) fn split(txn: Txn) -> Result<(Txn, SplitLists), KvError> {
     // A flat list must not write a key twice, but nested transactions might, so check before splitting.
     concur_kv::check_txn(&txn, usize::MAX)?;
     // As in etcd, the limit for nested lists is reduced by the length of the longest outer list.
-    let parts = txn.compare.len().max(NESTED_TXNS_MAX);
-    let ops_per_part = TXN_OPS_MAX.checked_sub(parts).filter(|ops_per_part| *ops_per_part > 0).ok_or(KvError::TooManyOps)?;
-    let is_long = |ops: &[Op]| ops.len() > parts;
-    let split_lists = SplitLists { success: is_long(&txn.success), failure: is_long(&txn.failure) };
-    let within = |ops: Vec<Op>, long: bool| {
-        if !long {
+    let nested_txns_max = txn.compare.len().max(NESTED_TXNS_MAX);
+    let ops_per_txn = TXN_OPS_MAX.checked_sub(nested_txns_max).filter(|ops_per_txn| *ops_per_txn > 0).ok_or(KvError::TooManyOps)?;
+    let is_long = |ops: &[Op]| ops.len() > nested_txns_max;
+    let split_lists = SplitLists { is_success_split: is_long(&txn.success), is_failure_split: is_long(&txn.failure) };
+    let split_ops = |ops: Vec<Op>, is_split: bool| {
+        if !is_split {
             return ops;
         }
-        let part = |ops: &[Op]| Op::Txn(Txn { success: ops.to_vec(), ..Txn::default() });
-        ops.chunks(ops_per_part).map(part).collect()
+        let to_nested_txn = |ops: &[Op]| Op::Txn(Txn { success: ops.to_vec(), ..Txn::default() });
+        ops.chunks(ops_per_txn).map(to_nested_txn).collect()
     };
-    let txn =
-        Txn { compare: txn.compare, success: within(txn.success, split_lists.success), failure: within(txn.failure, split_lists.failure) };
+    let txn = Txn {
+        compare: txn.compare,
+        success: split_ops(txn.success, split_lists.is_success_split),
+        failure: split_ops(txn.failure, split_lists.is_failure_split),
+    };
     concur_kv::check_txn(&txn, TXN_OPS_MAX)?;
     Ok((txn, split_lists))
 }
 
 /// Flattens the reply to match the original transaction.
-pub(super) fn join(reply: TxnReply, split_lists: SplitLists) -> TxnReply {
-    if !(if reply.succeeded { split_lists.success } else { split_lists.failure }) {
+pub(super) fn flatten_reply(reply: TxnReply, split_lists: SplitLists) -> TxnReply {
+    if !(if reply.succeeded { split_lists.is_success_split } else { split_lists.is_failure_split }) {
         return reply;
     }
-    let within = |reply| match reply {
+    let nested_replies = |reply| match reply {
         OpReply::Txn(inner) => inner.replies,
         other => vec![other],
     };
-    TxnReply { replies: reply.replies.into_iter().flat_map(within).collect(), ..reply }
+    TxnReply { replies: reply.replies.into_iter().flat_map(nested_replies).collect(), ..reply }
 }
 
 #[cfg(test)]
@@ -70,19 +73,19 @@ mod tests {
     #[test]
     fn split_txn_applies_like_the_original() {
         let mut kv = Kv::new(Config::default());
-        for (conditions, count) in [(0, 129), (1, 1024), (64, SPLIT_TXN_OPS_MAX), (100, 2800)] {
+        for (condition_count, op_count) in [(0, 129), (1, 1024), (64, SPLIT_TXN_OPS_MAX), (100, 2800)] {
             let compare = Compare { key: "k".into(), range_end: "".into(), relation: Relation::Equal, target: Target::Version(0) };
             let read = Op::Range(RangeQuery { key: "0000".into(), ..RangeQuery::default() });
-            let success: Vec<Op> = (1..count).map(put).chain([read]).collect();
-            let txn = Txn { compare: vec![compare; conditions], success, failure: (0..100).map(put).collect() };
-            let before = kv.revision();
-            let (nested, split_lists) = split(txn).unwrap();
-            let Reply::Txn(reply) = kv.execute(&Command::Txn(nested), 0) else { panic!("{conditions} {count}") };
-            let reply = join(reply, split_lists);
-            assert_eq!((reply.succeeded, reply.replies.len(), kv.revision().0), (true, count, before.0 + 1));
+            let success: Vec<Op> = (1..op_count).map(put).chain([read]).collect();
+            let txn = Txn { compare: vec![compare; condition_count], success, failure: (0..100).map(put).collect() };
+            let revision_before = kv.revision();
+            let (nested_txn, split_lists) = split(txn).unwrap();
+            let Reply::Txn(reply) = kv.execute(&Command::Txn(nested_txn), 0) else { panic!("{condition_count} {op_count}") };
+            let reply = flatten_reply(reply, split_lists);
+            assert_eq!((reply.succeeded, reply.replies.len(), kv.revision().0), (true, op_count, revision_before.0 + 1));
             assert!(matches!(reply.replies.last(), Some(OpReply::Range(_))));
         }
-        let txn = |count| Txn { success: (0..count).map(put).collect(), ..Txn::default() };
+        let txn = |op_count| Txn { success: (0..op_count).map(put).collect(), ..Txn::default() };
         assert_eq!(split(txn(SPLIT_TXN_OPS_MAX + 1)).unwrap_err(), KvError::TooManyOps);
         assert_eq!(split(txn(128)).unwrap(), (txn(128), SplitLists::default()), "a transaction within the limit is unchanged");
     }

@@ -24,7 +24,7 @@ use concur_http::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
 impl Http2Service for EtcdFrontend {
     fn start_call(&self, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
         let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
-        let use_fast_path = is_plain && !self.etcd().store.serving_state().holds_clients();
+        let use_fast_path = is_plain && !self.etcd().store.serving_state().is_holding_clients();
         match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| use_fast_path) {
             Some("Range") => Some(serve_unary::<pb::RangeRequest>(self, request, responder)),
             Some("Put") => Some(serve_unary::<pb::PutRequest>(self, request, responder)),
@@ -76,18 +76,18 @@ fn respond(responder: Responder, head: Request<()>, result: Response<impl Messag
 /// A request type that the fast path serves.
 trait Unary: Message + Default + 'static {
     const CALL: Call;
-    type Answer: Message;
+    type ResponseMessage: Message;
 
-    fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+    fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<Self::ResponseMessage>, Status>> + Send;
 }
 
 macro_rules! unary {
-    ($($call:ident: $run:ident($request:ident) -> $answer:ident;)*) => {$(
+    ($($call:ident: $run:ident($request:ident) -> $response:ident;)*) => {$(
         impl Unary for pb::$request {
             const CALL: Call = Call::$call;
-            type Answer = pb::$answer;
+            type ResponseMessage = pb::$response;
 
-            fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<pb::$answer>, Status>> + Send {
+            fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<pb::$response>, Status>> + Send {
                 etcd.$run(head, self)
             }
         }
@@ -95,8 +95,8 @@ macro_rules! unary {
 }
 
 unary! {
-    Range: do_range(RangeRequest) -> RangeResponse;
-    Put: do_put(PutRequest) -> PutResponse;
-    DeleteRange: do_delete(DeleteRangeRequest) -> DeleteRangeResponse;
-    Txn: do_txn(TxnRequest) -> TxnResponse;
+    Range: handle_range(RangeRequest) -> RangeResponse;
+    Put: handle_put(PutRequest) -> PutResponse;
+    DeleteRange: handle_delete(DeleteRangeRequest) -> DeleteRangeResponse;
+    Txn: handle_txn(TxnRequest) -> TxnResponse;
 }

@@ -1,10 +1,10 @@
 //! The wait queue behind locks and elections: one key per lease under a common prefix, where the oldest key is the holder.
 //!
-//! etcd implements both services with an internal client, so that service callers share one queue with clients that build a lock from
-//! transactions and watches. Its errors reach the caller with the client's text and the code `Unauthenticated`, and this module does the
-//! same.
+//! etcd implements both services with an internal client, so that clients of the services share one queue with clients that build a lock
+//! from transactions and watches. Its errors reach the client with the internal client's text and the code `Unknown`, and this module does
+//! the same.
 //!
-//! Each waiter owns a key in the queue. If the wait fails or the caller disconnects, the key's [`KeyGuard`] deletes it on drop. There is no
+//! Each waiter owns a key in the queue. If the wait fails or the client disconnects, the key's [`KeyGuard`] deletes it on drop. There is no
 //! background task: the call's own future reads the watch stream, so both end together.
 
 use std::future::Future;
@@ -20,7 +20,7 @@ use concur_proto::etcdserverpb::ResponseHeader;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 
-use super::{Caller, Etcd, errors, unexpected_reply};
+use super::{Etcd, RequestContext, errors, unexpected_reply};
 use crate::metrics::Call;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{
@@ -28,7 +28,7 @@ use concur_kv_service::watch::{
 };
 use concur_node::handle::Level;
 
-/// The TTL of the lease that is granted when the caller supplies none.
+/// The TTL of the lease that is granted when the client supplies none.
 const LEASE_TTL_S: i64 = 60;
 /// The maximum number of watch responses queued for one waiter.
 const RESPONSES_MAX: usize = 16;
@@ -42,9 +42,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct Waiter {
     etcd: Etcd,
     call: Call,
-    /// The caller's credentials, which each step checks again.
+    /// The client's credentials, which each step checks again.
     credentials: Arc<Credentials>,
-    /// The caller's deadline, if it set one.
+    /// The client's deadline, if it set one.
     deadline: Option<Instant>,
 }
 
@@ -52,21 +52,21 @@ pub(super) struct Waiter {
 pub(super) struct KeyGuard {
     waiter: Waiter,
     pub(super) key: Bytes,
-    pub(super) created: Revision,
-    disarmed: bool,
+    pub(super) create_revision: Revision,
+    is_disarmed: bool,
 }
 
 impl KeyGuard {
     pub(super) fn disarm(mut self) {
-        self.disarmed = true;
+        self.is_disarmed = true;
     }
 }
 
 impl Drop for KeyGuard {
     fn drop(&mut self) {
-        if let (false, Ok(runtime)) = (self.disarmed, tokio::runtime::Handle::try_current()) {
-            let (turns, key, created) = (self.waiter.clone(), self.key.clone(), self.created);
-            runtime.spawn(async move { turns.leave_queue(key, created).await });
+        if let (false, Ok(runtime)) = (self.is_disarmed, tokio::runtime::Handle::try_current()) {
+            let (waiter, key, create_revision) = (self.waiter.clone(), self.key.clone(), self.create_revision);
+            runtime.spawn(async move { waiter.leave_queue(key, create_revision).await });
         }
     }
 }
@@ -79,25 +79,25 @@ impl Waiter {
     ) -> impl Future<Output = Result<Self, Status>> + Send + use<R> {
         let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
         let timeout = request.metadata().get("grpc-timeout").and_then(|value| super::parse_timeout(value.as_bytes()));
-        let turns =
+        let waiter =
             Self { etcd: etcd.clone(), call, credentials, deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)) };
         // An `Observe` stream waits for a leader instead of failing.
-        let admitted = match call {
+        let admission_result = match call {
             Call::Observe => super::check_client_version(request.metadata()),
             _ => etcd.deadline(request.metadata()).map(drop),
         };
         async move {
-            admitted?;
-            turns.reauthenticate().await.map_err(to_client_error)?;
-            Ok(turns)
+            admission_result?;
+            waiter.reauthenticate().await.map_err(to_client_error)?;
+            Ok(waiter)
         }
     }
 
-    /// Enforces the caller's deadline, and converts errors as etcd's internal client does.
+    /// Enforces the client's deadline, and converts errors as etcd's internal client does.
     pub(super) async fn run_with_deadline<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let result = match self.deadline {
             None => work.await,
-            Some(ends) => match tokio::time::timeout_at(ends.into(), work).await {
+            Some(expires_at) => match tokio::time::timeout_at(expires_at.into(), work).await {
                 Ok(result) => result,
                 Err(_) => return Err(Status::deadline_exceeded("context deadline exceeded")),
             },
@@ -105,23 +105,23 @@ impl Waiter {
         result.map_err(to_client_error)
     }
 
-    /// Authenticates the caller again, because users and roles may change during a wait.
-    async fn reauthenticate(&self) -> Result<Caller, Status> {
-        let caller = self.etcd.reauthenticate(self.call, &self.credentials).await?;
-        let deadline = self.deadline.map_or(caller.deadline, |ends| ends.min(caller.deadline));
-        Ok(Caller { deadline, ..caller })
+    /// Authenticates the client again, because users and roles may change during a wait.
+    async fn reauthenticate(&self) -> Result<RequestContext, Status> {
+        let context = self.etcd.reauthenticate(self.call, &self.credentials).await?;
+        let deadline = self.deadline.map_or(context.deadline, |expires_at| expires_at.min(context.deadline));
+        Ok(RequestContext { deadline, ..context })
     }
 
     /// Returns the given lease, or grants a new one if the id is 0.
-    pub(super) async fn lease_or_grant(&self, requested: i64) -> Result<LeaseId, Status> {
-        if requested != 0 {
-            return Ok(LeaseId(requested));
+    pub(super) async fn lease_or_grant(&self, requested_id: i64) -> Result<LeaseId, Status> {
+        if requested_id != 0 {
+            return Ok(LeaseId(requested_id));
         }
         let request = concur_proto::etcdserverpb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
-        self.etcd.grant(request, &self.reauthenticate().await?).await.map(|granted| LeaseId(granted.id))
+        self.etcd.grant_lease(request, &self.reauthenticate().await?).await.map(|response| LeaseId(response.id))
     }
 
-    pub(super) async fn txn(&self, txn: Txn) -> Result<(Vec<OpReply>, bool, ResponseHeader), Status> {
+    pub(super) async fn execute_txn(&self, txn: Txn) -> Result<(Vec<OpReply>, bool, ResponseHeader), Status> {
         match self.etcd.execute(Command::Txn(txn), &self.reauthenticate().await?).await? {
             Reply::Txn(reply) => Ok((reply.replies, reply.succeeded, self.header(reply.revision)?)),
             _ => Err(unexpected_reply()),
@@ -155,18 +155,18 @@ impl Waiter {
     }
 
     /// Waits until every key in the queue that was created before this revision is deleted.
-    pub(super) async fn wait_for_predecessors(&self, queue: &WaitQueue, before: Revision) -> Result<(), Status> {
+    pub(super) async fn wait_for_predecessors(&self, queue: &WaitQueue, create_revision: Revision) -> Result<(), Status> {
         loop {
-            let query = RangeQuery { max_create_revision: Revision(before.0 - 1), ..queue.newest() };
-            let (last, header) = self.first_key(query).await?;
-            let Some(last) = last else { return Ok(()) };
-            self.wait_for_delete(last.key, Revision(header.revision)).await?;
+            let query = RangeQuery { max_create_revision: Revision(create_revision.0 - 1), ..queue.newest_key_query() };
+            let (predecessor, header) = self.first_key(query).await?;
+            let Some(predecessor) = predecessor else { return Ok(()) };
+            self.wait_for_delete(predecessor.key, Revision(header.revision)).await?;
         }
     }
 
     /// Waits until a key is deleted.
-    async fn wait_for_delete(&self, key: Bytes, from: Revision) -> Result<(), Status> {
-        let mut watch = self.watch(WatchSpec { key, start: from.0, no_put: true, ..WatchSpec::default() }).await?;
+    async fn wait_for_delete(&self, key: Bytes, start_revision: Revision) -> Result<(), Status> {
+        let mut watch = self.watch(WatchSpec { key, start_revision: start_revision.0, no_put: true, ..WatchSpec::default() }).await?;
         while let Some(response) = watch.next().await {
             if watch_changes(response)?.1.iter().any(|change| change.is_delete()) {
                 return Ok(());
@@ -175,25 +175,28 @@ impl Waiter {
         Err(Status::unknown("lost watcher waiting for delete"))
     }
 
-    pub(super) async fn watch(&self, create: WatchSpec) -> Result<ResponseReceiver, Status> {
+    pub(super) async fn watch(&self, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
         let (store, stream) = (&self.etcd.store, StreamId::next());
-        let (sender, inlet) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(create)] {
-            store.watch(WatchRequest { stream, action }).await.map_err(super::refusal_status)?;
+        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
+            store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
         }
-        Ok(inlet)
+        Ok(receiver)
     }
 
     /// Creates the guard for a key that this call has put.
-    pub(super) fn guard_key(&self, key: Bytes, created: Revision) -> KeyGuard {
-        KeyGuard { waiter: self.clone(), key, created, disarmed: false }
+    pub(super) fn guard_key(&self, key: Bytes, create_revision: Revision) -> KeyGuard {
+        KeyGuard { waiter: self.clone(), key, create_revision, is_disarmed: false }
     }
 
     /// Deletes the key, unless it has been recreated since.
-    async fn leave_queue(mut self, key: Bytes, created: Revision) {
+    async fn leave_queue(mut self, key: Bytes, create_revision: Revision) {
         self.deadline = None;
         let delete = Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() });
-        if let Err(status) = self.txn(Txn { compare: vec![created_at(key, created)], success: vec![delete], failure: vec![] }).await {
+        if let Err(status) = self
+            .execute_txn(Txn { compare: vec![create_revision_equals(key, create_revision)], success: vec![delete], failure: vec![] })
+            .await
+        {
             tracing::debug!(%status, "cannot leave the wait queue; the key will be deleted with its lease");
         }
     }
@@ -232,11 +235,11 @@ impl WaitQueue {
     }
 
     /// The query for the holder's key.
-    pub(super) fn oldest(&self) -> RangeQuery {
+    pub(super) fn oldest_key_query(&self) -> RangeQuery {
         self.first_by_create_revision(SortOrder::Ascend)
     }
 
-    fn newest(&self) -> RangeQuery {
+    fn newest_key_query(&self) -> RangeQuery {
         self.first_by_create_revision(SortOrder::Descend)
     }
 }
@@ -246,8 +249,8 @@ pub(super) fn key_query(key: &Bytes) -> RangeQuery {
 }
 
 /// A condition on a key's create revision. Revision 0 means that the key does not exist.
-pub(super) fn created_at(key: Bytes, created: Revision) -> Compare {
-    Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target: Target::Create(created) }
+pub(super) fn create_revision_equals(key: Bytes, create_revision: Revision) -> Compare {
+    Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target: Target::Create(create_revision) }
 }
 
 pub(super) fn put_op(key: &Bytes, value: Bytes, lease: LeaseId) -> Op {

@@ -1,8 +1,8 @@
 //! The Watch service.
 //!
-//! One task reads a stream's requests and passes them to the [hub](crate::watch). The responses come from a queue that the hub fills, and
-//! each change is encoded once for all its watchers. A client that half-closes the stream keeps its watches. The stream ends when the
-//! client disconnects or the hub ends it.
+//! One task reads a stream's requests and passes them to the [watch hub](concur_kv_service::watch). The responses come from a queue that
+//! the hub fills, and each change is encoded once for all its watchers. A client that half-closes the stream keeps its watches. The stream
+//! ends when the client disconnects or the hub ends it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use concur_proto::etcdserverpb::watch_create_request::FilterType;
@@ -20,7 +20,7 @@ use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompre
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Etcd, Identity, check_client_version, errors, key_value, refusal_status, requires_leader};
+use super::{Etcd, Identity, check_client_version, errors, key_value, rejection_status, requires_leader};
 use crate::metrics::{Call, CountedStream};
 use concur_http::ResponseFuture;
 use concur_kv_service::auth::Credentials;
@@ -59,27 +59,27 @@ impl StreamingService<PbRequest> for WatchService {
 
     fn call(&mut self, request: Request<Streaming<PbRequest>>) -> Self::Future {
         let etcd = self.0.clone();
-        Box::pin(async move { etcd.metrics.count_stream(Call::Watch, etcd.do_watch(request)).await })
+        Box::pin(async move { etcd.metrics.record_stream(Call::Watch, etcd.handle_watch(request)).await })
     }
 }
 
 impl Etcd {
-    async fn do_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<WatchResponseStream>, Status> {
+    async fn handle_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<WatchResponseStream>, Status> {
         let needs_leader = requires_leader(request.metadata());
         check_client_version(request.metadata())?;
         let stream = StreamId::next();
-        let (sender, inlet) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        let open = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
-        self.store.watch(open).await.map_err(refusal_status)?;
+        let (sender, receiver) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        let open_request = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
+        self.store.send_watch_request(open_request).await.map_err(rejection_status)?;
         let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
-        tokio::spawn(self.clone().read_requests(stream, credentials, request.into_inner(), inlet.backlog()));
-        Ok(Response::new(WatchResponseStream(inlet)))
+        tokio::spawn(self.clone().read_requests(stream, credentials, request.into_inner(), receiver.backlog()));
+        Ok(Response::new(WatchResponseStream(receiver)))
     }
 
     async fn read_requests(self, stream: StreamId, credentials: Credentials, mut requests: Streaming<PbRequest>, mut backlog: Backlog) {
         loop {
             // Apply backpressure until the client has read its responses.
-            if backlog.wait_for(|is_long| !is_long).await.is_err() {
+            if backlog.wait_for(|has_backlog| !has_backlog).await.is_err() {
                 return;
             }
             let request = match requests.message().await {
@@ -92,40 +92,41 @@ impl Etcd {
                         code: status.code() as i32,
                         message: status.message().to_owned(),
                     });
-                    let _ = self.store.watch(WatchRequest { stream, action }).await;
+                    let _ = self.store.send_watch_request(WatchRequest { stream, action }).await;
                     return;
                 }
             };
             let action = match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => match self.reauthenticate(Call::Watch, &credentials).await {
-                    Ok(caller) => WatchAction::Create(WatchSpec { caller: caller.asker, ..convert_create(create) }),
-                    Err(status) => {
-                        WatchAction::Create(WatchSpec { auth_error: Some(errors::format_cancel_reason(&status)), ..convert_create(create) })
-                    }
+                Some(RequestUnion::CreateRequest(create_request)) => match self.reauthenticate(Call::Watch, &credentials).await {
+                    Ok(context) => WatchAction::Create(WatchSpec { account: context.account, ..to_watch_spec(create_request) }),
+                    Err(status) => WatchAction::Create(WatchSpec {
+                        auth_error: Some(errors::format_cancel_reason(&status)),
+                        ..to_watch_spec(create_request)
+                    }),
                 },
                 Some(RequestUnion::CancelRequest(cancel)) => WatchAction::Cancel(cancel.watch_id),
-                Some(RequestUnion::ProgressRequest(_)) => WatchAction::Progress,
+                Some(RequestUnion::ProgressRequest(_)) => WatchAction::RequestProgress,
                 None => continue,
             };
-            if self.store.watch(WatchRequest { stream, action }).await.is_err() {
+            if self.store.send_watch_request(WatchRequest { stream, action }).await.is_err() {
                 return;
             }
         }
     }
 }
 
-fn convert_create(create: WatchCreateRequest) -> WatchSpec {
-    let filters = |kind: FilterType| create.filters.contains(&(kind as i32));
+fn to_watch_spec(create_request: WatchCreateRequest) -> WatchSpec {
+    let has_filter = |kind: FilterType| create_request.filters.contains(&(kind as i32));
     WatchSpec {
-        no_put: filters(FilterType::Noput),
-        no_delete: filters(FilterType::Nodelete),
-        id: create.watch_id,
-        key: create.key,
-        range_end: create.range_end,
-        start: create.start_revision,
-        prev_kv: create.prev_kv,
-        fragment: create.fragment,
-        progress_notify: create.progress_notify,
+        no_put: has_filter(FilterType::Noput),
+        no_delete: has_filter(FilterType::Nodelete),
+        id: create_request.watch_id,
+        key: create_request.key,
+        range_end: create_request.range_end,
+        start_revision: create_request.start_revision,
+        prev_kv: create_request.prev_kv,
+        fragment: create_request.fragment,
+        progress_notify: create_request.progress_notify,
         ..WatchSpec::default()
     }
 }
@@ -150,7 +151,7 @@ fn response_head(identity: Identity, response: &watch::Response) -> WatchRespons
         revision: response.revision.0,
         raft_term: response.term,
     };
-    let head = WatchResponse { header: Some(header), watch_id: response.watch, ..WatchResponse::default() };
+    let head = WatchResponse { header: Some(header), watch_id: response.watch_id, ..WatchResponse::default() };
     match &response.kind {
         ResponseKind::Created => WatchResponse { created: true, ..head },
         ResponseKind::CreateFailed(reason) => {
@@ -162,8 +163,8 @@ fn response_head(identity: Identity, response: &watch::Response) -> WatchRespons
             tracing::warn!("a watch is cancelled: {reason}");
             WatchResponse { canceled: true, cancel_reason: format!("concur: {reason}"), ..head }
         }
-        ResponseKind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
-        ResponseKind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
+        ResponseKind::Compacted(oldest_revision) => WatchResponse { canceled: true, compact_revision: oldest_revision.0, ..head },
+        ResponseKind::Changes { has_more_fragments, .. } => WatchResponse { fragment: *has_more_fragments, ..head },
     }
 }
 
@@ -233,14 +234,14 @@ mod tests {
     fn concatenated_encoding_decodes_as_one_response() {
         let mut kv = Kv::new(Config::default());
         kv.execute(&Command::Put(Put { key: "k".into(), value: "v".into(), ..Put::default() }), 0);
-        let history: Vec<_> = kv.history(Revision(2), Revision(2)).expect("a history").collect();
+        let history: Vec<_> = kv.history(Revision(2), Revision(2)).expect("revision 2 is in the history").collect();
         let changes: Vec<_> = history[0].records.iter().map(|record| Change::new(record, None)).collect();
-        let kind = ResponseKind::Changes { changes: [&changes[..], &changes[..]].concat(), more: true };
-        let response = watch::Response { watch: 3, revision: Revision(9), term: 5, kind };
+        let kind = ResponseKind::Changes { changes: [&changes[..], &changes[..]].concat(), has_more_fragments: true };
+        let response = watch::Response { watch_id: 3, revision: Revision(9), term: 5, kind };
         let identity = Identity { cluster: 1, member: 2 };
         let mut out = Vec::new();
         encode_response(identity, &response, &mut out);
-        let decoded = WatchResponse::decode(&out[..]).expect("a response");
+        let decoded = WatchResponse::decode(&out[..]).expect("the concatenation decodes as a watch response");
         let events = decoded.events.iter().map(|event| event.kv.as_ref().map(|kv| (&kv.key[..], &kv.value[..], kv.mod_revision)));
         assert_eq!(events.collect::<Vec<_>>(), [Some((&b"k"[..], &b"v"[..], 2)); 2]);
         assert_eq!(WatchResponse { events: Vec::new(), ..decoded }, WatchResponse { fragment: true, ..response_head(identity, &response) });

@@ -5,15 +5,15 @@
 //! their origin. Two commands of a session conflict only if they have the same number, and all of them conflict with the opening of the
 //! session ([`SessionPosition::footprint`]).
 //!
-//! A session expires only by group time ([`AppliedTable::tick`]), or by logged time if the group does not agree on time. The table limits
+//! A session expires only by group time ([`AppliedTable::apply_tick`]), or by logged time if the group does not agree on time. The table limits
 //! neither the number of sessions nor the unclaimed replies, because rejecting one would make commands conflict. Admission control must
 //! enforce those limits.
 
-use crate::diverged_state::{CapturedEntries, DivergedState, ReplayEntry};
+use crate::reconciliation::{CapturedEntries, Reconciliation, ReplayEntry};
 use bytes::Bytes;
 use concur_core::wire::encode_to_bytes;
 use concur_core::{
-    BatchId, BootCount, Change, Corrupt, DEADLINE_ALLOWANCE_MS, ELAPSED_MS_MAX, Footprint, Malformed, RangeSet, Reader, ReplicaId,
+    BatchId, BootCount, Change, Corrupt, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Footprint, Malformed, RangeSet, Reader, ReplicaId,
     SessionId, Span, Wire, wire_struct,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,10 +30,10 @@ pub struct SessionPosition {
 }
 
 impl Wire for SessionPosition {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.session.put(out);
-        self.number.put(out);
-        self.received_below.put(out);
+    fn put(&self, changes: &mut Vec<u8>) {
+        self.session.put(changes);
+        self.number.put(changes);
+        self.received_below.put(changes);
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
@@ -81,35 +81,35 @@ pub struct AppliedTable {
     logged_ms: u64,
     /// The group time; `None` if sessions expire by logged time.
     group_time: Option<GroupTime>,
-    group_time_changed: bool,
+    has_group_time_changed: bool,
     /// Set if the members' states may have diverged, because they predate the group's agreement on time.
-    diverged: Option<DivergedState>,
-    diverged_changed: bool,
+    reconciliation: Option<Reconciliation>,
+    has_reconciliation_changed: bool,
     changed_batches: BTreeSet<(ReplicaId, BootCount)>,
     changed_sessions: BTreeSet<SessionId>,
 }
 
-/// The time on which the group agrees, advanced by ticks.
+/// The group time: a replicated clock that advances only when the group applies a time tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct GroupTime {
     /// The number of applied ticks. A tick carries the previous count, so if two cover the same interval only the first counts.
-    ticks: u64,
-    ms: u64,
+    tick_count: u64,
+    elapsed_ms: u64,
 }
 
-wire_struct!(GroupTime { ticks, ms });
+wire_struct!(GroupTime { tick_count, elapsed_ms });
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Session {
     /// When its last command was applied, on the clock used for session expiry.
-    active_ms: u64,
+    last_active_ms: u64,
     /// The client no longer requests replies below this number.
     received_below: u64,
-    applied: RangeSet,
+    applied_numbers: RangeSet,
     replies: BTreeMap<u64, Bytes>,
 }
 
-wire_struct!(Session { active_ms, received_below, applied, replies });
+wire_struct!(Session { last_active_ms, received_below, applied_numbers, replies });
 
 /// The result of checking a command against its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,16 +126,16 @@ const BATCHES_TAG: u8 = b'b';
 const SESSIONS_TAG: u8 = b's';
 const LOGGED_TIME_TAG: u8 = b't';
 const GROUP_TIME_TAG: u8 = b'e';
-const DIVERGED_TAG: u8 = b'p';
+const RECONCILIATION_TAG: u8 = b'p';
 
 impl AppliedTable {
     /// Marks a batch as applied. Returns false if it already was.
     pub fn insert_batch(&mut self, id: BatchId) -> bool {
-        let first = self.batches.entry((id.origin, id.boot)).or_default().insert(id.number);
-        if first {
+        let is_new = self.batches.entry((id.origin, id.boot)).or_default().insert(id.number);
+        if is_new {
             self.changed_batches.insert((id.origin, id.boot));
         }
-        first
+        is_new
     }
 
     /// Whether a batch was applied.
@@ -144,12 +144,12 @@ impl AppliedTable {
     }
 
     /// Advances logged time, which never decreases, and returns it.
-    pub fn advance_time(&mut self, logged_ms: u64) -> u64 {
+    pub fn advance_logged_time(&mut self, logged_ms: u64) -> u64 {
         self.logged_ms = self.logged_ms.max(logged_ms);
         self.logged_ms
     }
 
-    /// Logged time.
+    /// The logged time: the highest wall-clock timestamp that a proposer recorded in an applied batch.
     pub fn logged_ms(&self) -> u64 {
         self.logged_ms
     }
@@ -159,192 +159,194 @@ impl AppliedTable {
         if self.group_time.is_some() {
             return false;
         }
-        (self.group_time, self.group_time_changed) = (Some(GroupTime::default()), true);
+        (self.group_time, self.has_group_time_changed) = (Some(GroupTime::default()), true);
         for (&id, session) in &mut self.sessions {
-            session.active_ms = 0;
+            session.last_active_ms = 0;
             self.changed_sessions.insert(id);
         }
         true
     }
 
-    /// Records that the members' states may have diverged; see [`add_captured_part`](Self::add_captured_part).
+    /// Records that the members' states may have diverged; see [`add_captured_chunk`](Self::add_captured_chunk).
     pub fn mark_diverged(&mut self) {
-        (self.diverged, self.diverged_changed) = (Some(DivergedState::default()), true);
+        (self.reconciliation, self.has_reconciliation_changed) = (Some(Reconciliation::default()), true);
     }
 
     /// Whether the members' states may have diverged.
     pub fn is_diverged(&self) -> bool {
-        self.diverged.is_some()
+        self.reconciliation.is_some()
     }
 
     /// Records that a member captures its state at this position, on behalf of all members.
     pub fn begin_capture(&mut self, capture_id: BatchId) {
-        if let Some(diverged) = &mut self.diverged {
-            diverged.begin_capture(capture_id);
-            self.diverged_changed = true;
+        if let Some(reconciliation) = &mut self.reconciliation {
+            reconciliation.begin_capture(capture_id);
+            self.has_reconciliation_changed = true;
         }
     }
 
     /// Records an entry applied after the capture, to replay it on the captured state.
     pub fn record_for_replay(&mut self, entry: impl FnOnce() -> ReplayEntry) {
-        if let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.is_captured()) {
-            diverged.record(entry());
-            self.diverged_changed = true;
+        if let Some(reconciliation) = self.reconciliation.as_mut().filter(|reconciliation| reconciliation.is_captured()) {
+            reconciliation.record_entry(entry());
+            self.has_reconciliation_changed = true;
         }
     }
 
-    /// Adds a part of the captured state. Once it is complete, returns that state and the entries to replay on it.
-    pub fn add_captured_part(
+    /// Adds a chunk of the captured state; `chunk_position` is its number and the number of chunks. Once the state is complete, returns it
+    /// and the entries to replay on it.
+    pub fn add_captured_chunk(
         &mut self,
         capture_id: BatchId,
-        part: (u64, u64),
+        chunk_position: (u64, u64),
         entries: CapturedEntries,
     ) -> Option<(CapturedEntries, Vec<ReplayEntry>)> {
-        self.diverged_changed |= self.diverged.is_some();
-        Some(self.diverged.take_if(|diverged| diverged.add_part(capture_id, part, entries))?.into_state())
+        self.has_reconciliation_changed |= self.reconciliation.is_some();
+        Some(self.reconciliation.take_if(|reconciliation| reconciliation.add_chunk(capture_id, chunk_position, entries))?.into_state())
     }
 
     /// The number of applied ticks; `None` if the group does not agree on time.
-    pub fn ticks(&self) -> Option<u64> {
-        self.group_time.map(|group_time| group_time.ticks)
+    pub fn tick_count(&self) -> Option<u64> {
+        self.group_time.map(|group_time| group_time.tick_count)
     }
 
-    /// Applies a member's report that `by_ms` have elapsed since the tick `after`. Returns the time that the group counts; `None` if that
-    /// interval was already counted.
-    pub fn tick(&mut self, after: u64, by_ms: u64) -> Option<u64> {
-        self.tick_up_to(after, by_ms, ELAPSED_MS_MAX)
+    /// Applies a member's report that `elapsed_ms` have elapsed since the tick numbered `previous_tick_count`. Returns the time that the
+    /// group counts; `None` if that interval was already counted.
+    pub fn apply_tick(&mut self, previous_tick_count: u64, elapsed_ms: u64) -> Option<u64> {
+        self.apply_tick_up_to(previous_tick_count, elapsed_ms, ELAPSED_MS_MAX)
     }
 
-    /// Like [`tick`](Self::tick), for a tick that may count up to `by_ms_max`.
-    pub fn tick_up_to(&mut self, after: u64, by_ms: u64, by_ms_max: u64) -> Option<u64> {
-        let group_time = self.group_time.as_mut().filter(|group_time| group_time.ticks == after)?;
-        let by_ms = by_ms.min(by_ms_max);
-        (group_time.ticks, group_time.ms) = (after + 1, group_time.ms.saturating_add(by_ms));
-        self.group_time_changed = true;
-        Some(by_ms)
+    /// Like [`apply_tick`](Self::apply_tick), for a tick that may count up to `elapsed_ms_max`.
+    pub fn apply_tick_up_to(&mut self, previous_tick_count: u64, elapsed_ms: u64, elapsed_ms_max: u64) -> Option<u64> {
+        let group_time = self.group_time.as_mut().filter(|group_time| group_time.tick_count == previous_tick_count)?;
+        let elapsed_ms = elapsed_ms.min(elapsed_ms_max);
+        (group_time.tick_count, group_time.elapsed_ms) = (previous_tick_count + 1, group_time.elapsed_ms.saturating_add(elapsed_ms));
+        self.has_group_time_changed = true;
+        Some(elapsed_ms)
     }
 
-    /// Like [`tick`](Self::tick), without a limit on the time. A session that was active since the last tick is not charged for it.
-    /// Returns whether the tick counted.
-    pub fn tick_sessions(&mut self, after: u64, by_ms: u64) -> bool {
-        let before_ms = self.session_ms(0);
-        if self.tick_up_to(after, by_ms, u64::MAX).is_none() {
+    /// Like [`apply_tick`](Self::apply_tick), without a limit on the time. A session that was active since the last tick is not charged for
+    /// it. Returns whether the tick counted.
+    pub fn apply_session_tick(&mut self, previous_tick_count: u64, elapsed_ms: u64) -> bool {
+        let previous_time_ms = self.session_time_ms(0);
+        if self.apply_tick_up_to(previous_tick_count, elapsed_ms, u64::MAX).is_none() {
             return false;
         }
         // Just before the new time, so that the next tick can distinguish these sessions from those that become active again.
-        let active_ms = self.session_ms(0).saturating_sub(1).max(before_ms);
-        for (&id, session) in self.sessions.iter_mut().filter(|(_, session)| session.active_ms >= before_ms) {
-            session.active_ms = session.active_ms.max(active_ms);
+        let active_ms = self.session_time_ms(0).saturating_sub(1).max(previous_time_ms);
+        for (&id, session) in self.sessions.iter_mut().filter(|(_, session)| session.last_active_ms >= previous_time_ms) {
+            session.last_active_ms = session.last_active_ms.max(active_ms);
             self.changed_sessions.insert(id);
         }
         true
     }
 
     /// The time used for session expiry, given the logged time.
-    fn session_ms(&self, time_ms: u64) -> u64 {
-        self.group_time.map_or(time_ms, |group_time| group_time.ms)
+    fn session_time_ms(&self, time_ms: u64) -> u64 {
+        self.group_time.map_or(time_ms, |group_time| group_time.elapsed_ms)
     }
 
     /// A session that was last active before this time has been idle for longer than `idle_ms`.
     fn idle_cutoff_ms(&self, idle_ms: u64, time_ms: u64) -> u64 {
-        let ahead_ms = if self.group_time.is_some() { DEADLINE_ALLOWANCE_MS } else { 0 };
-        self.session_ms(time_ms).saturating_sub(idle_ms.saturating_add(ahead_ms))
+        let tolerance_ms = if self.group_time.is_some() { DEADLINE_TOLERANCE_MS } else { 0 };
+        self.session_time_ms(time_ms).saturating_sub(idle_ms.saturating_add(tolerance_ms))
     }
 
     /// Opens a session; opening it again has no effect.
     pub fn open_session(&mut self, id: SessionId, time_ms: u64) {
-        let time_ms = self.session_ms(time_ms);
+        let time_ms = self.session_time_ms(time_ms);
         let session = self.sessions.entry(id).or_default();
-        session.active_ms = session.active_ms.max(time_ms);
+        session.last_active_ms = session.last_active_ms.max(time_ms);
         self.changed_sessions.insert(id);
     }
 
     /// Checks whether a session's command must be applied, and marks it as applied.
-    pub fn deduplicate(&mut self, at: SessionPosition, time_ms: u64) -> DedupResult {
-        let time_ms = self.session_ms(time_ms);
-        let Some(session) = self.sessions.get_mut(&at.session) else {
+    pub fn deduplicate(&mut self, position: SessionPosition, time_ms: u64) -> DedupResult {
+        let time_ms = self.session_time_ms(time_ms);
+        let Some(session) = self.sessions.get_mut(&position.session) else {
             return DedupResult::NoSession;
         };
-        session.active_ms = session.active_ms.max(time_ms);
-        session.received_below = session.received_below.max(at.received_below);
+        session.last_active_ms = session.last_active_ms.max(time_ms);
+        session.received_below = session.received_below.max(position.received_below);
         while session.replies.first_key_value().is_some_and(|(&number, _)| number < session.received_below) {
             session.replies.pop_first();
         }
-        self.changed_sessions.insert(at.session);
-        if session.applied.insert(at.number) {
+        self.changed_sessions.insert(position.session);
+        if session.applied_numbers.insert(position.number) {
             return DedupResult::New;
         }
-        DedupResult::Duplicate(session.replies.get(&at.number).cloned().unwrap_or_default())
+        DedupResult::Duplicate(session.replies.get(&position.number).cloned().unwrap_or_default())
     }
 
     /// Caches the reply to a command in case the client retries.
-    pub fn cache_reply(&mut self, at: SessionPosition, reply: Bytes) {
-        if let Some(session) = self.sessions.get_mut(&at.session)
-            && at.number >= session.received_below
+    pub fn cache_reply(&mut self, position: SessionPosition, reply: Bytes) {
+        if let Some(session) = self.sessions.get_mut(&position.session)
+            && position.number >= session.received_below
         {
-            session.replies.insert(at.number, reply);
+            session.replies.insert(position.number, reply);
         }
     }
 
     /// Expires the sessions that have had no command for `idle_ms`.
     pub fn expire_sessions(&mut self, idle_ms: u64, time_ms: u64) {
-        let before_ms = self.idle_cutoff_ms(idle_ms, time_ms);
-        let changed = &mut self.changed_sessions;
+        let cutoff_ms = self.idle_cutoff_ms(idle_ms, time_ms);
+        let changed_sessions = &mut self.changed_sessions;
         self.sessions.retain(|&id, session| {
-            let live = session.active_ms >= before_ms;
-            if !live {
-                changed.insert(id);
+            let is_live = session.last_active_ms >= cutoff_ms;
+            if !is_live {
+                changed_sessions.insert(id);
             }
-            live
+            is_live
         });
     }
 
     /// Whether any session has had no command for `idle_ms`.
     pub fn has_idle_session(&self, idle_ms: u64, time_ms: u64) -> bool {
-        let before_ms = self.idle_cutoff_ms(idle_ms, time_ms);
-        self.sessions.values().any(|session| session.active_ms < before_ms)
+        let cutoff_ms = self.idle_cutoff_ms(idle_ms, time_ms);
+        self.sessions.values().any(|session| session.last_active_ms < cutoff_ms)
     }
 
     /// The number of sessions.
-    pub fn sessions(&self) -> usize {
+    pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
     /// Takes the changes to the stored state since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        let mut out = Vec::with_capacity(2);
+        let mut changes = Vec::with_capacity(2);
         for key in std::mem::take(&mut self.changed_batches) {
             let value = self.batches.get(&key).map(Wire::to_bytes);
-            out.push(Change { key: entry_key(BATCHES_TAG, &key), value });
+            changes.push(Change { key: entry_key(BATCHES_TAG, &key), value });
         }
         for id in std::mem::take(&mut self.changed_sessions) {
             let value = self.sessions.get(&id).map(Wire::to_bytes);
-            out.push(Change { key: entry_key(SESSIONS_TAG, &id), value });
+            changes.push(Change { key: entry_key(SESSIONS_TAG, &id), value });
         }
-        if !out.is_empty() {
-            out.push(Change { key: entry_key(LOGGED_TIME_TAG, &()), value: Some(self.logged_ms.to_bytes()) });
+        if !changes.is_empty() {
+            changes.push(Change { key: entry_key(LOGGED_TIME_TAG, &()), value: Some(self.logged_ms.to_bytes()) });
         }
-        if std::mem::take(&mut self.group_time_changed) {
-            out.push(Change { key: entry_key(GROUP_TIME_TAG, &()), value: self.group_time.map(|group_time| group_time.to_bytes()) });
+        if std::mem::take(&mut self.has_group_time_changed) {
+            changes.push(Change { key: entry_key(GROUP_TIME_TAG, &()), value: self.group_time.map(|group_time| group_time.to_bytes()) });
         }
-        if std::mem::take(&mut self.diverged_changed) {
-            out.push(Change { key: entry_key(DIVERGED_TAG, &()), value: self.diverged.as_ref().map(Wire::to_bytes) });
+        if std::mem::take(&mut self.has_reconciliation_changed) {
+            changes.push(Change { key: entry_key(RECONCILIATION_TAG, &()), value: self.reconciliation.as_ref().map(Wire::to_bytes) });
         }
-        out
+        changes
     }
 
     /// The whole table as state entries.
     pub fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
         let batches = self.batches.iter().map(|(key, numbers)| (entry_key(BATCHES_TAG, key), numbers.to_bytes()));
         let sessions = self.sessions.iter().map(|(id, session)| (entry_key(SESSIONS_TAG, id), session.to_bytes()));
-        let logged = std::iter::once((entry_key(LOGGED_TIME_TAG, &()), self.logged_ms.to_bytes()));
+        let logged_time = std::iter::once((entry_key(LOGGED_TIME_TAG, &()), self.logged_ms.to_bytes()));
         let group_time = self.group_time.iter().map(|group_time| (entry_key(GROUP_TIME_TAG, &()), group_time.to_bytes()));
-        let diverged = self.diverged.iter().map(|diverged| (entry_key(DIVERGED_TAG, &()), diverged.to_bytes()));
-        batches.chain(sessions).chain(logged).chain(group_time).chain(diverged).collect()
+        let reconciliation =
+            self.reconciliation.iter().map(|reconciliation| (entry_key(RECONCILIATION_TAG, &()), reconciliation.to_bytes()));
+        batches.chain(sessions).chain(logged_time).chain(group_time).chain(reconciliation).collect()
     }
 
     /// Loads one state entry.
-    pub fn load(&mut self, key: &Bytes, value: &Bytes) -> Result<(), Corrupt> {
+    pub fn load_entry(&mut self, key: &Bytes, value: &Bytes) -> Result<(), Corrupt> {
         match key.first() {
             Some(&BATCHES_TAG) => {
                 self.batches.insert(Wire::from_bytes(&key.slice(1..))?, RangeSet::from_bytes(value)?);
@@ -354,7 +356,7 @@ impl AppliedTable {
             }
             Some(&LOGGED_TIME_TAG) => self.logged_ms = u64::from_bytes(value)?,
             Some(&GROUP_TIME_TAG) => self.group_time = Some(GroupTime::from_bytes(value)?),
-            Some(&DIVERGED_TAG) => self.diverged = Some(DivergedState::from_bytes(value)?),
+            Some(&RECONCILIATION_TAG) => self.reconciliation = Some(Reconciliation::from_bytes(value)?),
             _ => return Err(Corrupt::new("unknown entry in the table of applied batches and sessions")),
         }
         Ok(())
@@ -365,7 +367,7 @@ impl AppliedTable {
         let mut bytes = Vec::new();
         for (key, value) in self.state_entries() {
             // The replay entries after a capture are stored in apply order, which may differ between replicas.
-            if ![Some(&LOGGED_TIME_TAG), Some(&DIVERGED_TAG)].contains(&key.first()) {
+            if ![Some(&LOGGED_TIME_TAG), Some(&RECONCILIATION_TAG)].contains(&key.first()) {
                 key.put(&mut bytes);
                 value.put(&mut bytes);
             }
@@ -374,10 +376,10 @@ impl AppliedTable {
     }
 }
 
-fn entry_key(kind: u8, key: &impl Wire) -> Bytes {
-    encode_to_bytes(|out| {
-        out.push(kind);
-        key.put(out);
+fn entry_key(tag: u8, key: &impl Wire) -> Bytes {
+    encode_to_bytes(|changes| {
+        changes.push(tag);
+        key.put(changes);
     })
 }
 
@@ -385,22 +387,22 @@ fn entry_key(kind: u8, key: &impl Wire) -> Bytes {
 mod tests {
     use super::*;
 
-    fn at(number: u64, received_below: u64) -> SessionPosition {
+    fn position_at(number: u64, received_below: u64) -> SessionPosition {
         SessionPosition { session: SessionId(9), number, received_below }
     }
 
     #[test]
     fn session_command_runs_once_and_keeps_its_reply() {
         let mut table = AppliedTable::default();
-        assert_eq!(table.deduplicate(at(0, 0), 5), DedupResult::NoSession);
+        assert_eq!(table.deduplicate(position_at(0, 0), 5), DedupResult::NoSession);
         table.open_session(SessionId(9), 5);
-        assert_eq!(table.deduplicate(at(0, 0), 5), DedupResult::New);
-        table.cache_reply(at(0, 0), Bytes::from_static(b"r"));
-        assert_eq!(table.deduplicate(at(0, 0), 6), DedupResult::Duplicate(Bytes::from_static(b"r")));
-        assert_eq!(table.deduplicate(at(1, 1), 7), DedupResult::New);
-        assert_eq!(table.deduplicate(at(0, 0), 8), DedupResult::Duplicate(Bytes::new()));
+        assert_eq!(table.deduplicate(position_at(0, 0), 5), DedupResult::New);
+        table.cache_reply(position_at(0, 0), Bytes::from_static(b"r"));
+        assert_eq!(table.deduplicate(position_at(0, 0), 6), DedupResult::Duplicate(Bytes::from_static(b"r")));
+        assert_eq!(table.deduplicate(position_at(1, 1), 7), DedupResult::New);
+        assert_eq!(table.deduplicate(position_at(0, 0), 8), DedupResult::Duplicate(Bytes::new()));
         table.expire_sessions(0, 9);
-        assert_eq!(table.sessions(), 0);
+        assert_eq!(table.session_count(), 0);
     }
 
     #[test]
@@ -408,68 +410,68 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let mut table = AppliedTable::default();
         table.open_session(SessionId(9), HOUR_MS);
-        assert_eq!((table.tick(0, 400), table.ticks()), (None, None));
+        assert_eq!((table.apply_tick(0, 400), table.tick_count()), (None, None));
         assert!(table.enable_group_time() && !table.enable_group_time());
         table.expire_sessions(1000, 9 * HOUR_MS);
-        assert_eq!(table.sessions(), 1, "a clock that runs ahead expires nothing");
-        assert_eq!(table.tick(0, 10_000), Some(ELAPSED_MS_MAX), "one tick's elapsed time is capped");
-        assert_eq!(table.tick(0, 400), None, "time that is reported twice counts once");
-        for after in 1..4 {
+        assert_eq!(table.session_count(), 1, "a clock that runs ahead expires nothing");
+        assert_eq!(table.apply_tick(0, 10_000), Some(ELAPSED_MS_MAX), "one tick's elapsed time is capped");
+        assert_eq!(table.apply_tick(0, 400), None, "time that is reported twice counts once");
+        for previous_tick_count in 1..4 {
             assert!(!table.has_idle_session(1000, 0));
-            assert_eq!(table.tick(after, 399), Some(399));
+            assert_eq!(table.apply_tick(previous_tick_count, 399), Some(399));
         }
-        assert!(table.has_idle_session(1000, 0), "1597 ms exceed 1000 ms and the allowance");
+        assert!(table.has_idle_session(1000, 0), "1597 ms exceed 1000 ms plus the deadline tolerance");
         let mut copy = AppliedTable::default();
         for (key, value) in table.state_entries() {
-            copy.load(&key, &value).unwrap();
+            copy.load_entry(&key, &value).unwrap();
         }
-        assert_eq!((copy.digest(), copy.ticks()), (table.digest(), Some(4)));
+        assert_eq!((copy.digest(), copy.tick_count()), (table.digest(), Some(4)));
         copy.expire_sessions(1000, 0);
-        assert_eq!(copy.sessions(), 0);
+        assert_eq!(copy.session_count(), 0);
     }
 
     #[test]
     fn table_is_independent_of_apply_order() {
-        let run = |order: &[u64]| {
+        let digest_after = |order: &[u64]| {
             let mut table = AppliedTable::default();
             table.open_session(SessionId(9), 0);
             for &n in order {
-                if table.deduplicate(at(n, n / 2), n) == DedupResult::New {
-                    table.cache_reply(at(n, n / 2), Bytes::from(vec![n as u8]));
+                if table.deduplicate(position_at(n, n / 2), n) == DedupResult::New {
+                    table.cache_reply(position_at(n, n / 2), Bytes::from(vec![n as u8]));
                 }
             }
             table.digest()
         };
-        assert_eq!(run(&[0, 1, 2, 3, 4]), run(&[4, 2, 0, 1, 3]));
+        assert_eq!(digest_after(&[0, 1, 2, 3, 4]), digest_after(&[4, 2, 0, 1, 3]));
     }
 
     #[test]
     fn session_footprints_conflict_where_the_order_matters() {
         let other = SessionPosition { session: SessionId(8), number: 0, received_below: 0 };
-        assert!(!at(0, 0).footprint().interferes(&at(1, 0).footprint()));
-        assert!(!at(0, 0).footprint().interferes(&other.footprint()));
-        assert!(at(0, 0).footprint().interferes(&at(0, 1).footprint()));
-        assert!(at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(9))));
-        assert!(!at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(8))));
+        assert!(!position_at(0, 0).footprint().interferes(&position_at(1, 0).footprint()));
+        assert!(!position_at(0, 0).footprint().interferes(&other.footprint()));
+        assert!(position_at(0, 0).footprint().interferes(&position_at(0, 1).footprint()));
+        assert!(position_at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(9))));
+        assert!(!position_at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(8))));
     }
 
     #[test]
     fn state_entries_and_changes_restore_the_table() {
         let mut table = AppliedTable::default();
         table.open_session(SessionId(9), 3);
-        table.deduplicate(at(4, 0), 3);
-        table.cache_reply(at(4, 0), Bytes::from_static(b"x"));
+        table.deduplicate(position_at(4, 0), 3);
+        table.cache_reply(position_at(4, 0), Bytes::from_static(b"x"));
         table.insert_batch(BatchId { origin: ReplicaId(1), boot: BootCount(300), number: 2 });
         let mut copy = AppliedTable::default();
         for (key, value) in table.state_entries() {
-            copy.load(&key, &value).unwrap();
+            copy.load_entry(&key, &value).unwrap();
         }
         assert_eq!(copy.digest(), table.digest());
-        let mut replayed = AppliedTable::default();
+        let mut replayed_table = AppliedTable::default();
         for change in table.take_changes() {
-            replayed.load(&change.key, &change.value.unwrap()).unwrap();
+            replayed_table.load_entry(&change.key, &change.value.unwrap()).unwrap();
         }
-        assert_eq!(replayed.digest(), table.digest());
+        assert_eq!(replayed_table.digest(), table.digest());
     }
 
     #[test]
@@ -477,10 +479,10 @@ mod tests {
         let mut table = AppliedTable::default();
         table.enable_group_time();
         table.open_session(SessionId(1), 0);
-        for after in 0..2 {
-            assert!(table.tick_sessions(after, 60_000) && !table.tick_sessions(after, 60_000));
+        for previous_tick_count in 0..2 {
+            assert!(table.apply_session_tick(previous_tick_count, 60_000) && !table.apply_session_tick(previous_tick_count, 60_000));
             assert!(!table.has_idle_session(60_000, 0));
         }
-        assert!(table.tick_sessions(2, 60_000) && table.has_idle_session(119_000, 0));
+        assert!(table.apply_session_tick(2, 60_000) && table.has_idle_session(119_000, 0));
     }
 }

@@ -7,15 +7,15 @@
 //! connected components of the dependency graph. It applies nothing itself, and knows nothing of clients or the state machine.
 
 mod applied_table;
-mod diverged_state;
 mod graph;
+mod reconciliation;
 mod sequencer;
 mod slot_sequencer;
 mod stamp;
 
 pub use applied_table::{AppliedTable, DedupResult, SessionPosition};
-pub use diverged_state::{CapturedEntries, ReplayEntry};
 pub use graph::DependencyGraph;
-pub use sequencer::{Followed, NextDecision, Sequencer};
+pub use reconciliation::{CapturedEntries, ReplayEntry};
+pub use sequencer::{NextDecision, Sequencer, SourcePosition};
 pub use slot_sequencer::SlotSequencer;
 pub use stamp::{Consistency, Level, Stamp};

@@ -12,13 +12,13 @@ pub enum Sequencer {
     /// By dependencies.
     Graph(DependencyGraph),
     /// In the order in which another replica applied them; this replica decides nothing.
-    Follower(Followed),
+    Follower(SourcePosition),
 }
 
 /// The applied position in a source replica's order. Any source can continue from it, because all replicas apply conflicting instances in
 /// the same order.
 #[derive(Debug, Clone)]
-pub struct Followed {
+pub struct SourcePosition {
     mark: Mark<Bytes>,
 }
 
@@ -43,8 +43,8 @@ impl Sequencer {
     }
 
     /// Creates a sequencer that follows a source's order from the applied position.
-    pub fn follower(mark: Mark<Bytes>) -> Self {
-        Self::Follower(Followed { mark })
+    pub fn new_follower(mark: Mark<Bytes>) -> Self {
+        Self::Follower(SourcePosition { mark })
     }
 
     /// Adds a run of decided instances.
@@ -52,14 +52,21 @@ impl Sequencer {
         self.add_decision_after(run, value, order, dependencies, None);
     }
 
-    /// Like [`add_decision`](Self::add_decision), for instances that must follow the position `after`. Slot order guarantees this anyway,
-    /// because everything applied was decided earlier.
-    pub fn add_decision_after(&mut self, run: Run, value: Value, order: Bytes, dependencies: Option<Vec<u64>>, after: Option<Frontier>) {
+    /// Like [`add_decision`](Self::add_decision), for instances that must follow the position `required_frontier`. Slot order guarantees
+    /// this anyway, because everything applied was decided earlier.
+    pub fn add_decision_after(
+        &mut self,
+        run: Run,
+        value: Value,
+        order: Bytes,
+        dependencies: Option<Vec<u64>>,
+        required_frontier: Option<Frontier>,
+    ) {
         match self {
             Self::Slots(slots) => slots.add_decision(run, value, order),
             Self::Graph(graph) => {
                 assert_eq!(run.count, 1, "a graph must decide its instances one by one");
-                graph.add_decision_after(run.first, value, dependencies.unwrap_or_default(), after);
+                graph.add_decision_after(run.first, value, dependencies.unwrap_or_default(), required_frontier);
             }
             Self::Follower(_) => unreachable!("a non-voting replica decides nothing"),
         }
@@ -76,7 +83,7 @@ impl Sequencer {
 
     /// Records that the next instance in the source's order was applied. Valid only for [`Sequencer::Follower`].
     pub fn record_applied(&mut self, instance: Instance, order: Bytes) {
-        let Self::Follower(Followed { mark }) = self else { unreachable!("a voter determines the order itself") };
+        let Self::Follower(SourcePosition { mark }) = self else { unreachable!("a voter determines the order itself") };
         let lane = usize::from(instance.lane.0);
         mark.frontier.insert(instance);
         if !order.is_empty() {
@@ -96,10 +103,10 @@ impl Sequencer {
     }
 
     /// The undecided instances that execution waits for.
-    pub fn wanted(&self) -> Vec<Instance> {
+    pub fn missing_decisions(&self) -> Vec<Instance> {
         match self {
-            Self::Slots(slots) => slots.wanted().into_iter().collect(),
-            Self::Graph(graph) => graph.wanted().collect(),
+            Self::Slots(slots) => slots.missing_decisions().into_iter().collect(),
+            Self::Graph(graph) => graph.missing_decisions().collect(),
             Self::Follower(_) => Vec::new(),
         }
     }
@@ -118,7 +125,7 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.frontier(),
             Self::Graph(graph) => graph.frontier().clone(),
-            Self::Follower(cursor) => cursor.mark.frontier.clone(),
+            Self::Follower(source_position) => source_position.mark.frontier.clone(),
         }
     }
 
@@ -127,25 +134,25 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.covers(other),
             Self::Graph(graph) => graph.frontier().covers(other),
-            Self::Follower(cursor) => cursor.mark.frontier.covers(other),
+            Self::Follower(source_position) => source_position.mark.frontier.covers(other),
         }
     }
 
     /// Whether one instance of this epoch is applied.
     pub fn contains(&self, instance: Instance) -> bool {
         match self {
-            Self::Slots(slots) => instance.lane.0 == 0 && instance.number < slots.below(),
+            Self::Slots(slots) => instance.lane.0 == 0 && instance.number < slots.applied_below(),
             Self::Graph(graph) => graph.frontier().contains(instance),
-            Self::Follower(cursor) => cursor.mark.frontier.contains(instance),
+            Self::Follower(source_position) => source_position.mark.frontier.contains(instance),
         }
     }
 
     /// The number of applied instances.
     pub fn applied_count(&self) -> u64 {
         match self {
-            Self::Slots(slots) => slots.below(),
+            Self::Slots(slots) => slots.applied_below(),
             Self::Graph(graph) => graph.frontier().count(),
-            Self::Follower(cursor) => cursor.mark.frontier.count(),
+            Self::Follower(source_position) => source_position.mark.frontier.count(),
         }
     }
 
@@ -154,25 +161,25 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.mark(),
             Self::Graph(graph) => Mark { frontier: graph.frontier().clone(), orders: Vec::new() },
-            Self::Follower(cursor) => cursor.mark.clone(),
+            Self::Follower(source_position) => source_position.mark.clone(),
         }
     }
 
     /// Advances to the position of an installed snapshot.
-    pub fn install(&mut self, mark: &Mark<Bytes>) {
+    pub fn install_snapshot(&mut self, mark: &Mark<Bytes>) {
         match self {
-            Self::Slots(slots) => slots.install(mark),
-            Self::Graph(graph) => graph.install(mark.frontier.clone()),
-            Self::Follower(cursor) if cursor.mark.frontier.covers(&mark.frontier) => {}
-            Self::Follower(cursor) => cursor.mark = mark.clone(),
+            Self::Slots(slots) => slots.install_snapshot(mark),
+            Self::Graph(graph) => graph.install_snapshot(mark.frontier.clone()),
+            Self::Follower(source_position) if source_position.mark.frontier.covers(&mark.frontier) => {}
+            Self::Follower(source_position) => source_position.mark = mark.clone(),
         }
     }
 
     /// The number of decided instances that are waiting for others.
-    pub fn waiting(&self) -> usize {
+    pub fn waiting_count(&self) -> usize {
         match self {
-            Self::Slots(slots) => slots.waiting(),
-            Self::Graph(graph) => graph.waiting(),
+            Self::Slots(slots) => slots.waiting_count(),
+            Self::Graph(graph) => graph.waiting_count(),
             Self::Follower(_) => 0,
         }
     }

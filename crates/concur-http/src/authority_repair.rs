@@ -36,7 +36,7 @@ pub(super) struct AuthorityRepairStream<S> {
     /// The start of a HEADERS frame that has not fully arrived.
     partial_frame: BytesMut,
     /// Inspected bytes that did not fit the reader's buffer.
-    ready: BytesMut,
+    ready_bytes: BytesMut,
 }
 
 /// The scanner's position in the incoming bytes.
@@ -50,22 +50,22 @@ enum ScanState {
 
 impl<S> AuthorityRepairStream<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, state: ScanState::Preface(0), partial_frame: BytesMut::new(), ready: BytesMut::new() }
+        Self { stream, state: ScanState::Preface(0), partial_frame: BytesMut::new(), ready_bytes: BytesMut::new() }
     }
 }
 
 impl<S: AsyncRead + Unpin> AuthorityRepairStream<S> {
     /// Reads until the first bytes identify the HTTP version. The next read returns those bytes again.
     pub(super) async fn is_http2(&mut self) -> io::Result<bool> {
-        let (mut first, mut received) = ([0; PREFACE.len()], 0);
-        while received < first.len() && PREFACE.starts_with(&first[..received]) {
-            match self.read(&mut first[received..]).await? {
+        let (mut prefix, mut received_len) = ([0; PREFACE.len()], 0);
+        while received_len < prefix.len() && PREFACE.starts_with(&prefix[..received_len]) {
+            match self.read(&mut prefix[received_len..]).await? {
                 0 => break,
-                read => received += read,
+                byte_count => received_len += byte_count,
             }
         }
-        self.ready.extend_from_slice(&first[..received]);
-        Ok(first == PREFACE)
+        self.ready_bytes.extend_from_slice(&prefix[..received_len]);
+        Ok(prefix == PREFACE)
     }
 }
 
@@ -74,25 +74,25 @@ impl ScanState {
     fn scan(&mut self, bytes: &mut [u8]) -> usize {
         let mut offset = 0;
         while offset < bytes.len() {
-            let rest = &mut bytes[offset..];
+            let unscanned = &mut bytes[offset..];
             offset += match self {
-                Self::NotHttp2 => rest.len(),
-                Self::Preface(seen) => {
-                    let taken = (PREFACE.len() - *seen).min(rest.len());
-                    let is_http2 = rest[..taken] == PREFACE[*seen..*seen + taken];
-                    *seen += taken;
-                    match (is_http2, *seen == PREFACE.len()) {
+                Self::NotHttp2 => unscanned.len(),
+                Self::Preface(matched_len) => {
+                    let consumed_len = (PREFACE.len() - *matched_len).min(unscanned.len());
+                    let is_http2 = unscanned[..consumed_len] == PREFACE[*matched_len..*matched_len + consumed_len];
+                    *matched_len += consumed_len;
+                    match (is_http2, *matched_len == PREFACE.len()) {
                         (false, _) => *self = Self::NotHttp2,
                         (true, true) => *self = Self::InFrame(0),
                         (true, false) => {}
                     }
-                    taken
+                    consumed_len
                 }
                 Self::InFrame(0) => {
-                    let Some(&[a, b, c, kind, ..]) = rest.first_chunk::<FRAME_HEADER_BYTES>() else { return offset };
+                    let Some(&[a, b, c, kind, ..]) = unscanned.first_chunk::<FRAME_HEADER_BYTES>() else { return offset };
                     let length = FRAME_HEADER_BYTES + u32::from_be_bytes([0, a, b, c]) as usize;
                     if kind == HEADERS && length <= HEADERS_FRAME_BYTES_MAX {
-                        let Some(frame) = rest.get_mut(..length) else { return offset };
+                        let Some(frame) = unscanned.get_mut(..length) else { return offset };
                         repair_frame(frame);
                         length
                     } else {
@@ -101,9 +101,9 @@ impl ScanState {
                     }
                 }
                 Self::InFrame(remaining) => {
-                    let taken = (*remaining).min(rest.len());
-                    *remaining -= taken;
-                    taken
+                    let consumed_len = (*remaining).min(unscanned.len());
+                    *remaining -= consumed_len;
+                    consumed_len
                 }
             };
         }
@@ -115,31 +115,31 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRepairStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            if !this.ready.is_empty() {
-                let copied = this.ready.len().min(buffer.remaining());
-                buffer.put_slice(&this.ready[..copied]);
-                this.ready.advance(copied);
+            if !this.ready_bytes.is_empty() {
+                let copied_len = this.ready_bytes.len().min(buffer.remaining());
+                buffer.put_slice(&this.ready_bytes[..copied_len]);
+                this.ready_bytes.advance(copied_len);
                 return Poll::Ready(Ok(()));
             }
-            let before = buffer.filled().len();
-            let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
-            let received = buffer.filled().len() - before;
-            if !matches!(read, Poll::Ready(Ok(()))) || received == 0 {
-                return read;
+            let filled_before = buffer.filled().len();
+            let read_result = Pin::new(&mut this.stream).poll_read(cx, buffer);
+            let received = buffer.filled().len() - filled_before;
+            if !matches!(read_result, Poll::Ready(Ok(()))) || received == 0 {
+                return read_result;
             }
             if this.partial_frame.is_empty() {
-                let received = &mut buffer.filled_mut()[before..];
-                let passed = this.state.scan(received);
-                this.partial_frame.extend_from_slice(&received[passed..]);
-                buffer.set_filled(before + passed);
-                if passed > 0 {
-                    return read;
+                let received = &mut buffer.filled_mut()[filled_before..];
+                let passed_len = this.state.scan(received);
+                this.partial_frame.extend_from_slice(&received[passed_len..]);
+                buffer.set_filled(filled_before + passed_len);
+                if passed_len > 0 {
+                    return read_result;
                 }
             } else {
-                this.partial_frame.extend_from_slice(&buffer.filled()[before..]);
-                buffer.set_filled(before);
-                let passed = this.state.scan(&mut this.partial_frame);
-                this.ready = this.partial_frame.split_to(passed);
+                this.partial_frame.extend_from_slice(&buffer.filled()[filled_before..]);
+                buffer.set_filled(filled_before);
+                let passed_len = this.state.scan(&mut this.partial_frame);
+                this.ready_bytes = this.partial_frame.split_to(passed_len);
             }
         }
     }
@@ -170,43 +170,43 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityRepairStream<S> {
 /// Overwrites an invalid authority in a complete HEADERS frame. Leaves a malformed frame for the HTTP/2 library to reject.
 fn repair_frame(frame: &mut [u8]) {
     let flags = frame[4];
-    let padded = flags & PADDED != 0;
-    let padding = if padded { frame.get(FRAME_HEADER_BYTES).map_or(0, |&length| usize::from(length)) } else { 0 };
-    let begin = FRAME_HEADER_BYTES + usize::from(padded) + if flags & PRIORITY == 0 { 0 } else { 5 };
-    let Some(end) = frame.len().checked_sub(padding).filter(|end| begin <= *end && flags & END_HEADERS != 0) else { return };
-    let Some((from, to, text)) = find_invalid_authority(&frame[begin..end]) else { return };
-    let (from, to) = (begin + from, begin + to);
+    let is_padded = flags & PADDED != 0;
+    let padding = if is_padded { frame.get(FRAME_HEADER_BYTES).map_or(0, |&length| usize::from(length)) } else { 0 };
+    let block_start = FRAME_HEADER_BYTES + usize::from(is_padded) + if flags & PRIORITY == 0 { 0 } else { 5 };
+    let Some(end) = frame.len().checked_sub(padding).filter(|end| block_start <= *end && flags & END_HEADERS != 0) else { return };
+    let Some((from, to, text)) = find_invalid_authority(&frame[block_start..end]) else { return };
+    let (from, to) = (block_start + from, block_start + to);
     // An unpadded frame needs one more byte for the pad length.
-    let Some(saved) = (to - from).checked_sub(text.len()) else { return };
-    let Some(extra_padding) = saved.checked_sub(usize::from(!padded)) else {
+    let Some(saved_bytes) = (to - from).checked_sub(text.len()) else { return };
+    let Some(extra_padding) = saved_bytes.checked_sub(usize::from(!is_padded)) else {
         // The replacement has the same length.
         return frame[from..to].copy_from_slice(&text);
     };
     let Ok(length) = u8::try_from(padding + extra_padding) else { return };
-    let block = [&frame[begin..from], &text, &frame[to..end]].concat();
-    if !padded {
-        frame.copy_within(FRAME_HEADER_BYTES..begin, FRAME_HEADER_BYTES + 1);
+    let block = [&frame[block_start..from], &text, &frame[to..end]].concat();
+    if !is_padded {
+        frame.copy_within(FRAME_HEADER_BYTES..block_start, FRAME_HEADER_BYTES + 1);
     }
     (frame[4], frame[FRAME_HEADER_BYTES]) = (flags | PADDED, length);
-    let begin = begin + usize::from(!padded);
-    frame[begin..begin + block.len()].copy_from_slice(&block);
-    frame[begin + block.len()..].fill(0);
+    let block_start = block_start + usize::from(!is_padded);
+    frame[block_start..block_start + block.len()].copy_from_slice(&block);
+    frame[block_start + block.len()..].fill(0);
 }
 
 /// The range of a header block to replace, and its replacement, if the authority is invalid.
 fn find_invalid_authority(block: &[u8]) -> Option<(usize, usize, Vec<u8>)> {
     let mut reader = HpackReader { block, offset: 0 };
-    while let Some(&first) = block.get(reader.offset) {
+    while let Some(&first_byte) = block.get(reader.offset) {
         let field_start = reader.offset;
         // The leading bits select the representation (RFC 7541 §6). Only literals carry a string.
-        let (prefix, is_literal) = match first {
+        let (prefix_bits, is_literal) = match first_byte {
             0x80.. => (7, false),
             0x40.. => (6, true),
             0x20.. => (5, false),
             _ => (4, true),
         };
-        let index = reader.read_integer(prefix)?;
-        if first == 0x81 {
+        let index = reader.read_integer(prefix_bits)?;
+        if first_byte == 0x81 {
             return Some((field_start, reader.offset, Vec::new())); // The static table's `:authority` entry, which has no value.
         }
         if !is_literal {
@@ -227,8 +227,8 @@ fn find_invalid_authority(block: &[u8]) -> Option<(usize, usize, Vec<u8>)> {
 }
 
 /// A Huffman-coded HPACK string of repeated `a`: five bits each, padded with ones.
-fn encode_filler(symbols: usize) -> Vec<u8> {
-    let bytes = (symbols * 5).div_ceil(8);
+fn encode_filler(symbol_count: usize) -> Vec<u8> {
+    let bytes = (symbol_count * 5).div_ceil(8);
     let mut text = Vec::with_capacity(bytes + 3);
     if bytes < 0x7f {
         text.push(0x80 | bytes as u8);
@@ -242,7 +242,7 @@ fn encode_filler(symbols: usize) -> Vec<u8> {
         text.push(remaining as u8);
     }
     // `a` is 00011.
-    let bit = |offset: usize| offset >= symbols * 5 || offset % 5 >= 3;
+    let bit = |offset: usize| offset >= symbol_count * 5 || offset % 5 >= 3;
     text.extend((0..bytes).map(|byte| (0..8).fold(0, |bits, offset| bits << 1 | u8::from(bit(byte * 8 + offset)))));
     text
 }
@@ -261,8 +261,8 @@ impl HpackReader<'_> {
     }
 
     /// RFC 7541 §5.1.
-    fn read_integer(&mut self, prefix: u32) -> Option<usize> {
-        let prefix_max = (1 << prefix) - 1;
+    fn read_integer(&mut self, prefix_bits: u32) -> Option<usize> {
+        let prefix_max = (1 << prefix_bits) - 1;
         let mut number = usize::from(self.read_byte()?) & prefix_max;
         if number < prefix_max {
             return Some(number);
@@ -325,14 +325,14 @@ fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn huffman_symbol(code: usize, length: u32) -> Option<u8> {
-    let (mut first, mut before) = (0, 0);
-    for (bits, symbols) in HUFFMAN_CODES {
-        first <<= bits - before;
-        before = bits;
+    let (mut first_code, mut previous_bits) = (0, 0);
+    for (bits, symbols_of_length) in HUFFMAN_CODES {
+        first_code <<= bits - previous_bits;
+        previous_bits = bits;
         if bits == length {
-            return symbols.get(code.checked_sub(first)?).copied();
+            return symbols_of_length.get(code.checked_sub(first_code)?).copied();
         }
-        first += symbols.len();
+        first_code += symbols_of_length.len();
     }
     None
 }
@@ -362,8 +362,8 @@ mod tests {
     /// A frame's header block, without padding and priority.
     fn header_block(frame: &[u8]) -> &[u8] {
         let padding = if frame[4] & PADDED == 0 { None } else { Some(usize::from(frame[FRAME_HEADER_BYTES])) };
-        let begin = FRAME_HEADER_BYTES + usize::from(padding.is_some()) + if frame[4] & PRIORITY == 0 { 0 } else { 5 };
-        &frame[begin..frame.len() - padding.unwrap_or(0)]
+        let block_start = FRAME_HEADER_BYTES + usize::from(padding.is_some()) + if frame[4] & PRIORITY == 0 { 0 } else { 5 };
+        &frame[block_start..frame.len() - padding.unwrap_or(0)]
     }
 
     #[test]
@@ -371,10 +371,10 @@ mod tests {
         let encoded = [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
         assert_eq!(huffman_decode(&encoded).unwrap(), b"www.example.com"); // RFC 7541 §C.4.1
         assert_eq!(huffman_decode(&[0xff, 0xff, 0xff]), None);
-        for symbols in [1, 2, 8, 25, 203, 204, 300] {
-            let text = encode_filler(symbols);
+        for symbol_count in [1, 2, 8, 25, 203, 204, 300] {
+            let text = encode_filler(symbol_count);
             let mut reader = HpackReader { block: &text, offset: 0 };
-            assert_eq!(reader.read_string(), Some(Some(vec![b'a'; symbols])));
+            assert_eq!(reader.read_string(), Some(Some(vec![b'a'; symbol_count])));
             assert_eq!(reader.offset, text.len());
         }
     }
@@ -382,26 +382,26 @@ mod tests {
     #[test]
     fn repair_keeps_frame_length_and_other_headers() {
         let path = literal(4, b"/x");
-        for invalid in ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "/run/etcd.sock", "%2Frun", "a b", "/"] {
+        for invalid_authority in ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "/run/etcd.sock", "%2Frun", "a b", "/"] {
             for (flags, prefix) in [(0, &[][..]), (PRIORITY, &[0, 0, 0, 0, 7]), (PADDED, &[0]), (PADDED | PRIORITY, &[0, 0, 0, 0, 0, 7])] {
-                let block = [&path[..], &literal(1, invalid.as_bytes()), &path].concat();
-                let mut repaired = frame(END_HEADERS | flags, &[prefix, &block].concat());
-                let length = repaired.len();
-                repair_frame(&mut repaired);
-                assert_eq!(repaired.len(), length);
-                let expected = vec![(4, "/x".into()), (1, "a".repeat(invalid.len())), (4, "/x".into())];
-                assert_eq!(decode_headers(header_block(&repaired)), expected, "{invalid} with {flags}");
+                let block = [&path[..], &literal(1, invalid_authority.as_bytes()), &path].concat();
+                let mut repaired_frame = frame(END_HEADERS | flags, &[prefix, &block].concat());
+                let length = repaired_frame.len();
+                repair_frame(&mut repaired_frame);
+                assert_eq!(repaired_frame.len(), length);
+                let expected = vec![(4, "/x".into()), (1, "a".repeat(invalid_authority.len())), (4, "/x".into())];
+                assert_eq!(decode_headers(header_block(&repaired_frame)), expected, "{invalid_authority} with {flags}");
             }
         }
-        for valid in ["127.0.0.1:2379", "[::1]:2379", "localhost"] {
-            let sent = frame(END_HEADERS, &[&path[..], &literal(1, valid.as_bytes())].concat());
-            let mut passed = sent.clone();
-            repair_frame(&mut passed);
-            assert_eq!(passed, sent);
+        for valid_authority in ["127.0.0.1:2379", "[::1]:2379", "localhost"] {
+            let original_frame = frame(END_HEADERS, &[&path[..], &literal(1, valid_authority.as_bytes())].concat());
+            let mut inspected_frame = original_frame.clone();
+            repair_frame(&mut inspected_frame);
+            assert_eq!(inspected_frame, original_frame);
         }
-        let mut empty = frame(END_HEADERS, &[&path[..], &[0x81], &path].concat());
-        repair_frame(&mut empty);
-        assert_eq!(decode_headers(header_block(&empty)), [(4, "/x".into()), (4, "/x".into())]);
+        let mut empty_authority_frame = frame(END_HEADERS, &[&path[..], &[0x81], &path].concat());
+        repair_frame(&mut empty_authority_frame);
+        assert_eq!(decode_headers(header_block(&empty_authority_frame)), [(4, "/x".into()), (4, "/x".into())]);
     }
 
     #[test]
@@ -423,26 +423,26 @@ mod tests {
     #[tokio::test]
     async fn result_is_independent_of_read_boundaries() {
         let data = [&[0, 0, 200, 0, 0, 0, 0, 0, 1][..], &[1; 200]].concat();
-        let head = frame(END_HEADERS, &literal(1, b"http://127.0.0.1:2379"));
-        let sent = [PREFACE, &data, &head, &data, &head].concat();
-        let mut repaired = head.clone();
-        repair_frame(&mut repaired);
-        let expected = [PREFACE, &data, &repaired, &data, &repaired].concat();
+        let headers_frame = frame(END_HEADERS, &literal(1, b"http://127.0.0.1:2379"));
+        let input = [PREFACE, &data, &headers_frame, &data, &headers_frame].concat();
+        let mut repaired_frame = headers_frame.clone();
+        repair_frame(&mut repaired_frame);
+        let expected = [PREFACE, &data, &repaired_frame, &data, &repaired_frame].concat();
         for chunk_bytes in [1, 2, 7, 33, 150, 1000] {
-            let mut mock = chunked_stream(&sent, chunk_bytes);
+            let mut stream = chunked_stream(&input, chunk_bytes);
             let mut output = Vec::new();
-            mock.read_to_end(&mut output).await.unwrap();
+            stream.read_to_end(&mut output).await.unwrap();
             assert_eq!(output, expected, "{chunk_bytes}");
         }
         let mut output = Vec::new();
-        let plain = b"PRI is no method; GET / HTTP/1.1\r\n\r\n";
-        chunked_stream(plain, 5).read_to_end(&mut output).await.unwrap();
-        assert_eq!(output, plain);
+        let http1_request = b"PRI is no method; GET / HTTP/1.1\r\n\r\n";
+        chunked_stream(http1_request, 5).read_to_end(&mut output).await.unwrap();
+        assert_eq!(output, http1_request);
     }
 
-    /// A connection that delivers `sent` in chunks of the given size.
-    fn chunked_stream(sent: &[u8], chunk_bytes: usize) -> AuthorityRepairStream<ChunkedReader> {
-        AuthorityRepairStream::new(ChunkedReader(sent.chunks(chunk_bytes).map(<[u8]>::to_vec).collect()))
+    /// A connection that delivers `input` in chunks of the given size.
+    fn chunked_stream(input: &[u8], chunk_bytes: usize) -> AuthorityRepairStream<ChunkedReader> {
+        AuthorityRepairStream::new(ChunkedReader(input.chunks(chunk_bytes).map(<[u8]>::to_vec).collect()))
     }
 
     struct ChunkedReader(std::collections::VecDeque<Vec<u8>>);
@@ -450,10 +450,10 @@ mod tests {
     impl AsyncRead for ChunkedReader {
         fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             if let Some(mut next) = self.0.pop_front() {
-                let taken = next.len().min(buffer.remaining());
-                buffer.put_slice(&next[..taken]);
-                if taken < next.len() {
-                    self.0.push_front(next.split_off(taken));
+                let consumed_len = next.len().min(buffer.remaining());
+                buffer.put_slice(&next[..consumed_len]);
+                if consumed_len < next.len() {
+                    self.0.push_front(next.split_off(consumed_len));
                 }
             }
             Poll::Ready(Ok(()))

@@ -44,11 +44,11 @@ pub struct ChunkWriter<T> {
 /// Streams a response: `produce` writes the bytes, and `make_chunk` turns them into messages. Releases the permit at the end.
 pub fn stream<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
-    make: impl FnMut(Bytes) -> T + Send + 'static,
+    make_chunk: impl FnMut(Bytes) -> T + Send + 'static,
     produce: impl FnOnce(&mut ChunkWriter<T>) -> Result<(), ProducerError> + Send + 'static,
 ) -> ReceiverStream<Result<T, Status>> {
     let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
-    let mut writer = ChunkWriter { chunks, make_chunk: Box::new(make), buffer: Vec::new(), runtime: Handle::current() };
+    let mut writer = ChunkWriter { chunks, make_chunk: Box::new(make_chunk), buffer: Vec::new(), runtime: Handle::current() };
     tokio::task::spawn_blocking(move || {
         let result = produce(&mut writer).and_then(|()| writer.flush().map_err(ProducerError::from));
         if let Err(ProducerError::Internal(message)) = result {
@@ -62,19 +62,19 @@ pub fn stream<T: Send + 'static>(
 
 impl<T> ChunkWriter<T> {
     fn send(&self, chunk: Result<T, Status>) -> Result<(), Error> {
-        let sent = self.runtime.block_on(self.chunks.send_timeout(chunk, SEND_TIMEOUT));
-        sent.map_err(|_| Error::from(ErrorKind::BrokenPipe))
+        let send_result = self.runtime.block_on(self.chunks.send_timeout(chunk, SEND_TIMEOUT));
+        send_result.map_err(|_| Error::from(ErrorKind::BrokenPipe))
     }
 }
 
 impl<T> Write for ChunkWriter<T> {
     fn write(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        let count = bytes.len().min(CHUNK_BYTES - self.buffer.len());
-        self.buffer.extend_from_slice(&bytes[..count]);
+        let byte_count = bytes.len().min(CHUNK_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..byte_count]);
         if self.buffer.len() == CHUNK_BYTES {
             self.flush()?;
         }
-        Ok(count)
+        Ok(byte_count)
     }
 
     /// Sends the buffered bytes.

@@ -23,13 +23,13 @@ impl HeaderTimeout {
         if state >= AWAITING_HEADERS || bytes.is_empty() {
             return;
         }
-        let taken = (PREFACE.len() - state).min(bytes.len());
-        let next = match bytes[..taken] == PREFACE[state..state + taken] {
-            true if state + taken == PREFACE.len() => COMPLETE,
-            true => state + taken,
+        let compared_len = (PREFACE.len() - state).min(bytes.len());
+        let next_state = match bytes[..compared_len] == PREFACE[state..state + compared_len] {
+            true if state + compared_len == PREFACE.len() => COMPLETE,
+            true => state + compared_len,
             false => AWAITING_HEADERS,
         };
-        self.0.store(next, Ordering::Relaxed);
+        self.0.store(next_state, Ordering::Relaxed);
     }
 
     /// Records that a request's headers have arrived.
@@ -37,9 +37,9 @@ impl HeaderTimeout {
         self.0.store(COMPLETE, Ordering::Relaxed);
     }
 
-    /// Returns after `time_max` if neither the preface nor a request's headers have arrived by then.
-    pub(super) async fn expired(&self, time_max: Duration) {
-        tokio::time::sleep(time_max).await;
+    /// Returns after `timeout` if neither the preface nor a request's headers have arrived by then.
+    pub(super) async fn wait_for_expiry(&self, timeout: Duration) {
+        tokio::time::sleep(timeout).await;
         if self.0.load(Ordering::Relaxed) == COMPLETE {
             std::future::pending().await
         }
@@ -52,9 +52,9 @@ mod tests {
 
     #[test]
     fn fragmented_preface_cancels_the_timeout() {
-        let state = |parts: &[&[u8]]| {
+        let state = |chunks: &[&[u8]]| {
             let timeout = HeaderTimeout::default();
-            parts.iter().for_each(|part| timeout.record_received(part));
+            chunks.iter().for_each(|chunk| timeout.record_received(chunk));
             timeout.0.into_inner()
         };
         assert_eq!(state(&PREFACE.chunks(5).collect::<Vec<_>>()), COMPLETE);

@@ -49,14 +49,14 @@ pub(super) async fn serve(
     stop: impl Future<Output = ()>,
 ) -> ConnectionResult {
     let transport = WriteCoalescer::new(stream);
-    let mut connection = builder(limits).handshake(&transport).await?;
+    let mut connection = http2_builder(limits).handshake(&transport).await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
-    let mut ping_timeout = pin!(ping_until_dead(connection.ping_pong(), &transport, limits));
+    let mut ping_timeout = pin!(ping_until_timeout(connection.ping_pong(), &transport, limits));
     let mut driver = ConnectionDriver { connection, transport: &transport, service, client, calls: FuturesUnordered::new() };
-    let (mut stop, mut stopping) = (pin!(stop), false);
+    let (mut stop, mut is_stopping) = (pin!(stop), false);
     poll_fn(|cx| {
-        if !stopping && stop.as_mut().poll(cx).is_ready() {
-            stopping = true;
+        if !is_stopping && stop.as_mut().poll(cx).is_ready() {
+            is_stopping = true;
             driver.connection.graceful_shutdown();
         }
         let result = driver.poll_connection(cx);
@@ -71,7 +71,7 @@ pub(super) async fn serve(
     .await
 }
 
-fn builder(limits: &ServeLimits) -> Builder {
+fn http2_builder(limits: &ServeLimits) -> Builder {
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(limits.streams_max)
@@ -88,13 +88,13 @@ fn builder(limits: &ServeLimits) -> Builder {
 }
 
 /// Pings an idle client, and returns when a ping times out.
-async fn ping_until_dead(pings: Option<PingPong>, transport: &Transport, limits: &ServeLimits) {
-    let Some(mut pings) = pings.filter(|_| !limits.ping_interval.is_zero()) else { return pending().await };
+async fn ping_until_timeout(ping_pong: Option<PingPong>, transport: &Transport, limits: &ServeLimits) {
+    let Some(mut ping_pong) = ping_pong.filter(|_| !limits.ping_interval.is_zero()) else { return pending().await };
     loop {
         while let Some(remaining) = limits.ping_interval.checked_sub(transport.idle_time()) {
             sleep(remaining).await;
         }
-        if !matches!(timeout(limits.ping_time_max, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+        if !matches!(timeout(limits.ping_time_max, ping_pong.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
     }
@@ -114,19 +114,19 @@ impl ConnectionDriver<'_> {
         loop {
             // Bypass Tokio's cooperative budget. Otherwise many responses would exhaust it before the write.
             while let Poll::Ready(Some(())) = pin!(unconstrained(self.calls.next())).poll(cx) {}
-            let calls_before = self.calls.len();
+            let call_count_before = self.calls.len();
             // `poll_accept` also encodes the queued responses.
-            while let Poll::Ready(accepted) = self.connection.poll_accept(cx) {
-                let Some((mut request, respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+            while let Poll::Ready(accept_result) = self.connection.poll_accept(cx) {
+                let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
                 // Extensions allocate, and only the plain HTTP rules need the `Encrypted` marker.
-                if self.client.encrypted && is_grpc(&request) {
+                if self.client.is_encrypted && is_grpc(&request) {
                     self.client.add_client_name(&mut request);
                 } else {
                     self.client.add_tls_extensions(&mut request);
                 }
                 self.calls.extend(self.service.start_call(request.map(RequestBody::new), Responder::new(respond)));
             }
-            if self.calls.len() == calls_before {
+            if self.calls.len() == call_count_before {
                 // A full socket wakes the task when it becomes writable.
                 let _ = self.transport.poll_send(cx)?;
                 return Poll::Pending;

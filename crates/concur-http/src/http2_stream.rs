@@ -16,7 +16,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::request_budget::FREE_BYTES;
+use super::request_budget::EXEMPT_BYTES;
 
 /// The size of a gRPC message's prefix: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
@@ -25,35 +25,36 @@ const PREFIX_BYTES: usize = 5;
 pub struct RequestBody {
     stream: RecvStream,
     /// Bytes that [`RequestBody::poll_message`] read but did not consume.
-    buffered: Bytes,
-    data_ended: bool,
+    buffered_bytes: Bytes,
+    has_data_ended: bool,
 }
 
 impl RequestBody {
     pub(super) fn new(stream: RecvStream) -> Self {
-        Self { stream, buffered: Bytes::new(), data_ended: false }
+        Self { stream, buffered_bytes: Bytes::new(), has_data_ended: false }
     }
 
     /// Returns the message if the body is a single uncompressed message in one frame, within `bytes_max` and too small to count against the
     /// request memory budget. Any other body can still be read from its start.
     pub fn poll_message(&mut self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<Option<Bytes>> {
         loop {
-            let ended = match ready!(self.poll_data(cx)) {
+            let has_ended = match ready!(self.poll_data(cx)) {
                 Some(Ok(data)) if data.is_empty() => false,
                 Some(Ok(data)) => {
-                    self.buffered = if self.buffered.is_empty() { data } else { [&self.buffered[..], &data].concat().into() };
+                    self.buffered_bytes =
+                        if self.buffered_bytes.is_empty() { data } else { [&self.buffered_bytes[..], &data].concat().into() };
                     false
                 }
                 // The stream returns the same error on the next read.
                 Some(Err(_)) => return Poll::Ready(None),
                 None => true,
             };
-            let is_single = is_single_message(&self.buffered, bytes_max.min(FREE_BYTES - PREFIX_BYTES));
-            if is_single && self.stream.is_end_stream() {
-                self.buffered.advance(PREFIX_BYTES);
-                return Poll::Ready(Some(std::mem::take(&mut self.buffered)));
+            let is_single_frame = is_single_message(&self.buffered_bytes, bytes_max.min(EXEMPT_BYTES - PREFIX_BYTES));
+            if is_single_frame && self.stream.is_end_stream() {
+                self.buffered_bytes.advance(PREFIX_BYTES);
+                return Poll::Ready(Some(std::mem::take(&mut self.buffered_bytes)));
             }
-            if ended || !is_single {
+            if has_ended || !is_single_frame {
                 return Poll::Ready(None);
             }
         }
@@ -64,13 +65,13 @@ impl RequestBody {
         match &data {
             // This fails only for a reset stream, which has no window to release.
             Some(data) => drop(self.stream.flow_control().release_capacity(data.len())),
-            None => self.data_ended = true,
+            None => self.has_data_ended = true,
         }
         Poll::Ready(data.map(Ok))
     }
 
     fn poll_stream_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if !self.data_ended
+        if !self.has_data_ended
             && let Some(data) = ready!(self.poll_data(cx))
         {
             return Poll::Ready(Some(data.map(Frame::data)));
@@ -89,8 +90,8 @@ impl HttpBody for RequestBody {
     type Error = h2::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if !self.buffered.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered)))));
+        if !self.buffered_bytes.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered_bytes)))));
         }
         match ready!(self.poll_stream_frame(cx)) {
             // RFC 9113 §8.1: this reset ends a body without failing it.
@@ -100,7 +101,7 @@ impl HttpBody for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.buffered.is_empty() && self.stream.is_end_stream()
+        self.buffered_bytes.is_empty() && self.stream.is_end_stream()
     }
 }
 
@@ -180,11 +181,11 @@ fn grpc_response<B>(metadata: HeaderMap, body: B) -> Response<B> {
 /// Sends a body's frames as fast as flow control allows.
 async fn send_body(mut stream: SendStream<Bytes>, mut body: Body) -> Result<(), h2::Error> {
     loop {
-        let next = poll_fn(|cx| match stream.poll_reset(cx)? {
+        let next_frame = poll_fn(|cx| match stream.poll_reset(cx)? {
             Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
             Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Ok),
         });
-        let data = match next.await?.map(|frame| frame.map(Frame::into_data)) {
+        let data = match next_frame.await?.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(data))) => data,
             Some(Ok(Err(trailers))) => return stream.send_trailers(trailers.into_trailers().unwrap_or_default()),
             Some(Err(_)) => {

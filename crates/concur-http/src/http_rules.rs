@@ -32,11 +32,11 @@ impl HttpRules {
     /// The immediate response to a rejected request or a CORS preflight.
     #[doc(hidden)]
     pub fn early_response<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        let encrypted = request.extensions().get::<Encrypted>().is_some();
+        let is_encrypted = request.extensions().get::<Encrypted>().is_some();
         let allows_any_host = self.hosts.is_empty() || self.hosts.iter().any(|host| host == ANY);
-        if !allows_any_host && !encrypted {
+        if !allows_any_host && !is_encrypted {
             let host = request_host(request);
-            if !self.hosts.iter().any(|allowed| allowed == host) {
+            if !self.hosts.iter().any(|allowed_value| allowed_value == host) {
                 let message = format!("the host {host} is not allowed: add it to --host-whitelist, or use TLS\n");
                 return Some(text_response(StatusCode::MISDIRECTED_REQUEST, "text/plain; charset=utf-8", message));
             }
@@ -59,7 +59,7 @@ impl HttpRules {
             return Some(HeaderValue::from_static(ANY));
         }
         let origin = request.headers().get(ORIGIN)?;
-        self.cors.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
+        self.cors.iter().any(|allowed_value| allowed_value.as_bytes() == origin.as_bytes()).then(|| origin.clone())
     }
 
     /// Adds the headers that let `origin` read the response.
@@ -101,8 +101,8 @@ mod tests {
         assert_eq!(rules.allowed_origin(&request("a", "http://a")).unwrap(), "http://a");
         assert_eq!(rules.allowed_origin(&request("a", "http://b")), None);
         assert_eq!(HttpRules::default().allowed_origin(&request("a", "http://b")).unwrap(), "*");
-        let mut encrypted = request("b", "");
-        encrypted.extensions_mut().insert(Encrypted);
-        assert!(rules.early_response(&encrypted).is_none(), "TLS already prevents DNS rebinding");
+        let mut tls_request = request("b", "");
+        tls_request.extensions_mut().insert(Encrypted);
+        assert!(rules.early_response(&tls_request).is_none(), "TLS already prevents DNS rebinding");
     }
 }

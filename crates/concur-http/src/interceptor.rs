@@ -12,7 +12,7 @@ type InterceptFuture = Pin<Box<dyn Future<Output = Option<Stream>> + Send>>;
 pub struct ConnectionInterceptor(Option<Arc<dyn Fn(Stream) -> InterceptFuture + Send + Sync>>);
 
 impl ConnectionInterceptor {
-    /// `serve` returns `None` after it has served a connection.
+    /// Creates an interceptor. `serve` returns `None` after it has served a connection.
     pub fn new(serve: impl Fn(Stream) -> InterceptFuture + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(serve)))
     }

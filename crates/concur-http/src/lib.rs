@@ -1,11 +1,10 @@
 //! Listeners for HTTP/1 and gRPC over HTTP/2, with TLS and resource limits.
 //!
-//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It knows no group and no client
-//! protocol.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It is independent of groups and of any
+//! client protocol.
 //!
 //! [`Listeners`] binds addresses, and [`serve`] passes the requests of their connections to a service, within [`ServeLimits`].
 
-mod accept;
 mod authority_repair;
 pub mod chunked_response;
 #[cfg(fuzzing)]
@@ -17,6 +16,7 @@ mod http2_stream;
 mod http_rules;
 mod interceptor;
 mod limits;
+mod listener;
 mod listeners;
 mod message;
 mod metered_stream;
@@ -27,12 +27,12 @@ mod server;
 mod threads;
 mod write_coalescer;
 
-pub use accept::{Listener, SocketFile};
 pub use http_rules::HttpRules;
 pub use http2::{CallFuture, Http2Service};
 pub use http2_stream::{RequestBody, Responder};
 pub use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;
+pub use listener::{Listener, SocketFile};
 pub use listeners::{ListenError, Listeners, client_limits};
 pub use message::{Encrypted, ResponseFuture, is_grpc, text_response};
 pub use metered_stream::TrafficCounters;

@@ -3,9 +3,9 @@
 //! An address is `host:port` or `unix:PATH`, prefixed with `https://` for TLS. As in etcd, `0.0.0.0` means all local addresses, including
 //! IPv6.
 
-use crate::accept::{Listener, SocketFile};
 use crate::interceptor::ConnectionInterceptor;
 use crate::limits::ServeLimits;
+use crate::listener::{Listener, SocketFile};
 use crate::message::ResponseFuture;
 use crate::metered_stream::TrafficCounters;
 use crate::server::{Dispatch, Socket, serve_with};
@@ -30,9 +30,9 @@ use tower_service::Service;
 /// The length of the accept queue. The kernel may be configured to cap it.
 const BACKLOG: i32 = 4096;
 /// The idle time before TCP keepalive probes, and their interval.
-const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// File descriptors reserved for the log, the engine, peer connections and diagnostics.
-const FILES_RESERVED: u64 = 512;
+const RESERVED_FDS: u64 = 512;
 
 /// Why an address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -77,11 +77,11 @@ impl Listeners {
                 (true, Some(tls)) => Some(tls.clone()),
                 (true, None) => return Err(TlsError::NoCertificate { address: address.to_owned(), whom: "it", prefix: "" }.into()),
             };
-            let bound = match unix_path(address) {
+            let bind_result = match unix_path(address) {
                 Some(path) => bind_unix(Path::new(path)),
                 None => bind_port(host_port(address)).map(BoundSocket::Tcp),
             };
-            sockets.push((bound.map_err(|source| ListenError::Bind { address: address.to_owned(), source })?, socket_tls));
+            sockets.push((bind_result.map_err(|source| ListenError::Bind { address: address.to_owned(), source })?, socket_tls));
         }
         Ok(Self { sockets, dispatch: Dispatch::default() })
     }
@@ -93,11 +93,11 @@ impl Listeners {
 
     /// The local addresses of the TCP listeners.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let port = |(socket, _): &(BoundSocket, _)| match socket {
+        let local_address = |(socket, _): &(BoundSocket, _)| match socket {
             BoundSocket::Tcp(listener) => listener.local_addr().ok(),
             BoundSocket::Unix(..) => None,
         };
-        self.sockets.iter().filter_map(port).collect()
+        self.sockets.iter().filter_map(local_address).collect()
     }
 
     /// Passes each connection to the interceptor before HTTP.
@@ -118,7 +118,7 @@ impl Listeners {
         service: S,
         limits: ServeLimits,
         traffic: &Arc<TrafficCounters>,
-        closed: watch::Receiver<bool>,
+        close_signal: watch::Receiver<bool>,
     ) -> std::io::Result<()>
     where
         S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
@@ -132,10 +132,10 @@ impl Listeners {
             };
             let listener = listener?;
             let socket = Socket { listener, tls, traffic: traffic.clone() };
-            let (service, limits, closed) = (service.clone(), limits.clone(), closed.clone());
+            let (service, limits, close_signal) = (service.clone(), limits.clone(), close_signal.clone());
             let dispatch = self.dispatch.clone();
             tasks.spawn(async move {
-                if let Err(error) = serve_with(socket, dispatch, service, limits, closed).await {
+                if let Err(error) = serve_with(socket, dispatch, service, limits, close_signal).await {
                     tracing::error!(%error, "a listener failed");
                 }
             });
@@ -145,13 +145,14 @@ impl Listeners {
 }
 
 fn bind_port(address: &str) -> std::io::Result<TcpListener> {
-    let mut resolved: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    let mut resolved_addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
     // Prefer IPv4 for a name such as localhost, because most clients connect there.
-    resolved.sort_by_key(SocketAddr::is_ipv6);
-    let wildcard = resolved.first().filter(|candidate| candidate.is_ipv4() && candidate.ip().is_unspecified());
+    resolved_addresses.sort_by_key(SocketAddr::is_ipv6);
+    let wildcard = resolved_addresses.first().filter(|candidate| candidate.is_ipv4() && candidate.ip().is_unspecified());
     // Fall back to IPv4 if IPv6 is unavailable or its port is in use.
-    let socket =
-        wildcard.and_then(|candidate| bind_dual_stack(candidate.port()).ok()).map_or_else(|| TcpListener::bind(&resolved[..]), Ok)?;
+    let socket = wildcard
+        .and_then(|candidate| bind_dual_stack(candidate.port()).ok())
+        .map_or_else(|| TcpListener::bind(&resolved_addresses[..]), Ok)?;
     socket.set_nonblocking(true)?;
     set_socket_options(&socket)?;
     Ok(socket)
@@ -193,19 +194,19 @@ fn bind_unix(path: &Path) -> std::io::Result<BoundSocket> {
 fn set_socket_options(socket: &TcpListener) -> rustix::io::Result<()> {
     rustix::net::listen(socket, BACKLOG)?;
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(socket, KEEPALIVE)
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)
 }
 
 /// Caps the connections of a client listener by the open file limit, and sets its drain time.
-pub fn client_limits(limits: &ServeLimits, drain_time_max: Duration) -> ServeLimits {
+pub fn client_limits(limits: &ServeLimits, drain_timeout: Duration) -> ServeLimits {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let fd_limit = usize::try_from(files.saturating_sub(FILES_RESERVED).max(files / 2)).unwrap_or(usize::MAX);
+    let fd_limit = usize::try_from(files.saturating_sub(RESERVED_FDS).max(files / 2)).unwrap_or(usize::MAX);
     let connections_max = limits.connections_max.min(fd_limit);
     if connections_max < limits.connections_max {
         tracing::warn!(files, connections_max, "the open file limit allows fewer connections than configured");
     }
-    ServeLimits { connections_max, drain_time_max, ..limits.clone() }
+    ServeLimits { connections_max, drain_time_max: drain_timeout, ..limits.clone() }
 }
 
 #[cfg(test)]
@@ -231,9 +232,9 @@ mod tests {
         let address = format!("unix:{}", path.display());
         let bind = || Listeners::bind([address.as_str()], None);
         drop(UnixListener::bind(&path).unwrap());
-        let bound = bind().unwrap();
+        let listeners = bind().unwrap();
         assert!(bind().unwrap_err().to_string().contains("in use"));
-        drop(bound);
+        drop(listeners);
         assert!(!path.exists());
         std::fs::write(&path, "kept").unwrap();
         assert!(bind().unwrap_err().to_string().contains("not a socket"));

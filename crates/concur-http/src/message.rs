@@ -26,13 +26,13 @@ pub fn text_response(status: StatusCode, content_type: &'static str, body: impl 
 
 /// The client's TLS status and certificate name.
 pub(crate) struct ClientInfo {
-    pub(crate) encrypted: bool,
+    pub(crate) is_encrypted: bool,
     pub(crate) name: Option<ClientName>,
 }
 
 impl ClientInfo {
     pub(crate) fn add_tls_extensions<B>(&self, request: &mut Request<B>) {
-        if self.encrypted {
+        if self.is_encrypted {
             request.extensions_mut().insert(Encrypted);
         }
         self.add_client_name(request);

@@ -16,19 +16,19 @@ use super::ping_limit::{PingLimiter, TOO_MANY_PINGS};
 /// Byte counters for connections, excluding TLS overhead.
 #[derive(Debug, Default)]
 pub struct TrafficCounters {
-    received: AtomicU64,
-    sent: AtomicU64,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
 }
 
 impl TrafficCounters {
     /// Total bytes received.
-    pub fn received(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Total bytes sent.
-    pub fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -36,14 +36,14 @@ impl TrafficCounters {
 pub(super) struct MeteredStream {
     pub(super) stream: Stream,
     pub(super) traffic: Arc<TrafficCounters>,
-    pub(super) pings: PingLimiter,
+    pub(super) ping_limiter: PingLimiter,
     pub(super) header_timeout: Arc<HeaderTimeout>,
 }
 
 impl MeteredStream {
     /// Sends a GOAWAY frame, if the stream is at a frame boundary and the write does not block.
     fn try_send_goaway(&mut self, frame: &[u8], cx: &mut Context<'_>) {
-        if self.pings.is_between_frames() {
+        if self.ping_limiter.is_between_frames() {
             let _ = Pin::new(&mut self.stream).poll_write(cx, frame);
             let _ = Pin::new(&mut self.stream).poll_flush(cx);
         }
@@ -53,16 +53,16 @@ impl MeteredStream {
 impl AsyncRead for MeteredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
-        let received = &buffer.filled()[before..];
-        this.traffic.received.fetch_add(received.len() as u64, Ordering::Relaxed);
-        this.header_timeout.record_received(received);
-        if !this.pings.record_received(received, Instant::now) {
+        let filled_before = buffer.filled().len();
+        let read_result = Pin::new(&mut this.stream).poll_read(cx, buffer);
+        let received_bytes = &buffer.filled()[filled_before..];
+        this.traffic.received_bytes.fetch_add(received_bytes.len() as u64, Ordering::Relaxed);
+        this.header_timeout.record_received(received_bytes);
+        if !this.ping_limiter.record_received(received_bytes, Instant::now) {
             this.try_send_goaway(TOO_MANY_PINGS, cx);
             return Poll::Ready(Err(io::Error::other("the client pings too often (--grpc-keepalive-min-time)")));
         }
-        read
+        read_result
     }
 }
 
@@ -73,16 +73,16 @@ impl AsyncWrite for MeteredStream {
 
     fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write_vectored(cx, bytes);
-        if let Poll::Ready(Ok(mut remaining)) = written {
-            this.traffic.sent.fetch_add(remaining as u64, Ordering::Relaxed);
+        let write_result = Pin::new(&mut this.stream).poll_write_vectored(cx, bytes);
+        if let Poll::Ready(Ok(mut remaining_len)) = write_result {
+            this.traffic.sent_bytes.fetch_add(remaining_len as u64, Ordering::Relaxed);
             for slice in bytes {
-                let part = remaining.min(slice.len());
-                this.pings.record_sent(&slice[..part]);
-                remaining -= part;
+                let written_len = remaining_len.min(slice.len());
+                this.ping_limiter.record_sent(&slice[..written_len]);
+                remaining_len -= written_len;
             }
         }
-        written
+        write_result
     }
 
     fn is_write_vectored(&self) -> bool {

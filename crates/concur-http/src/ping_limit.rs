@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const STRIKES_MAX: u32 = 2;
 
 /// The tolerance for client timer and network jitter.
-const SLACK: Duration = Duration::from_millis(100);
+const JITTER_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The HTTP/2 connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -32,8 +32,8 @@ pub(super) struct PingLimiter {
     is_http2: bool,
     incoming: FrameScanner,
     outgoing: FrameScanner,
-    last_ping: Option<Instant>,
-    strikes: u32,
+    last_ping_at: Option<Instant>,
+    strike_count: u32,
 }
 
 /// Tracks frame boundaries in a byte stream.
@@ -50,13 +50,13 @@ impl FrameScanner {
     /// Advances over `bytes`, and reports the type and flags of each new frame.
     fn scan(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(u8, u8)) {
         while !bytes.is_empty() {
-            let skipped = self.payload_remaining.min(bytes.len());
-            self.payload_remaining -= skipped;
-            bytes = &bytes[skipped..];
-            let taken = (9 - self.header_bytes).min(bytes.len());
-            self.header[self.header_bytes..self.header_bytes + taken].copy_from_slice(&bytes[..taken]);
-            self.header_bytes += taken;
-            bytes = &bytes[taken..];
+            let skipped_len = self.payload_remaining.min(bytes.len());
+            self.payload_remaining -= skipped_len;
+            bytes = &bytes[skipped_len..];
+            let consumed_len = (9 - self.header_bytes).min(bytes.len());
+            self.header[self.header_bytes..self.header_bytes + consumed_len].copy_from_slice(&bytes[..consumed_len]);
+            self.header_bytes += consumed_len;
+            bytes = &bytes[consumed_len..];
             if self.header_bytes == 9 {
                 let [a, b, c, kind, flags, ..] = self.header;
                 self.payload_remaining = u32::from_be_bytes([0, a, b, c]) as usize;
@@ -68,31 +68,39 @@ impl FrameScanner {
 }
 
 impl PingLimiter {
-    /// An interval of zero disables the limit.
-    pub(super) fn new(apart_min: Duration) -> Self {
+    /// Creates a limiter. An interval of zero disables the limit.
+    pub(super) fn new(ping_interval_min: Duration) -> Self {
         let (incoming, outgoing) = (FrameScanner::default(), FrameScanner::default());
-        let is_http2 = !apart_min.is_zero();
-        Self { interval_min: apart_min.saturating_sub(SLACK), preface_bytes: 0, is_http2, incoming, outgoing, last_ping: None, strikes: 0 }
+        let is_http2 = !ping_interval_min.is_zero();
+        Self {
+            interval_min: ping_interval_min.saturating_sub(JITTER_TOLERANCE),
+            preface_bytes: 0,
+            is_http2,
+            incoming,
+            outgoing,
+            last_ping_at: None,
+            strike_count: 0,
+        }
     }
 
     /// Records received bytes. Returns false if the connection must be closed.
     pub(super) fn record_received(&mut self, mut bytes: &[u8], now: impl Fn() -> Instant) -> bool {
-        let taken = (PREFACE.len() - self.preface_bytes).min(bytes.len());
-        self.is_http2 &= bytes[..taken] == PREFACE[self.preface_bytes..self.preface_bytes + taken];
-        self.preface_bytes += taken;
-        bytes = &bytes[taken..];
+        let consumed_len = (PREFACE.len() - self.preface_bytes).min(bytes.len());
+        self.is_http2 &= bytes[..consumed_len] == PREFACE[self.preface_bytes..self.preface_bytes + consumed_len];
+        self.preface_bytes += consumed_len;
+        bytes = &bytes[consumed_len..];
         if !self.is_http2 {
             return true;
         }
-        let mut pings = 0;
-        self.incoming.scan(bytes, |kind, flags| pings += u32::from(kind == PING && flags & ACK == 0));
-        for _ in 0..pings {
+        let mut ping_count = 0;
+        self.incoming.scan(bytes, |kind, flags| ping_count += u32::from(kind == PING && flags & ACK == 0));
+        for _ in 0..ping_count {
             let now = now();
-            let is_early = self.last_ping.is_some_and(|last| now.duration_since(last) < self.interval_min);
-            self.strikes += u32::from(is_early);
-            self.last_ping = Some(now);
+            let is_early = self.last_ping_at.is_some_and(|last_ping_at| now.duration_since(last_ping_at) < self.interval_min);
+            self.strike_count += u32::from(is_early);
+            self.last_ping_at = Some(now);
         }
-        self.strikes <= STRIKES_MAX
+        self.strike_count <= STRIKES_MAX
     }
 
     /// Whether the sent bytes end at a frame boundary.
@@ -104,10 +112,10 @@ impl PingLimiter {
         if !self.is_http2 {
             return;
         }
-        let (last, strikes) = (&mut self.last_ping, &mut self.strikes);
+        let (last_ping_at, strikes) = (&mut self.last_ping_at, &mut self.strike_count);
         self.outgoing.scan(bytes, |kind, _| {
             if matches!(kind, DATA | HEADERS) {
-                (*last, *strikes) = (None, 0);
+                (*last_ping_at, *strikes) = (None, 0);
             }
         });
     }
@@ -132,39 +140,42 @@ mod tests {
     }
 
     fn connected_limiter(interval_min_s: u64) -> (PingLimiter, Instant) {
-        let (mut pings, now) = (PingLimiter::new(Duration::from_secs(interval_min_s)), Instant::now());
-        assert!(pings.record_received(&[PREFACE, &frame(4, 0, 18)].concat(), || now));
-        (pings, now)
+        let (mut limiter, now) = (PingLimiter::new(Duration::from_secs(interval_min_s)), Instant::now());
+        assert!(limiter.record_received(&[PREFACE, &frame(4, 0, 18)].concat(), || now));
+        (limiter, now)
     }
 
     #[test]
     fn frequent_pings_disconnect_even_when_fragmented() {
-        let (mut pings, now) = connected_limiter(5);
+        let (mut limiter, now) = connected_limiter(5);
         let ping = frame(PING, 0, 8);
-        let allowed = (0..4).map(|_| ping.iter().all(|byte| pings.record_received(&[*byte], || now))).collect::<Vec<_>>();
-        assert_eq!(allowed, [true, true, true, false]);
+        let is_allowed = (0..4).map(|_| ping.iter().all(|byte| limiter.record_received(&[*byte], || now))).collect::<Vec<_>>();
+        assert_eq!(is_allowed, [true, true, true, false]);
     }
 
     #[test]
     fn responses_clear_strikes() {
-        let (mut pings, now) = connected_limiter(5);
+        let (mut limiter, now) = connected_limiter(5);
         for _ in 0..100 {
-            assert!(pings.record_received(&frame(PING, 0, 8), || now));
+            assert!(limiter.record_received(&frame(PING, 0, 8), || now));
             let response = [frame(PING, ACK, 8), frame(DATA, 0, 100)].concat();
-            response.chunks(7).for_each(|part| pings.record_sent(part));
+            response.chunks(7).for_each(|chunk| limiter.record_sent(chunk));
         }
     }
 
     #[test]
     fn spaced_pings_and_acks_are_not_strikes() {
-        let (mut pings, now) = connected_limiter(5);
+        let (mut limiter, now) = connected_limiter(5);
         for n in 0..100 {
-            assert!(pings.record_received(&frame(PING, 0, 8), || now + n * Duration::from_millis(4950)));
-            assert!(pings.record_received(&frame(PING, ACK, 8), || now));
+            assert!(limiter.record_received(&frame(PING, 0, 8), || now + n * Duration::from_millis(4950)));
+            assert!(limiter.record_received(&frame(PING, ACK, 8), || now));
         }
-        let (mut unlimited, now) = connected_limiter(0);
-        assert!((0..100).all(|_| unlimited.record_received(&frame(PING, 0, 8), || now)));
-        let mut plain = PingLimiter::new(Duration::from_secs(5));
-        assert!(plain.record_received(b"GET / HTTP/1.1\r\n\r\n", || now) && plain.record_received(&frame(PING, 0, 8).repeat(9), || now));
+        let (mut unlimited_limiter, now) = connected_limiter(0);
+        assert!((0..100).all(|_| unlimited_limiter.record_received(&frame(PING, 0, 8), || now)));
+        let mut http1_limiter = PingLimiter::new(Duration::from_secs(5));
+        assert!(
+            http1_limiter.record_received(b"GET / HTTP/1.1\r\n\r\n", || now)
+                && http1_limiter.record_received(&frame(PING, 0, 8).repeat(9), || now)
+        );
     }
 }

@@ -21,7 +21,7 @@ pub struct HealthQuery {
     /// The only namespace to check.
     pub namespace: Option<String>,
     verbose: bool,
-    exclude: Vec<String>,
+    excluded_checks: Vec<String>,
 }
 
 impl HealthQuery {
@@ -33,7 +33,7 @@ impl HealthQuery {
                 "serializable" => params.serializable = value == "true",
                 "namespace" => params.namespace = Some(value.into_owned()),
                 "verbose" => params.verbose = true,
-                "exclude" => params.exclude.push(value.into_owned()),
+                "exclude" => params.excluded_checks.push(value.into_owned()),
                 _ => {}
             }
         }
@@ -42,7 +42,7 @@ impl HealthQuery {
 
     /// Whether a check or an alarm is to be skipped.
     pub fn excludes(&self, name: &str) -> bool {
-        self.exclude.iter().any(|excluded| excluded == name)
+        self.excluded_checks.iter().any(|excluded_name| excluded_name == name)
     }
 }
 
@@ -55,9 +55,9 @@ pub fn health_response(is_healthy: bool, reason: &str) -> Response<Body> {
 
 /// The response of `/livez` and `/readyz`. It lists the checks if one failed, or on request.
 pub fn checks_response(checks: &[CheckResult], params: &HealthQuery) -> Response<Body> {
-    let failed = checks.iter().any(|(_, result)| result.is_err());
+    let has_failure = checks.iter().any(|(_, result)| result.is_err());
     let mut body = String::new();
-    if params.verbose || failed {
+    if params.verbose || has_failure {
         for (name, result) in checks {
             body.push_str(&match result {
                 Ok(()) => format!("[+]{name} ok\n"),
@@ -65,7 +65,7 @@ pub fn checks_response(checks: &[CheckResult], params: &HealthQuery) -> Response
             });
         }
     }
-    if failed {
+    if has_failure {
         return text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, body);
     }
     body.push_str("ok\n");

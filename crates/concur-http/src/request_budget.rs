@@ -1,6 +1,6 @@
 //! `RequestMemoryBudget` bounds the memory that partially received requests hold.
 //!
-//! The first [`FREE_BYTES`] of a request are exempt. Further bytes count against a budget that all connections share, and must arrive
+//! The first [`EXEMPT_BYTES`] of a request are exempt. Further bytes count against a budget that all connections share, and must arrive
 //! within a timeout, so neither many large requests nor stalled ones can exhaust memory. A request releases its share once it has been
 //! read.
 
@@ -16,7 +16,7 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 /// The bytes of each request that do not count against the budget.
-pub(super) const FREE_BYTES: usize = 64 << 10;
+pub(super) const EXEMPT_BYTES: usize = 64 << 10;
 /// The granularity of the budget.
 const UNIT_BYTES: usize = 1 << 10;
 
@@ -24,7 +24,7 @@ const UNIT_BYTES: usize = 1 << 10;
 #[derive(Debug, Clone)]
 pub struct RequestMemoryBudget {
     units: Arc<Semaphore>,
-    time_max: Duration,
+    body_timeout: Duration,
 }
 
 impl Default for RequestMemoryBudget {
@@ -37,7 +37,7 @@ impl RequestMemoryBudget {
     /// Creates a budget from [`ServeLimits::unread_bytes_max`].
     pub fn new(limits: &ServeLimits) -> Self {
         let units = (limits.unread_bytes_max / UNIT_BYTES).min(Semaphore::MAX_PERMITS);
-        Self { units: Arc::new(Semaphore::new(units)), time_max: limits.body_time_max }
+        Self { units: Arc::new(Semaphore::new(units)), body_timeout: limits.body_time_max }
     }
 
     /// Wraps a request body so that it counts against the budget.
@@ -59,17 +59,17 @@ pub struct BudgetedBody {
 impl BudgetedBody {
     /// Charges the received bytes to the budget.
     fn charge(&mut self) -> Result<(), Status> {
-        let needed = self.received_bytes.saturating_sub(FREE_BYTES).div_ceil(UNIT_BYTES);
-        let acquired = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        if needed <= acquired {
+        let needed_units = self.received_bytes.saturating_sub(EXEMPT_BYTES).div_ceil(UNIT_BYTES);
+        let acquired_units = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if needed_units <= acquired_units {
             return Ok(());
         }
-        let units = u32::try_from(needed - acquired).unwrap_or(u32::MAX);
-        let extra = self.budget.units.clone().try_acquire_many_owned(units);
-        let extra = extra.map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+        let units = u32::try_from(needed_units - acquired_units).unwrap_or(u32::MAX);
+        let extra_permit = self.budget.units.clone().try_acquire_many_owned(units);
+        let extra_permit = extra_permit.map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
         match &mut self.permit {
-            Some(held) => held.merge(extra),
-            None => self.permit = Some(extra),
+            Some(permit) => permit.merge(extra_permit),
+            None => self.permit = Some(extra_permit),
         }
         Ok(())
     }
@@ -86,11 +86,11 @@ impl Body for BudgetedBody {
                 this.received_bytes += frame.data_ref().map_or(0, Bytes::len);
                 Poll::Ready(Some(this.charge().map(|()| frame)))
             }
-            Poll::Ready(ended) => Poll::Ready(ended),
-            Poll::Pending if this.received_bytes <= FREE_BYTES => Poll::Pending,
+            Poll::Ready(last_item) => Poll::Ready(last_item),
+            Poll::Pending if this.received_bytes <= EXEMPT_BYTES => Poll::Pending,
             Poll::Pending => {
-                let time_max = this.budget.time_max;
-                let timeout = this.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(time_max)));
+                let body_timeout = this.budget.body_timeout;
+                let timeout = this.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(body_timeout)));
                 timeout
                     .as_mut()
                     .poll(cx)

@@ -20,10 +20,10 @@
 //!
 //! Request deadlines are enforced by the services.
 
-use crate::accept::Listener;
 use crate::http2::Http2Service;
 use crate::interceptor::ConnectionInterceptor;
 use crate::limits::ServeLimits;
+use crate::listener::Listener;
 use crate::message::{ClientInfo, ConnectionResult, ResponseFuture, is_grpc, text_response};
 use crate::metered_stream::TrafficCounters;
 use std::convert::Infallible;
@@ -123,18 +123,18 @@ where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
 {
     let Socket { listener, tls, traffic } = socket;
-    let builder = Arc::new(builder(&limits));
+    let builder = Arc::new(connection_builder(&limits));
     let limits = Arc::new(limits);
-    let open = Arc::new(AtomicUsize::new(0));
+    let open_count = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+        let accepted_connection = tokio::select! {
+            accepted_connection = listener.accept() => accepted_connection,
             Some(_) = tasks.join_next() => continue,
             () = wait_for_stop(&mut stop) => break,
         };
-        let (stream, remote_address) = match accepted {
-            Ok(accepted) => accepted,
+        let (stream, remote_address) = match accepted_connection {
+            Ok(accepted_connection) => accepted_connection,
             Err(error) if is_fatal_accept_error(&error) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -142,8 +142,8 @@ where
                 continue;
             }
         };
-        let slot = ConnectionSlot::acquire(&open);
-        let number = slot.index;
+        let slot = ConnectionSlot::acquire(&open_count);
+        let slot_index = slot.index;
         let traffic = traffic.clone();
         let connection = Connection {
             traffic,
@@ -152,11 +152,11 @@ where
             tls: tls.clone(),
             interceptor: ConnectionInterceptor::default(),
             http2_service: None,
-            builder: builder.clone(),
+            connection_builder: builder.clone(),
             stop: stop.clone(),
             _slot: slot,
         };
-        if number < limits.connections_max {
+        if slot_index < limits.connections_max {
             let connection =
                 Connection { interceptor: dispatch.interceptor.clone(), http2_service: dispatch.http2_service.clone(), ..connection };
             let service = service.clone();
@@ -174,7 +174,7 @@ where
                     tasks.spawn_on(task, runtime)
                 }
             };
-        } else if number < limits.connections_max + REJECTED_CONNECTIONS_MAX {
+        } else if slot_index < limits.connections_max + REJECTED_CONNECTIONS_MAX {
             tasks.spawn(async move {
                 let _ = tokio::time::timeout(REJECTION_TIMEOUT, connection.run(stream, OverloadService)).await;
             });
@@ -189,17 +189,17 @@ async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-async fn drain(mut tasks: JoinSet<()>, time_max: Duration) -> io::Result<usize> {
-    let all = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(time_max, all).await.is_ok() {
+async fn drain(mut tasks: JoinSet<()>, timeout: Duration) -> io::Result<usize> {
+    let all_finished = async { while tasks.join_next().await.is_some() {} };
+    if tokio::time::timeout(timeout, all_finished).await.is_ok() {
         return Ok(0);
     }
-    let aborted = tasks.len();
+    let aborted_count = tasks.len();
     tasks.shutdown().await;
-    Ok(aborted)
+    Ok(aborted_count)
 }
 
-fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
+fn connection_builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -230,20 +230,20 @@ fn is_fatal_accept_error(error: &io::Error) -> bool {
 
 /// A slot in the count of open connections, released on drop.
 struct ConnectionSlot {
-    open: Arc<AtomicUsize>,
+    open_count: Arc<AtomicUsize>,
     index: usize,
 }
 
 impl ConnectionSlot {
-    fn acquire(open: &Arc<AtomicUsize>) -> Self {
-        let index = open.fetch_add(1, Ordering::Relaxed);
-        Self { open: open.clone(), index }
+    fn acquire(open_count: &Arc<AtomicUsize>) -> Self {
+        let index = open_count.fetch_add(1, Ordering::Relaxed);
+        Self { open_count: open_count.clone(), index }
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.open.fetch_sub(1, Ordering::Relaxed);
+        self.open_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -254,7 +254,7 @@ struct Connection {
     traffic: Arc<TrafficCounters>,
     http2_service: Option<Arc<dyn Http2Service>>,
     limits: Arc<ServeLimits>,
-    builder: Arc<Builder<TokioExecutor>>,
+    connection_builder: Arc<Builder<TokioExecutor>>,
     stop: watch::Receiver<bool>,
     _slot: ConnectionSlot,
 }
@@ -267,43 +267,47 @@ impl Connection {
         let (stream, name) = match self.tls {
             None => (Stream::Plain(stream), None),
             Some(tls) => match tls.accept(stream, self.remote_address).await {
-                Some(accepted) => accepted,
+                Some(accepted_connection) => accepted_connection,
                 None => return,
             },
         };
         let Some(stream) = self.interceptor.intercept(stream).await else { return };
-        let client = ClientInfo { encrypted: matches!(stream, Stream::Tls(_)), name };
+        let client = ClientInfo { is_encrypted: matches!(stream, Stream::Tls(_)), name };
         let header_timeout = Arc::<HeaderTimeout>::default();
-        let pings = PingLimiter::new(self.limits.ping_apart_min);
-        let mut stream =
-            AuthorityRepairStream::new(MeteredStream { stream, traffic: self.traffic, pings, header_timeout: header_timeout.clone() });
-        let serving = async {
+        let ping_limiter = PingLimiter::new(self.limits.ping_apart_min);
+        let mut stream = AuthorityRepairStream::new(MeteredStream {
+            stream,
+            traffic: self.traffic,
+            ping_limiter,
+            header_timeout: header_timeout.clone(),
+        });
+        let serve_future = async {
             let mut stop = pin!(wait_for_stop(&mut self.stop));
-            if let Some(direct) = &self.http2_service {
+            if let Some(http2_service) = &self.http2_service {
                 let is_http2 = tokio::select! {
                     is_http2 = stream.is_http2() => is_http2?,
                     () = &mut stop => return Ok(()),
                 };
                 if is_http2 {
-                    return crate::http2::serve(stream, &**direct, &client, &self.limits, stop).await;
+                    return crate::http2::serve(stream, &**http2_service, &client, &self.limits, stop).await;
                 }
             }
-            let request_timeout = header_timeout.clone();
+            let service_header_timeout = header_timeout.clone();
             let service = service_fn(move |mut request: Request<Incoming>| {
                 client.add_tls_extensions(&mut request);
-                request_timeout.mark_complete();
+                service_header_timeout.mark_complete();
                 service.clone().call(request)
             });
-            let mut serving = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
+            let mut serve_future = pin!(self.connection_builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
-                result = serving.as_mut() => return result,
-                () = stop => serving.as_mut().graceful_shutdown(),
+                result = serve_future.as_mut() => return result,
+                () = stop => serve_future.as_mut().graceful_shutdown(),
             }
-            serving.await
+            serve_future.await
         };
         let result: ConnectionResult = tokio::select! {
-            result = serving => result,
-            () = header_timeout.expired(self.limits.header_time_max) => Err("timed out waiting for the client's first request headers".into()),
+            result = serve_future => result,
+            () = header_timeout.wait_for_expiry(self.limits.header_time_max) => Err("timed out waiting for the client's first request headers".into()),
         };
         if let Err(error) = result {
             tracing::debug!(%error, "connection closed with an error");

@@ -12,9 +12,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 /// How long a stopping thread waits for leftover blocking work, such as password hashing.
-const BLOCKING_TIME_MAX: Duration = Duration::from_secs(1);
+const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The default has no workers. Dropping it stops and joins the workers.
+/// The worker threads; the default has none. Dropping it stops and joins them.
 #[derive(Debug, Default)]
 pub(super) struct ClientThreads {
     workers: Vec<(Handle, JoinHandle<()>)>,
@@ -24,21 +24,21 @@ pub(super) struct ClientThreads {
 }
 
 impl ClientThreads {
-    /// Starts `count - 1` workers; the listener's thread is the remaining one.
-    pub(super) fn start(count: usize) -> io::Result<Self> {
+    /// Starts `thread_count - 1` workers; the listener's thread is the remaining one.
+    pub(super) fn start(thread_count: usize) -> io::Result<Self> {
         let mut threads = Self::default();
-        for number in 1..count {
-            let (stop_sender, stopped) = oneshot::channel();
+        for thread_index in 1..thread_count {
+            let (stop_sender, stop_receiver) = oneshot::channel();
             let (handle_sender, handle_receiver) = std::sync::mpsc::channel();
             let run = move || match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     let _ = handle_sender.send(Ok(runtime.handle().clone()));
-                    let _ = runtime.block_on(stopped);
-                    runtime.shutdown_timeout(BLOCKING_TIME_MAX);
+                    let _ = runtime.block_on(stop_receiver);
+                    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
                 }
                 Err(error) => drop(handle_sender.send(Err(error))),
             };
-            let thread = std::thread::Builder::new().name(format!("clients-{number}")).spawn(run)?;
+            let thread = std::thread::Builder::new().name(format!("clients-{thread_index}")).spawn(run)?;
             threads.workers.push((handle_receiver.recv().map_err(io::Error::other)??, thread));
             threads.stop_senders.push(stop_sender);
         }

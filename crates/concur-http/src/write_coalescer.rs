@@ -21,12 +21,12 @@ pub(super) struct WriteCoalescer<S>(Mutex<State<S>>);
 struct State<S> {
     stream: S,
     buffer: BytesMut,
-    last_read: Instant,
+    last_read_at: Instant,
 }
 
 impl<S: AsyncWrite + Unpin> WriteCoalescer<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self(Mutex::new(State { stream, buffer: BytesMut::new(), last_read: Instant::now() }))
+        Self(Mutex::new(State { stream, buffer: BytesMut::new(), last_read_at: Instant::now() }))
     }
 
     /// Writes and flushes the buffered bytes.
@@ -40,7 +40,7 @@ impl<S: AsyncWrite + Unpin> WriteCoalescer<S> {
 
     /// The time since the last read from the client.
     pub(super) fn idle_time(&self) -> Duration {
-        self.state().last_read.elapsed()
+        self.state().last_read_at.elapsed()
     }
 
     fn state(&self) -> MutexGuard<'_, State<S>> {
@@ -53,7 +53,7 @@ impl<S: AsyncWrite + Unpin> State<S> {
         while !self.buffer.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.buffer.advance(written),
+                byte_count => self.buffer.advance(byte_count),
             }
         }
         Poll::Ready(Ok(()))
@@ -61,10 +61,10 @@ impl<S: AsyncWrite + Unpin> State<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for &WriteCoalescer<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, read_buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();
-        ready!(Pin::new(&mut state.stream).poll_read(cx, into))?;
-        state.last_read = Instant::now();
+        ready!(Pin::new(&mut state.stream).poll_read(cx, read_buffer))?;
+        state.last_read_at = Instant::now();
         Poll::Ready(Ok(()))
     }
 }

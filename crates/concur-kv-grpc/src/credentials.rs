@@ -10,8 +10,8 @@ use tonic::metadata::MetadataMap;
 pub fn credentials_from(metadata: &MetadataMap, extensions: &Extensions) -> Credentials {
     let header = metadata.get("token").or_else(|| metadata.get("authorization"));
     let token = header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-    let via_gateway = metadata.contains_key("grpcgateway-accept");
-    Credentials { token, common_name: extensions.get::<ClientName>().filter(|_| !via_gateway).cloned() }
+    let is_from_gateway = metadata.contains_key("grpcgateway-accept");
+    Credentials { token, common_name: extensions.get::<ClientName>().filter(|_| !is_from_gateway).cloned() }
 }
 
 #[cfg(test)]
@@ -24,14 +24,18 @@ mod tests {
         assert_eq!(credentials_from(&metadata, &extensions), Credentials::default());
         let name = ClientName("alice".into());
         extensions.insert(name.clone());
-        let from_certificate = Credentials { token: None, common_name: Some(name) };
-        assert_eq!(credentials_from(&metadata, &extensions), from_certificate);
-        metadata.insert("authorization", "second".parse().expect("a value"));
+        let certificate_credentials = Credentials { token: None, common_name: Some(name) };
+        assert_eq!(credentials_from(&metadata, &extensions), certificate_credentials);
+        metadata.insert("authorization", "second".parse().expect("the token is valid gRPC metadata"));
         assert_eq!(credentials_from(&metadata, &extensions).token.as_deref(), Some("second"));
-        metadata.insert("token", "first".parse().expect("a value"));
+        metadata.insert("token", "first".parse().expect("the token is valid gRPC metadata"));
         assert_eq!(credentials_from(&metadata, &extensions).token.as_deref(), Some("first"));
-        let mut via_gateway = MetadataMap::new();
-        via_gateway.insert("grpcgateway-accept", "*/*".parse().expect("a value"));
-        assert_eq!(credentials_from(&via_gateway, &extensions), Credentials::default(), "the gateway's certificate identifies no user");
+        let mut gateway_metadata = MetadataMap::new();
+        gateway_metadata.insert("grpcgateway-accept", "*/*".parse().expect("the media type is valid gRPC metadata"));
+        assert_eq!(
+            credentials_from(&gateway_metadata, &extensions),
+            Credentials::default(),
+            "the gateway's certificate identifies no user"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! `RangeReader` reads a range of any size: keys in batches, and large values only when they are [sent](crate::sliced_body).
+//! `RangeReader` reads a range without a size limit: keys in batches, and large values only when they are [sent](crate::chunked_body).
 
-use crate::status::{kv_error, oversized_status, refusal_status};
+use crate::status::{kv_error_status, oversized_status, rejection_status};
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
 use concur_kv_service::{StoreHandle, full_read_footprint};
 use concur_node::handle::Level;
@@ -16,23 +16,23 @@ pub struct RangeReader<'a> {
     /// The store.
     pub store: &'a StoreHandle,
     /// The user.
-    pub asker: &'a Account,
-    /// When the caller stops waiting.
+    pub account: &'a Account,
+    /// When the client stops waiting.
     pub deadline: Instant,
 }
 
 impl RangeReader<'_> {
     /// Reads a range. A long one is read in batches at the first batch's revision, so that other requests can run in between.
     pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
-        let in_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
-        if !in_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
+        let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
+        if !is_in_key_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
             return self.read_batch(query, None, level).await;
         }
         let mut range = self.read_batch(query.clone(), Some(BATCH_KEYS), level).await?;
         let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
-        while let (true, Some(last)) = (range.answer.more, range.answer.kvs.last()) {
-            let rest = RangeQuery { key: [&last.key[..], &[0]].concat().into(), revision, ..query.clone() };
-            match self.read_batch(rest, Some(BATCH_KEYS), Level::Eventual).await {
+        while let (true, Some(last_kv)) = (range.answer.more, range.answer.kvs.last()) {
+            let next_query = RangeQuery { key: [&last_kv.key[..], &[0]].concat().into(), revision, ..query.clone() };
+            match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual).await {
                 Ok(batch) => range.extend(batch),
                 // The revision was compacted meanwhile, or revisions are per key. Fall back to a single read.
                 Err(_) => return self.read_batch(query, None, level).await,
@@ -43,16 +43,16 @@ impl RangeReader<'_> {
     }
 
     async fn read_batch(&self, query: RangeQuery, keys_max: Option<usize>, level: Level) -> Result<LazyRange, Status> {
-        let asker = self.asker.clone();
-        let read = move |kv: &Kv| match kv.check_sort_size(&query) {
-            Ok(()) => kv.lazy_range_as(&asker, &query, keys_max).map(Ok),
-            Err(too_large) => kv.auth().check_read(&asker, &query.key, &query.range_end).map(|()| Err(too_large)),
+        let account = self.account.clone();
+        let read_range = move |kv: &Kv| match kv.check_sort_size(&query) {
+            Ok(()) => kv.lazy_range_as(&account, &query, keys_max).map(Ok),
+            Err(oversized) => kv.auth().check_read(&account, &query.key, &query.range_end).map(|()| Err(oversized)),
         };
         self.store
-            .read(level, full_read_footprint(), self.deadline, read)
+            .read(level, full_read_footprint(), self.deadline, read_range)
             .await
-            .map_err(refusal_status)?
-            .map_err(kv_error)?
+            .map_err(rejection_status)?
+            .map_err(kv_error_status)?
             .map_err(oversized_status)
     }
 }

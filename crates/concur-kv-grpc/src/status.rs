@@ -8,18 +8,18 @@ use concur_kv_service::auth::AuthError;
 use concur_node::handle::{Refused, TokenRefused};
 use tonic::{Code, Status};
 
-/// The status for a rejected request with a read token. `convert_refusal` handles the rejections that are unrelated to the token.
-pub fn token_refusal_status(reason: TokenRefused, convert_refusal: impl FnOnce(Refused) -> Status) -> Status {
+/// The status for a rejected request with a read token. `convert_rejection` handles the rejections that are unrelated to the token.
+pub fn token_rejection_status(reason: TokenRefused, convert_rejection: impl FnOnce(Refused) -> Status) -> Status {
     match reason {
-        TokenRefused::Refused(reason) => convert_refusal(reason),
+        TokenRefused::Refused(reason) => convert_rejection(reason),
         TokenRefused::OtherHistory(reason) => Status::data_loss(reason.to_string()),
         TokenRefused::TooEarly => Status::unimplemented(reason.to_string()),
     }
 }
 
 /// The status for a request that the replica rejected.
-pub fn refusal_status(refusal: StoreRequestError) -> Status {
-    match refusal {
+pub fn rejection_status(rejection: StoreRequestError) -> Status {
+    match rejection {
         StoreRequestError::Busy => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
         StoreRequestError::TimedOut => Status::new(Code::Unavailable, "etcdserver: request timed out"),
         StoreRequestError::NoLeader => Status::new(Code::Unavailable, "etcdserver: no leader"),
@@ -30,7 +30,7 @@ pub fn refusal_status(refusal: StoreRequestError) -> Status {
 }
 
 /// The status for a request that the store rejected.
-pub fn kv_error(error: KvError) -> Status {
+pub fn kv_error_status(error: KvError) -> Status {
     Status::new(Code::from(error.grpc_code()), error.text())
 }
 
@@ -43,7 +43,7 @@ pub fn auth_status(error: AuthError) -> Status {
     match error {
         AuthError::InvalidToken => Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
         AuthError::PasswordTooLong | AuthError::VerifyOnlyKey => Status::unknown(error.to_string()),
-        AuthError::Unavailable(error) => refusal_status(error),
+        AuthError::Unavailable(error) => rejection_status(error),
         AuthError::Internal(reason) => Status::internal(format!("concur: {reason}")),
     }
 }

@@ -16,7 +16,7 @@ const TOKENS_MAX: usize = 100_000;
 /// Whether auth is enabled, the auth revision and the owners of simple tokens, as of this node's applied state.
 #[derive(Debug)]
 pub struct AuthCache {
-    enabled: AtomicBool,
+    is_enabled: AtomicBool,
     revision: AtomicU64,
     /// The number of auth changes observed, plus one; 0 before the first update.
     version: AtomicU64,
@@ -28,14 +28,14 @@ pub struct AuthCache {
 struct TokenTable {
     by_digest: HashMap<[u8; 32], CachedToken>,
     /// How many of the store's assigned tokens were copied here.
-    copied: u64,
+    copied_count: u64,
 }
 
 #[derive(Debug)]
 struct CachedToken {
     user: String,
-    assigned: AuthRevision,
-    last_used: Instant,
+    assigned_revision: AuthRevision,
+    last_used_at: Instant,
 }
 
 impl Default for AuthCache {
@@ -47,13 +47,13 @@ impl Default for AuthCache {
 impl AuthCache {
     /// Starts empty. A simple token lives for `ttl` after its last use.
     pub fn new(ttl: Duration) -> Self {
-        let (enabled, revision, version) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
-        Self { enabled, revision, version, ttl, tokens: Mutex::default() }
+        let (is_enabled, revision, version) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
+        Self { is_enabled, revision, version, ttl, tokens: Mutex::default() }
     }
 
     /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
-        self.enabled.load(Ordering::Relaxed)
+        self.is_enabled.load(Ordering::Relaxed)
     }
 
     /// The revision of users and roles.
@@ -62,40 +62,42 @@ impl AuthCache {
     }
 
     /// Updates the cache from the store. The driver calls this at startup and after each step.
-    pub fn observe(&self, auth: &Auth) {
-        let changes = auth.changes() + 1;
-        if self.version.load(Ordering::Relaxed) == changes {
+    pub fn update_from(&self, auth: &Auth) {
+        let version = auth.changes() + 1;
+        if self.version.load(Ordering::Relaxed) == version {
             return;
         }
         let mut tokens = self.tokens();
         let now = Instant::now();
-        let (assigned, total) = auth.assigned(tokens.copied);
+        let (assigned, assigned_count) = auth.assigned(tokens.copied_count);
         for assigned in assigned {
             if let Ok(digest) = <[u8; 32]>::try_from(&assigned.token[..]) {
-                let token = CachedToken { user: assigned.user.clone(), assigned: assigned.revision, last_used: now };
+                let token = CachedToken { user: assigned.user.clone(), assigned_revision: assigned.revision, last_used_at: now };
                 tokens.by_digest.insert(digest, token);
             }
         }
-        tokens.copied = total;
-        tokens.by_digest.retain(|_, token| auth.is_token_valid(&token.user, token.assigned) && now - token.last_used < self.ttl);
+        tokens.copied_count = assigned_count;
+        tokens
+            .by_digest
+            .retain(|_, token| auth.is_token_valid(&token.user, token.assigned_revision) && now - token.last_used_at < self.ttl);
         while tokens.by_digest.len() > TOKENS_MAX {
-            let oldest = tokens.by_digest.iter().min_by_key(|(_, token)| token.last_used).map(|(digest, _)| *digest);
-            oldest.and_then(|digest| tokens.by_digest.remove(&digest));
+            let oldest_digest = tokens.by_digest.iter().min_by_key(|(_, token)| token.last_used_at).map(|(digest, _)| *digest);
+            oldest_digest.and_then(|digest| tokens.by_digest.remove(&digest));
         }
-        self.enabled.store(auth.is_enabled(), Ordering::Relaxed);
+        self.is_enabled.store(auth.is_enabled(), Ordering::Relaxed);
         self.revision.store(auth.revision().0, Ordering::Relaxed);
-        self.version.store(changes, Ordering::Relaxed);
+        self.version.store(version, Ordering::Relaxed);
     }
 
     /// Returns the user of a known, unexpired token, and renews the token.
     pub(crate) fn user_of(&self, digest: &[u8; 32]) -> Option<String> {
         let mut tokens = self.tokens();
         let token = tokens.by_digest.get_mut(digest)?;
-        if token.last_used.elapsed() >= self.ttl {
+        if token.last_used_at.elapsed() >= self.ttl {
             tokens.by_digest.remove(digest);
             return None;
         }
-        token.last_used = Instant::now();
+        token.last_used_at = Instant::now();
         Some(token.user.clone())
     }
 
@@ -112,7 +114,7 @@ mod tests {
 
     /// A stand-in for a real digest; any 32 bytes will do.
     fn digest(token: &str) -> [u8; 32] {
-        std::array::from_fn(|at| token.as_bytes().get(at).copied().unwrap_or_default())
+        std::array::from_fn(|index| token.as_bytes().get(index).copied().unwrap_or_default())
     }
 
     fn execute(kv: &mut Kv, command: AuthCommand) {
@@ -128,7 +130,7 @@ mod tests {
         kv
     }
 
-    fn assign(kv: &mut Kv, token: &str) {
+    fn assign_token(kv: &mut Kv, token: &str) {
         let revision = kv.auth().revision();
         let token = bytes::Bytes::copy_from_slice(&digest(token));
         execute(kv, AuthCommand::Authenticate { user: "root".into(), token, revision });
@@ -139,20 +141,20 @@ mod tests {
         let mut kv = store_with_auth();
         let cache = AuthCache::new(Duration::from_secs(300));
         assert!(!cache.is_enabled());
-        assign(&mut kv, "a.1");
-        cache.observe(kv.auth());
+        assign_token(&mut kv, "a.1");
+        cache.update_from(kv.auth());
         assert!(cache.is_enabled());
         assert_eq!(cache.user_of(&digest("a.1")).as_deref(), Some("root"));
         assert_eq!(cache.user_of(&digest("b.1")), None);
         execute(&mut kv, AuthCommand::RoleAdd { name: "r".into() });
-        cache.observe(kv.auth());
+        cache.update_from(kv.auth());
         assert!(cache.user_of(&digest("a.1")).is_some(), "unrelated changes keep the token");
         execute(&mut kv, AuthCommand::UserChangePassword { name: "root".into(), password: "new".into() });
-        cache.observe(kv.auth());
+        cache.update_from(kv.auth());
         assert_eq!(cache.user_of(&digest("a.1")), None);
         let expiring_cache = AuthCache::new(Duration::ZERO);
-        assign(&mut kv, "c.1");
-        expiring_cache.observe(kv.auth());
+        assign_token(&mut kv, "c.1");
+        expiring_cache.update_from(kv.auth());
         assert_eq!(expiring_cache.user_of(&digest("c.1")), None, "the token has expired");
     }
 
@@ -160,13 +162,13 @@ mod tests {
     fn cache_is_refreshed_after_snapshot_load() {
         let cache = AuthCache::default();
         let mut kv = Kv::new(Config::default());
-        cache.observe(kv.auth());
+        cache.update_from(kv.auth());
         let entries: Vec<_> = store_with_auth().state_entries().collect();
-        concur_core::StateMachine::load(&mut kv, &mut entries.into_iter()).expect("a valid snapshot");
-        cache.observe(kv.auth());
+        concur_core::StateMachine::load(&mut kv, &mut entries.into_iter()).expect("the snapshot is valid");
+        cache.update_from(kv.auth());
         assert!(cache.is_enabled());
-        assign(&mut kv, "a.1");
-        cache.observe(kv.auth());
+        assign_token(&mut kv, "a.1");
+        cache.update_from(kv.auth());
         assert!(cache.user_of(&digest("a.1")).is_some());
     }
 }

@@ -23,7 +23,7 @@ use concur_node::handle::{Answer, Consistency, DefragmentError, Handle, Level, R
 /// The maximum number of queued watch requests.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;
 /// How long a defragmentation waits for a compaction, and how often it checks.
-const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a request failed, or why its outcome is unknown.
@@ -53,7 +53,7 @@ pub enum StoreRequestError {
 #[derive(Debug, Clone)]
 pub struct StoreHandle {
     group: Handle<Kv>,
-    watches: mpsc::Sender<WatchRequest>,
+    watch_requests: mpsc::Sender<WatchRequest>,
     serving_state: Arc<ServingState>,
     watch_stats: Arc<WatchStats>,
 }
@@ -65,9 +65,9 @@ impl StoreHandle {
     /// Returns the store's handle, the serving state for the node to update, and the queue of watch requests.
     /// `token_ttl` is how long a simple auth token lives after its last use.
     pub fn new(group: Handle<Kv>, token_ttl: Duration) -> (Self, Arc<ServingState>, WatchRequests) {
-        let (watches, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
+        let (watch_requests, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
         let serving_state = Arc::new(ServingState::new(token_ttl));
-        (Self { group, watches, serving_state: serving_state.clone(), watch_stats: Arc::default() }, serving_state, receiver)
+        (Self { group, watch_requests, serving_state: serving_state.clone(), watch_stats: Arc::default() }, serving_state, receiver)
     }
 
     /// The counters of the store's watches.
@@ -83,8 +83,8 @@ impl StoreHandle {
     /// Proposes a command and waits for its reply.
     pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreRequestError> {
         match self.group.execute_until(None, command.clone(), deadline).await {
-            Err(Refused::Busy) if self.serving_state.is_full() && needs_space(&command) => Err(StoreRequestError::NoSpace),
-            answer => self.reply_body(answer),
+            Err(Refused::Busy) if self.serving_state.is_disk_full() && needs_space(&command) => Err(StoreRequestError::NoSpace),
+            response => self.reply_body(response),
         }
     }
 
@@ -101,22 +101,22 @@ impl StoreHandle {
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
         let result = self.group.read_until(level.into(), footprint, deadline, read_fn).await;
-        result.map(|(answer, _)| answer).map_err(|refused| self.to_store_error(refused))
+        result.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection))
     }
 
     /// Sends a request with the client's read token; see [`Handle::with_token`].
-    pub async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
-        self.group.with_token(token, kind, timeout).await
+    pub async fn with_token(&self, token: ReadToken, request: TokenRequest, timeout: Duration) -> TokenResult {
+        self.group.with_token(token, request, timeout).await
     }
 
     /// Passes a request to the store's watch hub, waiting for capacity in its queue.
-    pub async fn watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
-        self.watches.send(request).await.map_err(|_| StoreRequestError::Stopped)
+    pub async fn send_watch_request(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
+        self.watch_requests.send(request).await.map_err(|_| StoreRequestError::Stopped)
     }
 
     /// Passes a request to the store's watch hub, or fails if its queue is full.
-    pub fn try_watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
-        self.watches.try_send(request).map_err(|error| match error {
+    pub fn try_send_watch_request(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
+        self.watch_requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => StoreRequestError::Busy,
             mpsc::error::TrySendError::Closed(_) => StoreRequestError::Stopped,
         })
@@ -124,11 +124,11 @@ impl StoreHandle {
 
     /// Returns the status of the node and the store.
     pub async fn status(&self) -> Result<Status, StoreRequestError> {
-        self.group.status().await.map(Status::from).map_err(|refused| self.to_store_error(refused))
+        self.group.status().await.map(Status::from).map_err(|rejection| self.to_store_error(rejection))
     }
 
     /// Changes the membership; the reply is an encoded [`concur_peers::Outcome`].
-    pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+    pub async fn change_membership(&self, change: Change, deadline: Instant) -> Result<Bytes, StoreRequestError> {
         self.reply_body(self.group.change_until(change, deadline).await)
     }
 
@@ -144,7 +144,7 @@ impl StoreHandle {
 
     /// Waits until the compacted versions are removed. Removal needs commands to be committed, so this gives up if there is no leader.
     async fn await_compaction(&self) {
-        let (wait_deadline, mut level) = (Instant::now() + COMPACTION_WAIT_MAX, Level::Strong);
+        let (wait_deadline, mut level) = (Instant::now() + COMPACTION_WAIT_TIMEOUT, Level::Strong);
         while self.serving_state.leader() != 0 && Instant::now() < wait_deadline {
             // The first read is linearizable: another member may have acknowledged the compaction.
             let deadline = Instant::now() + Duration::from_secs(2);
@@ -159,16 +159,16 @@ impl StoreHandle {
     /// Returns access to the state in the engine. It includes every write acknowledged so far, if the other members respond before the
     /// deadline.
     pub async fn snapshot_source(&self, deadline: Instant) -> Result<SnapshotSource, StoreRequestError> {
-        self.group.snapshot_source_until(deadline).await.map_err(|refused| self.to_store_error(refused))
+        self.group.snapshot_source_until(deadline).await.map_err(|rejection| self.to_store_error(rejection))
     }
 
-    fn reply_body(&self, answer: Answer) -> Result<Bytes, StoreRequestError> {
-        answer.map(|reply| reply.body).map_err(|refused| self.to_store_error(refused))
+    fn reply_body(&self, response: Answer) -> Result<Bytes, StoreRequestError> {
+        response.map(|reply| reply.body).map_err(|rejection| self.to_store_error(rejection))
     }
 
     /// Converts a rejection by the replica, taking the state of the node into account.
-    pub fn to_store_error(&self, refused: Refused) -> StoreRequestError {
-        match refused {
+    pub fn to_store_error(&self, rejection: Refused) -> StoreRequestError {
+        match rejection {
             Refused::Busy => StoreRequestError::Busy,
             Refused::Unknown if self.group.is_closed() => StoreRequestError::Stopped,
             Refused::Expired | Refused::Unknown if self.serving_state.leader() == 0 => StoreRequestError::NoLeader,

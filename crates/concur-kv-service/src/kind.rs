@@ -4,7 +4,7 @@ use crate::auth_cache::TOKEN_TTL;
 use crate::handle::StoreHandle;
 use crate::loader::background_loader;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
-use crate::watch::{Hub, HubLimits};
+use crate::watch::{WatchHub, WatchLimits};
 use concur_core::Ordering;
 use concur_kv::{Kv, Retention};
 use concur_node::handle::Handle;
@@ -26,7 +26,7 @@ pub struct StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        let (quota_bytes, notify_interval) = (concur_kv::Config::default().quota_bytes, HubLimits::default().notify_interval);
+        let (quota_bytes, notify_interval) = (concur_kv::Config::default().quota_bytes, WatchLimits::default().notify_interval);
         Self { quota_bytes, retention: Retention::Everything, notify_interval, token_ttl: TOKEN_TTL }
     }
 }
@@ -62,16 +62,24 @@ impl Kind for StoreKind {
             Err(reason) => tracing::info!("scanned all values, because the stored index cannot be used: {reason}"),
         }
 
-        let (store, serving_state, watches) = StoreHandle::new(handle.clone(), token_ttl);
+        let (store, serving_state, watch_requests) = StoreHandle::new(handle.clone(), token_ttl);
         serving_state.set_leader(0, local.replica().term());
         serving_state.set_identity(local.identity());
         // This must precede the first request, which would otherwise see auth as disabled and be admitted.
-        serving_state.auth().observe(kv.auth());
+        serving_state.auth().update_from(kv.auth());
         // Streams that need a leader end after three election timeouts without one, as in etcd.
-        let limits = HubLimits { notify_interval, leaderless_time_max: context.config.election * 3, ..HubLimits::default() };
-        let hub = Hub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
+        let limits = WatchLimits { notify_interval, leaderless_timeout: context.config.election_timeout * 3, ..WatchLimits::default() };
+        let watch_hub = WatchHub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
         let (state_file, last_alive_ms) = (context.state_file.clone(), context.last_alive_ms);
-        let tasks = StoreTasks::new(StoreTasksOptions { watches, serving_state, hub, retention, quota_bytes, state_file, last_alive_ms });
+        let tasks = StoreTasks::new(StoreTasksOptions {
+            watch_requests,
+            serving_state,
+            watch_hub,
+            retention,
+            quota_bytes,
+            state_file,
+            last_alive_ms,
+        });
         Some(Attachment { tasks: Box::new(tasks), service: Box::new(store) })
     }
 }

@@ -19,14 +19,14 @@ impl ExpiryPacer {
         *self = Self { paused_until_ms: now_ms + PAUSE_MS, pending_lease: None };
     }
 
-    /// Returns whether to propose these leases now. `due` starts with the most overdue lease.
-    pub(super) fn should_propose(&mut self, due: &[DueLease], now_ms: u64) -> bool {
-        let is_applied = self.pending_lease.as_ref().is_some_and(|awaited| !due.contains(awaited));
-        if due.is_empty() || (now_ms < self.paused_until_ms && !is_applied) {
+    /// Returns whether to propose these leases now. `due_leases` starts with the most overdue lease.
+    pub(super) fn should_propose(&mut self, due_leases: &[DueLease], now_ms: u64) -> bool {
+        let is_applied = self.pending_lease.as_ref().is_some_and(|awaited_lease| !due_leases.contains(awaited_lease));
+        if due_leases.is_empty() || (now_ms < self.paused_until_ms && !is_applied) {
             return false;
         }
         self.pause(now_ms);
-        self.pending_lease = due.first().filter(|_| due.len() < LEASES_PER_COMMAND_MAX).copied();
+        self.pending_lease = due_leases.first().filter(|_| due_leases.len() < LEASES_PER_COMMAND_MAX).copied();
         true
     }
 }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use concur_kv::LeaseId;
 
-    fn due(ids: std::ops::Range<i64>) -> Vec<DueLease> {
+    fn due_leases(ids: std::ops::Range<i64>) -> Vec<DueLease> {
         ids.map(|id| DueLease { id: LeaseId(id), renewals: 0 }).collect()
     }
 
@@ -44,14 +44,14 @@ mod tests {
     fn next_expiry_is_proposed_as_soon_as_previous_is_applied() {
         let mut pacer = ExpiryPacer::default();
         assert!(!pacer.should_propose(&[], 0));
-        assert!(pacer.should_propose(&due(1..2), 100));
-        assert!(pacer.should_propose(&due(2..3), 200));
+        assert!(pacer.should_propose(&due_leases(1..2), 100));
+        assert!(pacer.should_propose(&due_leases(2..3), 200));
     }
 
     #[test]
     fn unapplied_or_full_proposal_is_followed_by_a_pause() {
-        let full = LEASES_PER_COMMAND_MAX as i64;
-        for (first, next) in [(due(1..2), due(1..3)), (due(0..full), due(full..full + 1))] {
+        let full_count = LEASES_PER_COMMAND_MAX as i64;
+        for (first, next) in [(due_leases(1..2), due_leases(1..3)), (due_leases(0..full_count), due_leases(full_count..full_count + 1))] {
             let mut pacer = ExpiryPacer::default();
             assert!(pacer.should_propose(&first, 0));
             assert!(!pacer.should_propose(&next, PAUSE_MS - 1));

@@ -1,6 +1,6 @@
 //! The key-value store as a kind of group: watches, lease expiry, quota, compaction and authentication.
 //!
-//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It knows no wire format.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It depends on no wire format.
 //!
 //! [`store_kinds`] registers the store with a node. Each of its groups then offers a [`StoreHandle`], through which frontends read, write
 //! and [`watch`]. The `auth` module identifies their users.

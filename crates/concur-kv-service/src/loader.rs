@@ -1,8 +1,8 @@
-//! Background snapshot loading: a store loads a snapshot on its own thread, while the node's thread receives further parts and the engine's
-//! thread stores them.
+//! Background snapshot loading: a store loads a snapshot on its own thread, while the node's thread receives further chunks and the
+//! engine's thread stores them.
 //!
-//! If the loader falls behind, the node blocks for no longer than it would have taken to load the part itself. A malformed part is reported
-//! a few parts later, or at the end.
+//! If the loader falls behind, the node blocks for no longer than it would have taken to load the chunk itself. A malformed chunk is
+//! reported a few chunks later, or at the end.
 
 use bytes::Bytes;
 use concur_core::{Corrupt, EncodedEntries, Loader, StoredState};
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
-/// The maximum number of parts queued for the thread.
-const PARTS_MAX: usize = 8;
+/// The maximum number of chunks queued for the thread.
+const QUEUED_CHUNKS_MAX: usize = 8;
 
 type LoadResult = Result<Box<dyn Loader<Kv> + Send>, Corrupt>;
 
 enum LoaderCall {
-    Add(EncodedEntries),
-    StoredIn(Arc<dyn StoredState>),
+    AddEntries(EncodedEntries),
+    SetBackingStore(Arc<dyn StoredState>),
 }
 
 /// The thread and its queue; `None` once it has been joined.
@@ -27,25 +27,25 @@ struct BackgroundLoader(Option<(SyncSender<LoaderCall>, JoinHandle<LoadResult>)>
 
 /// Runs the store's loader on a new thread, or on the caller's if no thread can be spawned.
 pub(super) fn background_loader(kv: &Kv) -> Box<dyn Loader<Kv>> {
-    let ((sender, calls), loader) = (sync_channel(PARTS_MAX), kv.sendable_loader());
-    match thread::Builder::new().name("loader".into()).spawn(move || load(loader, calls)) {
+    let ((sender, calls), loader) = (sync_channel(QUEUED_CHUNKS_MAX), kv.sendable_loader());
+    match thread::Builder::new().name("loader".into()).spawn(move || run_loader(loader, calls)) {
         Ok(thread) => Box::new(BackgroundLoader(Some((sender, thread)))),
         Err(_) => kv.sendable_loader(),
     }
 }
 
-fn load(mut loader: Box<dyn Loader<Kv> + Send>, calls: Receiver<LoaderCall>) -> LoadResult {
+fn run_loader(mut loader: Box<dyn Loader<Kv> + Send>, calls: Receiver<LoaderCall>) -> LoadResult {
     for call in calls {
         match call {
-            LoaderCall::Add(entries) => loader.add_encoded(entries)?,
-            LoaderCall::StoredIn(image) => loader.stored_in(image),
+            LoaderCall::AddEntries(entries) => loader.add_encoded(entries)?,
+            LoaderCall::SetBackingStore(stored_state) => loader.stored_in(stored_state),
         }
     }
     Ok(loader)
 }
 
 impl BackgroundLoader {
-    /// Returns false if the thread has failed.
+    /// Queues a call for the thread. Returns false if the thread has failed.
     fn send(&self, call: LoaderCall) -> bool {
         self.0.as_ref().is_some_and(|(calls, _)| calls.send(call).is_ok())
     }
@@ -57,7 +57,7 @@ impl BackgroundLoader {
     }
 
     fn join_loader(&mut self) -> LoadResult {
-        self.join().ok_or_else(|| Corrupt::new("snapshot: an earlier part was malformed"))?.unwrap_or_else(|panic| resume_unwind(panic))
+        self.join().ok_or_else(|| Corrupt::new("snapshot: an earlier chunk was malformed"))?.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
@@ -67,11 +67,11 @@ impl Loader<Kv> for BackgroundLoader {
     }
 
     fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
-        if self.send(LoaderCall::Add(entries)) { Ok(()) } else { self.join_loader().map(drop) }
+        if self.send(LoaderCall::AddEntries(entries)) { Ok(()) } else { self.join_loader().map(drop) }
     }
 
-    fn stored_in(&mut self, entries: Arc<dyn StoredState>) {
-        self.send(LoaderCall::StoredIn(entries));
+    fn stored_in(&mut self, stored_state: Arc<dyn StoredState>) {
+        self.send(LoaderCall::SetBackingStore(stored_state));
     }
 
     fn finish(mut self: Box<Self>, machine: &mut Kv) -> Result<(), Corrupt> {
@@ -91,35 +91,35 @@ mod tests {
     use super::*;
     use concur_kv::{Command, Config, Put};
 
-    fn store(keys: usize) -> Kv {
+    fn store_with_keys(key_count: usize) -> Kv {
         let mut kv = Kv::new(Config::default());
-        for key in 0..keys {
+        for key in 0..key_count {
             kv.execute(&Command::Put(Put { key: key.to_string().into(), ..Put::default() }), 0);
         }
         kv
     }
 
-    fn receive(kv: &mut Kv, entries: &[(Bytes, Bytes)]) -> Result<(), Corrupt> {
+    fn load_snapshot(kv: &mut Kv, entries: &[(Bytes, Bytes)]) -> Result<(), Corrupt> {
         let mut loader = background_loader(kv);
-        entries.chunks(2).try_for_each(|part| loader.add(part.to_vec()))?;
+        entries.chunks(2).try_for_each(|chunk| loader.add(chunk.to_vec()))?;
         loader.finish(kv)
     }
 
     #[test]
-    fn all_parts_are_loaded_before_state_is_replaced() {
-        let (source, mut kv) = (store(20 * PARTS_MAX), store(1));
-        receive(&mut kv, &source.state_entries().collect::<Vec<_>>()).unwrap();
+    fn all_chunks_are_loaded_before_state_is_replaced() {
+        let (source, mut kv) = (store_with_keys(20 * QUEUED_CHUNKS_MAX), store_with_keys(1));
+        load_snapshot(&mut kv, &source.state_entries().collect::<Vec<_>>()).unwrap();
         assert!(kv.state_entries().eq(source.state_entries()));
     }
 
     #[test]
-    fn malformed_part_at_any_position_leaves_state_unchanged() {
-        let (entries, mut kv) = (store(6 * PARTS_MAX).state_entries().collect::<Vec<_>>(), store(1));
+    fn malformed_chunk_at_any_position_leaves_state_unchanged() {
+        let (entries, mut kv) = (store_with_keys(6 * QUEUED_CHUNKS_MAX).state_entries().collect::<Vec<_>>(), store_with_keys(1));
         for position in 0..=entries.len() {
             let mut entries = entries.clone();
             entries.insert(position, ("z".into(), "z".into()));
-            assert_eq!(receive(&mut kv, &entries), Err(Corrupt::new("stored state: unknown key prefix")), "at {position}");
-            assert_eq!(kv.digest(), store(1).digest());
+            assert_eq!(load_snapshot(&mut kv, &entries), Err(Corrupt::new("stored state: unknown key prefix")), "at {position}");
+            assert_eq!(kv.digest(), store_with_keys(1).digest());
         }
     }
 }

@@ -13,17 +13,17 @@ use concur_node::Identity;
 pub struct ServingState {
     leader: AtomicU64,
     term: AtomicU64,
-    leader_changes: AtomicU64,
+    leader_change_count: AtomicU64,
     cluster_id: AtomicU64,
     member_id: AtomicU64,
     is_stopping: AtomicBool,
     is_removed: AtomicBool,
     /// Whether client requests are held back because the node has just started.
-    holds_clients: watch::Sender<bool>,
+    is_holding_clients: watch::Sender<bool>,
     /// Whether there has been no leader for so long that streams that require one must end.
     leader_lost: watch::Sender<bool>,
     /// Whether commands that need disk space are rejected.
-    full: AtomicBool,
+    is_disk_full: AtomicBool,
     auth: AuthCache,
 }
 
@@ -34,13 +34,13 @@ impl ServingState {
     }
 
     /// Whether commands that need disk space are rejected.
-    pub fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+    pub fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Sets whether the disk is full.
-    pub fn set_full(&self, full: bool) {
-        self.full.store(full, Ordering::Relaxed);
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
     /// The leader's member id, or 0.
@@ -65,8 +65,8 @@ impl ServingState {
     }
 
     /// The number of leader changes seen.
-    pub fn leader_changes(&self) -> u64 {
-        self.leader_changes.load(Ordering::Relaxed)
+    pub fn leader_change_count(&self) -> u64 {
+        self.leader_change_count.load(Ordering::Relaxed)
     }
 
     /// Whether the node is stopping.
@@ -76,9 +76,9 @@ impl ServingState {
 
     /// Sets the leader (0 if unknown) and its term. The term never decreases.
     pub fn set_leader(&self, leader: u64, term: u64) {
-        let before = self.leader.swap(leader, Ordering::Relaxed);
-        if leader != 0 && leader != before {
-            self.leader_changes.fetch_add(1, Ordering::Relaxed);
+        let previous_leader = self.leader.swap(leader, Ordering::Relaxed);
+        if leader != 0 && leader != previous_leader {
+            self.leader_change_count.fetch_add(1, Ordering::Relaxed);
             self.set_leader_lost(false);
         }
         self.term.fetch_max(term, Ordering::Relaxed);
@@ -90,30 +90,30 @@ impl ServingState {
     }
 
     /// Sets whether the node has been removed.
-    pub fn set_removed(&self, removed: bool) {
-        self.is_removed.store(removed, Ordering::Relaxed);
+    pub fn set_removed(&self, is_removed: bool) {
+        self.is_removed.store(is_removed, Ordering::Relaxed);
     }
 
     /// Whether client requests are held back: a node that has just started may not yet have applied all writes that it acknowledged
     /// earlier.
-    pub fn holds_clients(&self) -> bool {
-        *self.holds_clients.borrow()
+    pub fn is_holding_clients(&self) -> bool {
+        *self.is_holding_clients.borrow()
     }
 
     /// Waits until clients are served.
     pub async fn wait_until_serving(&self) {
         // This cannot fail: `self` owns the sender.
-        let _ = self.holds_clients.subscribe().wait_for(|holds| !holds).await;
+        let _ = self.is_holding_clients.subscribe().wait_for(|is_holding| !is_holding).await;
     }
 
     /// Holds client requests back until [`ServingState::serve_clients`] is called.
     pub fn hold_clients(&self) {
-        self.holds_clients.send_replace(true);
+        self.is_holding_clients.send_replace(true);
     }
 
     /// Releases the waiting clients.
     pub fn serve_clients(&self) {
-        self.holds_clients.send_if_modified(std::mem::take);
+        self.is_holding_clients.send_if_modified(std::mem::take);
     }
 
     /// Whether there has been no leader for so long that streams that require one must end.

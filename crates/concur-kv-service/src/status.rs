@@ -16,7 +16,7 @@ pub struct Member {
     /// The member's client URLs.
     pub client_urls: Vec<String>,
     /// Whether the member is a non-voter.
-    pub observer: bool,
+    pub is_observer: bool,
     /// The member's replica id in the group.
     pub replica_id: ReplicaId,
 }
@@ -25,14 +25,14 @@ impl From<MemberStatus> for Member {
     fn from(status: MemberStatus) -> Self {
         let name = status.name().to_owned();
         let MemberStatus { member, node, client_urls, .. } = status;
-        let peer_urls = urls(&member.peer);
-        let client_urls = if client_urls.is_empty() { urls(&member.client) } else { client_urls };
-        Self { id: node, name, peer_urls, client_urls, observer: !member.role.votes(), replica_id: member.id }
+        let peer_urls = urls_of(&member.peer);
+        let client_urls = if client_urls.is_empty() { urls_of(&member.client) } else { client_urls };
+        Self { id: node, name, peer_urls, client_urls, is_observer: !member.role.votes(), replica_id: member.id }
     }
 }
 
 /// Converts an address to a list of URLs, which is empty if the address is.
-fn urls(address: &str) -> Vec<String> {
+fn urls_of(address: &str) -> Vec<String> {
     if address.is_empty() { Vec::new() } else { vec![concur_tls::url(address)] }
 }
 
@@ -48,15 +48,15 @@ pub struct Status {
     /// The leader's term.
     pub term: u64,
     /// The number of commands or batches committed in this epoch.
-    pub decided: u64,
+    pub committed_count: u64,
     /// The number of those that are applied.
-    pub executed: u64,
+    pub applied_count: u64,
     /// The number of uncommitted proposals.
-    pub pending: u64,
+    pub pending_count: u64,
     /// The total number of failed proposals.
-    pub failed: u64,
+    pub failed_count: u64,
     /// Whether this node is a non-voter.
-    pub observer: bool,
+    pub is_observer: bool,
     /// All members, sorted by replica id.
     pub members: Vec<Member>,
     /// The size of the storage on disk.
@@ -66,14 +66,14 @@ pub struct Status {
     /// Descriptions of current errors.
     pub errors: Vec<String>,
     /// The group's feature level.
-    pub level: u32,
+    pub feature_level: u32,
 }
 
 impl Status {
     /// The equivalent of etcd's Raft index. It never decreases and is the same on all members.
     pub fn applied_index(&self) -> u64 {
         const INDEXES_PER_EPOCH: u64 = 1_000_000_000_000;
-        self.epoch.0.saturating_mul(INDEXES_PER_EPOCH).saturating_add(self.executed)
+        self.epoch.0.saturating_mul(INDEXES_PER_EPOCH).saturating_add(self.applied_count)
     }
 }
 
@@ -84,16 +84,16 @@ impl From<GroupStatus> for Status {
             strategy: group.strategy,
             leader: group.leader,
             term: group.term,
-            decided: group.executed + group.behind,
-            executed: group.executed,
-            pending: group.pending,
-            failed: group.failed,
-            observer: !group.voters.contains(&group.node),
+            committed_count: group.executed + group.behind,
+            applied_count: group.executed,
+            pending_count: group.pending,
+            failed_count: group.failed,
+            is_observer: !group.voters.contains(&group.node),
             members: group.members.into_iter().map(Member::from).collect(),
             storage_bytes: group.storage_bytes,
             storage_used_bytes: group.storage_used_bytes,
             errors: group.errors,
-            level: group.configuration.level,
+            feature_level: group.configuration.level,
         }
     }
 }

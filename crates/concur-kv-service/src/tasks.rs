@@ -3,14 +3,14 @@
 //! The leader, or the acting leader, proposes the expiry of due leases, the compactions that the retention policy requires, and its
 //! configured quota. Delays use this node's monotonic clock.
 //!
-//! Until all members support agreed time, leases use wall clocks. Clients cannot renew leases while there is no leader, so a new leader
-//! first proposes to extend all leases by the length of that gap.
+//! Until all members support group time (the replicated clock), leases use wall clocks. Clients cannot renew leases while there is no
+//! leader, so a new leader first proposes to extend all leases by the length of that gap.
 
 use crate::handle::{WatchRequests, needs_space};
 use crate::lease_expiry::{ExpiryPacer, LEASES_PER_COMMAND_MAX};
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
-use crate::watch::{Hub, WatchRequest};
+use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
@@ -29,13 +29,13 @@ const QUOTA_RETRY_MS: u64 = 5000;
 /// Automatic compaction at shorter intervals than this needs more than one tick per second.
 const PRECISE_COMPACTION_MS: u64 = 10_000;
 /// The number of commands proposed at once to advance a compaction.
-const COMPACTION_COMMANDS: usize = 64;
+const COMPACTION_COMMANDS_PER_ROUND: usize = 64;
 
 /// The inputs of a store's background tasks.
 pub(crate) struct StoreTasksOptions {
-    pub(crate) watches: WatchRequests,
+    pub(crate) watch_requests: WatchRequests,
     pub(crate) serving_state: Arc<ServingState>,
-    pub(crate) hub: Hub,
+    pub(crate) watch_hub: WatchHub,
     pub(crate) retention: Retention,
     /// This node's configured quota, which takes effect when it leads.
     pub(crate) quota_bytes: u64,
@@ -53,13 +53,13 @@ pub(crate) struct StoreTasks {
     /// The origin of the monotonic times below.
     started_at: Instant,
     auto_compaction: AutoCompaction,
-    sample_at_ms: u64,
-    quota_at_ms: u64,
+    next_sample_at_ms: u64,
+    next_quota_proposal_at_ms: u64,
     /// When a leader was last known, by the wall clock.
     leader_seen_wall_ms: u64,
     /// Whether this node was the leader at the last check.
     is_leader: bool,
-    expiry: ExpiryPacer,
+    expiry_pacer: ExpiryPacer,
 }
 
 impl StoreTasks {
@@ -73,11 +73,11 @@ impl StoreTasks {
 
             started_at: Instant::now(),
             auto_compaction,
-            sample_at_ms: 0,
-            quota_at_ms: 0,
+            next_sample_at_ms: 0,
+            next_quota_proposal_at_ms: 0,
             leader_seen_wall_ms,
             is_leader: false,
-            expiry: ExpiryPacer::default(),
+            expiry_pacer: ExpiryPacer::default(),
         }
     }
 
@@ -85,22 +85,22 @@ impl StoreTasks {
     fn maintain_leases(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64, wall_ms: u64) {
         let is_leader = local.is_leader();
         if is_leader && !self.is_leader && !local.replica().machine().uses_group_time() {
-            let by_ms = wall_ms.saturating_sub(self.leader_seen_wall_ms);
+            let leaderless_ms = wall_ms.saturating_sub(self.leader_seen_wall_ms);
             let has_leases = local.replica().machine().next_expiry_ms().is_some();
-            if has_leases && by_ms > 0 {
-                local.propose(Command::LeaseGrace { by_ms }.by_node().to_bytes());
+            if has_leases && leaderless_ms > 0 {
+                local.propose(Command::LeaseGrace { by_ms: leaderless_ms }.by_node().to_bytes());
             }
             // That command may extend leases that are due now: check again once it is applied.
-            self.expiry.pause(now_ms);
+            self.expiry_pacer.pause(now_ms);
         }
         self.is_leader = is_leader;
         if local.leader().is_some() {
             self.leader_seen_wall_ms = wall_ms;
         }
-        // In a leaderless group the timekeeper sees a deadline first, and it continues if the acting leader hangs.
-        if is_leader || local.replica().is_timekeeper() {
+        // In a leaderless group, the member that proposes time ticks sees a deadline first, and it continues if the acting leader hangs.
+        if is_leader || local.replica().is_tick_proposer() {
             let leases = local.replica().machine().expired(wall_ms, LEASES_PER_COMMAND_MAX);
-            if self.expiry.should_propose(&leases, now_ms) {
+            if self.expiry_pacer.should_propose(&leases, now_ms) {
                 local.propose(Command::LeaseExpire { leases }.by_node().to_bytes());
             }
         }
@@ -109,20 +109,20 @@ impl StoreTasks {
     /// The quota is replicated state, so that all replicas reject the same commands. The leader proposes its own configured value.
     fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let quota_bytes = self.options.quota_bytes;
-        if self.is_leader && now_ms >= self.quota_at_ms && local.replica().machine().config().quota_bytes != quota_bytes {
-            self.quota_at_ms = now_ms + QUOTA_RETRY_MS;
+        if self.is_leader && now_ms >= self.next_quota_proposal_at_ms && local.replica().machine().config().quota_bytes != quota_bytes {
+            self.next_quota_proposal_at_ms = now_ms + QUOTA_RETRY_MS;
             local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
         }
     }
 
     fn maybe_compact(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let Some(interval_ms) = self.auto_compaction.interval_ms() else { return };
-        if now_ms < self.sample_at_ms {
+        if now_ms < self.next_sample_at_ms {
             return;
         }
-        self.sample_at_ms = now_ms + interval_ms;
-        let target = self.auto_compaction.sample(now_ms, local.replica().machine().revision());
-        if let Some(revision) = target.filter(|_| self.is_leader) {
+        self.next_sample_at_ms = now_ms + interval_ms;
+        let compaction_revision = self.auto_compaction.sample(now_ms, local.replica().machine().revision());
+        if let Some(revision) = compaction_revision.filter(|_| self.is_leader) {
             local.propose(Command::Compact { revision }.by_node().to_bytes());
         }
     }
@@ -131,10 +131,10 @@ impl StoreTasks {
 impl GroupTasks<Kv> for StoreTasks {
     fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<Kv>) -> bool {
         let mut requests = std::mem::take(&mut self.request_buffer);
-        let _ = self.options.watches.poll_recv_many(cx, &mut requests, WATCH_REQUESTS_PER_POLL_MAX);
+        let _ = self.options.watch_requests.poll_recv_many(cx, &mut requests, WATCH_REQUESTS_PER_POLL_MAX);
         let has_requests = !requests.is_empty();
         for request in requests.drain(..) {
-            self.options.hub.handle(request, local.replica().machine());
+            self.options.watch_hub.handle_request(request, local.replica().machine());
         }
         self.request_buffer = requests;
         has_requests
@@ -145,10 +145,10 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.set_leader(local.leader().unwrap_or(0), local.term());
         serving_state.set_identity(local.identity());
         serving_state.set_removed(local.is_removed());
-        serving_state.auth().observe(local.replica().machine().auth());
-        self.options.hub.advance(local.replica().machine());
-        let is_leader_search_over = local.leader().is_some() || serving_state.is_leader_lost();
-        if is_leader_search_over && !local.replica().is_holding_reads() {
+        serving_state.auth().update_from(local.replica().machine().auth());
+        self.options.watch_hub.advance(local.replica().machine());
+        let is_leader_known_or_lost = local.leader().is_some() || serving_state.is_leader_lost();
+        if is_leader_known_or_lost && !local.replica().is_holding_reads() {
             serving_state.serve_clients();
         }
         let is_idle = local.waiter_count() == 0 && !local.rejects_growth() && !local.is_stopping();
@@ -158,13 +158,13 @@ impl GroupTasks<Kv> for StoreTasks {
     }
 
     fn tick(&mut self, local: &mut LocalReplica<Kv>, wall_ms: u64) {
-        self.options.hub.tick(local.replica().machine(), Instant::now());
+        self.options.watch_hub.tick(local.replica().machine(), Instant::now());
         if !local.is_stopping() {
             let now_ms = u64::try_from(local.now().saturating_duration_since(self.started_at).as_millis()).unwrap_or(u64::MAX);
             self.maintain_leases(local, now_ms, wall_ms);
             self.maintain_quota(local, now_ms);
             self.maybe_compact(local, now_ms);
-            if self.is_leader && local.replica().machine().is_compacting() && local.waiter_count() < COMPACTION_COMMANDS {
+            if self.is_leader && local.replica().machine().is_compacting() && local.waiter_count() < COMPACTION_COMMANDS_PER_ROUND {
                 continue_compaction(local);
             }
         }
@@ -172,36 +172,36 @@ impl GroupTasks<Kv> for StoreTasks {
 
     fn needs_ticks(&self, local: &LocalReplica<Kv>) -> bool {
         let kv = local.replica().machine();
-        let compacts_often = self.auto_compaction.interval_ms().is_some_and(|interval_ms| interval_ms < PRECISE_COMPACTION_MS);
-        kv.next_expiry_ms().is_some() || kv.is_compacting() || self.options.hub.has_streams() || compacts_often
+        let has_frequent_compaction = self.auto_compaction.interval_ms().is_some_and(|interval_ms| interval_ms < PRECISE_COMPACTION_MS);
+        kv.next_expiry_ms().is_some() || kv.is_compacting() || self.options.watch_hub.has_streams() || has_frequent_compaction
     }
 
     fn has_pending_work(&self) -> bool {
-        self.options.hub.has_pending_work()
+        self.options.watch_hub.has_pending_work()
     }
 
     fn fill_status(&self, machine: &Kv, status: &mut GroupStatus) {
         let store = machine.status();
         status.revision = u64::try_from(store.revision.0).unwrap_or(0);
         status.storage_used_bytes = store.used_bytes;
-        let is_armed = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
-        status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_armed).map(alarm_name).collect();
+        let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
+        status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name).collect();
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
         // Applied changes may not have reached the file yet.
-        status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |file| file.len()).max(store.used_bytes);
+        status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);
     }
 
     fn needs_space(&self, command: &Bytes) -> bool {
         needs_space(command)
     }
 
-    fn set_rejects_growth(&self, rejects: bool) {
-        self.options.serving_state.set_full(rejects);
+    fn set_rejects_growth(&self, rejects_growth: bool) {
+        self.options.serving_state.set_disk_full(rejects_growth);
     }
 
     fn close(&mut self) {
         self.options.serving_state.set_stopping();
-        self.options.hub.close();
+        self.options.watch_hub.close();
     }
 }
 
@@ -209,5 +209,5 @@ impl GroupTasks<Kv> for StoreTasks {
 /// them.
 fn continue_compaction(local: &mut LocalReplica<Kv>) {
     let command = Command::Compact { revision: local.replica().machine().compacted() }.by_node().to_bytes();
-    (0..COMPACTION_COMMANDS).for_each(|_| local.propose(command.clone()));
+    (0..COMPACTION_COMMANDS_PER_ROUND).for_each(|_| local.propose(command.clone()));
 }

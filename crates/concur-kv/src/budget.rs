@@ -1,8 +1,8 @@
 //! Limits on the size of a response.
 //!
-//! A small request can produce a huge response, such as a transaction that reads one range a hundred times. The index knows the size of
-//! every record, so the store charges each part of a response to a [`Budget`] before it reads the values. Once the budget is exceeded, the
-//! store stops building the response and the caller gets an [`Oversized`]. The budget never affects a command's writes.
+//! A small request can produce a huge response, such as a transaction that reads one range a hundred times. The index has the size of every
+//! record, so the store charges each record of a response to a [`Budget`] before it reads the values. Once the budget is exceeded, the
+//! store stops building the response and the client gets an [`Oversized`]. The budget never affects a command's writes.
 
 use crate::Revision;
 use crate::command::FORMAT;
@@ -12,7 +12,7 @@ use concur_core::{Malformed, Reader, Wire};
 use std::fmt;
 
 /// The largest response that a member builds in memory, counting keys, values and 64 bytes per key.
-pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The wire tag, which follows the tags of [`Reply`](crate::Reply).
 const OVERSIZED_TAG: u8 = 10;
@@ -22,7 +22,7 @@ const OVERSIZED_TAG: u8 = 10;
 #[non_exhaustive]
 pub struct Oversized {
     /// Whether the request was a write. If so, it was applied in full.
-    pub applied: bool,
+    pub is_applied: bool,
     /// For a transaction, whether its compares succeeded.
     pub succeeded: Option<bool>,
     /// The store's revision after the request.
@@ -31,20 +31,20 @@ pub struct Oversized {
 
 impl Oversized {
     /// Decodes an encoded reply; `None` if it is not an `Oversized`.
-    pub fn in_reply(reply: &Bytes) -> Option<Self> {
+    pub fn from_reply(reply: &Bytes) -> Option<Self> {
         Self::from_bytes(reply).ok()
     }
 
     pub(crate) fn read_only(revision: Revision) -> Self {
-        Self { applied: false, succeeded: None, revision }
+        Self { is_applied: false, succeeded: None, revision }
     }
 }
 
 impl fmt::Display for Oversized {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let limit = ANSWER_BYTES_MAX >> 20;
-        if !self.applied {
-            return write!(f, "the response is too large (limit {limit} MiB) and nothing was written: read fewer keys at a time");
+        let limit_mib = RESPONSE_BYTES_MAX >> 20;
+        if !self.is_applied {
+            return write!(f, "the response is too large (limit {limit_mib} MiB) and nothing was written: read fewer keys at a time");
         }
         let branch = match self.succeeded {
             Some(true) => " (success branch)",
@@ -57,7 +57,7 @@ impl fmt::Display for Oversized {
             write!(f, " and the store is at revision {}", self.revision)?;
         }
         write!(f, ", but the response is too large to return")?;
-        write!(f, " (limit {limit} MiB, less for a retry in a session): do not repeat the write")
+        write!(f, " (limit {limit_mib} MiB, less for a retry in a session): do not repeat the write")
     }
 }
 
@@ -66,14 +66,14 @@ impl std::error::Error for Oversized {}
 impl Wire for Oversized {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend([FORMAT, OVERSIZED_TAG]);
-        (self.applied, self.succeeded, self.revision).put(out);
+        (self.is_applied, self.succeeded, self.revision).put(out);
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         if (r.byte()?, r.byte()?) != (FORMAT, OVERSIZED_TAG) {
             return Err(Malformed { what: "oversized reply" });
         }
-        Ok(Self { applied: Wire::get(r)?, succeeded: Wire::get(r)?, revision: Wire::get(r)? })
+        Ok(Self { is_applied: Wire::get(r)?, succeeded: Wire::get(r)?, revision: Wire::get(r)? })
     }
 }
 
@@ -94,7 +94,7 @@ impl Budget {
     }
 
     /// An exhausted budget, for a response that no client is waiting for.
-    pub(crate) fn exceeded() -> Self {
+    pub(crate) fn exhausted() -> Self {
         Self { used_bytes: 1, bytes_max: 0 }
     }
 
@@ -106,7 +106,7 @@ impl Budget {
         self.used_bytes
     }
 
-    /// Charges a part of the response. Returns whether it is within the budget.
+    /// Adds `bytes` to the size of the response. Returns whether it is still within the budget.
     pub(crate) fn charge(&mut self, bytes: usize) -> bool {
         self.used_bytes = self.used_bytes.saturating_add(bytes);
         !self.is_exceeded()
@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn oversized_message_omits_revision_zero() {
-        let text = |revision| Oversized { applied: true, succeeded: None, revision: Revision(revision) }.to_string();
-        assert!(text(7).starts_with("the write was applied and the store is at revision 7, but"));
-        assert!(text(0).starts_with("the write was applied, but"));
+        let message_at = |revision| Oversized { is_applied: true, succeeded: None, revision: Revision(revision) }.to_string();
+        assert!(message_at(7).starts_with("the write was applied and the store is at revision 7, but"));
+        assert!(message_at(0).starts_with("the write was applied, but"));
     }
 }

@@ -3,7 +3,7 @@
 //! Requests are plain data with a compact encoding. The first byte is the format version, and a node reads every version up to its own.
 //! Auth requests use version 2, all others version 1.
 
-use crate::auth::{Account, AuthCommand, COMMAND_AS_TAG, QUERY_AS_TAG, put_account};
+use crate::auth::{Account, AuthCommand, COMMAND_ACCOUNT_TAG, QUERY_ACCOUNT_TAG, put_account};
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::wire::put_varint;
@@ -318,7 +318,7 @@ pub enum AlarmKind {
 }
 
 /// The maximum nesting depth of transactions, whatever the operation limit. It bounds the decoder's stack use.
-pub(crate) const NESTING_MAX: usize = 128;
+pub(crate) const NESTING_DEPTH_MAX: usize = 128;
 
 impl Txn {
     /// Whether no operation writes.
@@ -330,23 +330,23 @@ impl Txn {
         })
     }
 
-    fn read(r: &mut Reader, depth: usize) -> Result<Self, Malformed> {
-        Ok(Self { compare: Wire::get(r)?, success: read_ops(r, depth)?, failure: read_ops(r, depth)? })
+    fn decode_at_depth(r: &mut Reader, depth: usize) -> Result<Self, Malformed> {
+        Ok(Self { compare: Wire::get(r)?, success: decode_ops(r, depth)?, failure: decode_ops(r, depth)? })
     }
 }
 
-fn read_ops(r: &mut Reader, depth: usize) -> Result<Vec<Op>, Malformed> {
+fn decode_ops(r: &mut Reader, depth: usize) -> Result<Vec<Op>, Malformed> {
     let count = r.count(1)?;
-    (0..count).map(|_| Op::read(r, depth)).collect()
+    (0..count).map(|_| Op::decode_at_depth(r, depth)).collect()
 }
 
 impl Op {
-    fn read(r: &mut Reader, depth: usize) -> Result<Self, Malformed> {
+    fn decode_at_depth(r: &mut Reader, depth: usize) -> Result<Self, Malformed> {
         match r.byte()? {
             0 => Ok(Self::Range(Wire::get(r)?)),
             1 => Ok(Self::Put(Wire::get(r)?)),
             2 => Ok(Self::DeleteRange(Wire::get(r)?)),
-            3 if depth < NESTING_MAX => Ok(Self::Txn(Txn::read(r, depth + 1)?)),
+            3 if depth < NESTING_DEPTH_MAX => Ok(Self::Txn(Txn::decode_at_depth(r, depth + 1)?)),
             _ => Err(Malformed { what: "operation" }),
         }
     }
@@ -359,7 +359,7 @@ impl Wire for Txn {
         self.failure.put(out);
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        Self::read(r, 0)
+        Self::decode_at_depth(r, 0)
     }
 }
 
@@ -373,7 +373,7 @@ impl Wire for Op {
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        Self::read(r, 0)
+        Self::decode_at_depth(r, 0)
     }
 }
 
@@ -476,7 +476,7 @@ impl Wire for Command {
                 return put_tagged(AUTH_TAG, command, out);
             }
             Self::As { asker: account, command } => {
-                put_account(COMMAND_AS_TAG, account, out);
+                put_account(COMMAND_ACCOUNT_TAG, account, out);
                 return command.put(out);
             }
             _ => out.push(FORMAT),
@@ -500,12 +500,12 @@ impl Wire for Command {
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        Self::read(r, true)
+        Self::decode_nested(r, true)
     }
 }
 
 impl Command {
-    fn read(r: &mut Reader, outermost: bool) -> Result<Self, Malformed> {
+    fn decode_nested(r: &mut Reader, is_outermost: bool) -> Result<Self, Malformed> {
         let (format, tag) = (r.byte()?, r.byte()?);
         Ok(match (format, tag) {
             (FORMAT, 0) => Self::Put(Wire::get(r)?),
@@ -521,9 +521,11 @@ impl Command {
             (FORMAT, 10) => Self::AlarmDisarm { alarm: Wire::get(r)? },
             (FORMAT, 11) => Self::SetQuota { quota_bytes: Wire::get(r)? },
             (FORMAT, 12) => Self::Forget,
-            (FORMAT, 13) => Self::Read(Query::read(r, false)?),
+            (FORMAT, 13) => Self::Read(Query::decode_nested(r, false)?),
             (FORMAT_AUTH, AUTH_TAG) => Self::Auth(Wire::get(r)?),
-            (FORMAT_AUTH, COMMAND_AS_TAG) if outermost => Self::As { asker: Wire::get(r)?, command: Box::new(Self::read(r, false)?) },
+            (FORMAT_AUTH, COMMAND_ACCOUNT_TAG) if is_outermost => {
+                Self::As { asker: Wire::get(r)?, command: Box::new(Self::decode_nested(r, false)?) }
+            }
             (FORMAT | FORMAT_AUTH, _) => return Err(Malformed { what: "command" }),
             _ => return Err(Malformed { what: "command format version" }),
         })
@@ -532,12 +534,12 @@ impl Command {
 
 impl Wire for Query {
     fn put(&self, out: &mut Vec<u8>) {
-        let auth = matches!(self, Self::User { .. } | Self::Users | Self::Role { .. } | Self::Roles | Self::AuthStatus);
+        let is_auth_query = matches!(self, Self::User { .. } | Self::Users | Self::Role { .. } | Self::Roles | Self::AuthStatus);
         if let Self::As { asker: account, query } = self {
-            put_account(QUERY_AS_TAG, account, out);
+            put_account(QUERY_ACCOUNT_TAG, account, out);
             return query.put(out);
         }
-        out.push(if auth { FORMAT_AUTH } else { FORMAT });
+        out.push(if is_auth_query { FORMAT_AUTH } else { FORMAT });
         match self {
             Self::Range(range) => put_tagged(0, range, out),
             Self::Txn(txn) => put_tagged(1, txn, out),
@@ -555,12 +557,12 @@ impl Wire for Query {
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        Self::read(r, true)
+        Self::decode_nested(r, true)
     }
 }
 
 impl Query {
-    fn read(r: &mut Reader, outermost: bool) -> Result<Self, Malformed> {
+    fn decode_nested(r: &mut Reader, is_outermost: bool) -> Result<Self, Malformed> {
         let (format, tag) = (r.byte()?, r.byte()?);
         Ok(match (format, tag) {
             (FORMAT, 0) => Self::Range(Wire::get(r)?),
@@ -575,7 +577,9 @@ impl Query {
             (FORMAT_AUTH, 9) => Self::Role { name: Wire::get(r)? },
             (FORMAT_AUTH, 10) => Self::Roles,
             (FORMAT_AUTH, 11) => Self::AuthStatus,
-            (FORMAT_AUTH, QUERY_AS_TAG) if outermost => Self::As { asker: Wire::get(r)?, query: Box::new(Self::read(r, false)?) },
+            (FORMAT_AUTH, QUERY_ACCOUNT_TAG) if is_outermost => {
+                Self::As { asker: Wire::get(r)?, query: Box::new(Self::decode_nested(r, false)?) }
+            }
             (FORMAT | FORMAT_AUTH, _) => return Err(Malformed { what: "query" }),
             _ => return Err(Malformed { what: "query format version" }),
         })
@@ -597,7 +601,7 @@ mod tests {
     use super::*;
     use crate::{Access, AuthRevision, Permission};
 
-    fn samples() -> Vec<Command> {
+    fn sample_commands() -> Vec<Command> {
         let key = Bytes::from_static(b"key");
         let put = Put { key: key.clone(), value: Bytes::from_static(b"v"), lease: LeaseId(-7), prev_kv: true, ..Put::default() };
         let delete = DeleteRange { key: key.clone(), range_end: Bytes::from_static(b"\0"), prev_kv: true };
@@ -612,7 +616,7 @@ mod tests {
             ..RangeQuery::default()
         };
         let compare = |target| Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::NotEqual, target };
-        let inner = Txn { success: vec![Op::Put(put.clone())], ..Txn::default() };
+        let nested_txn = Txn { success: vec![Op::Put(put.clone())], ..Txn::default() };
         let txn = Txn {
             compare: vec![
                 compare(Target::Version(1)),
@@ -621,7 +625,7 @@ mod tests {
                 compare(Target::Value(key.clone())),
                 compare(Target::Lease(LeaseId(4))),
             ],
-            success: vec![Op::Range(range.clone()), Op::Txn(inner)],
+            success: vec![Op::Range(range.clone()), Op::Txn(nested_txn)],
             failure: vec![Op::DeleteRange(delete.clone())],
         };
         let alarm = Alarm { member: 3, kind: AlarmKind::Corrupt };
@@ -650,12 +654,12 @@ mod tests {
             Command::Read(Query::AuthStatus),
         ]
         .into_iter()
-        .chain(auth_samples().into_iter().map(Command::Auth))
+        .chain(sample_auth_commands().into_iter().map(Command::Auth))
         .chain([Command::Forget.by_node()])
         .collect()
     }
 
-    fn auth_samples() -> Vec<AuthCommand> {
+    fn sample_auth_commands() -> Vec<AuthCommand> {
         let (name, role, key) = ("alice".to_owned(), "readers".to_owned(), Bytes::from_static(b"k"));
         let permission = Permission { access: Access::ReadWrite, key: key.clone(), range_end: Bytes::from_static(b"\0") };
         vec![
@@ -676,7 +680,7 @@ mod tests {
 
     #[test]
     fn commands_round_trip_and_truncations_are_malformed() {
-        for command in samples() {
+        for command in sample_commands() {
             let bytes = command.to_bytes();
             assert_eq!(Command::from_bytes(&bytes), Ok(command.clone()));
             for n in 0..bytes.len() {

@@ -19,23 +19,23 @@ impl Kv {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);
         }
-        if revision <= self.store.compacted {
+        if revision <= self.store.compacted_revision {
             return Err(KvError::Compacted);
         }
         if revision > self.store.revision {
             return Err(KvError::FutureRevision);
         }
         self.store.compact(revision);
-        self.store.remove_compacted(INITIAL_CHANGES_MAX);
-        self.meta_dirty = true;
+        self.store.remove_compacted_versions(INITIAL_CHANGES_MAX);
+        self.is_summary_dirty = true;
         Ok(self.store.revision)
     }
 
     /// Advances a pending compaction by up to `changes_max` changes.
     pub(crate) fn continue_compaction(&mut self, changes_max: usize) {
         if self.store.compaction_cursor.is_some() {
-            self.store.remove_compacted(changes_max);
-            self.meta_dirty = true;
+            self.store.remove_compacted_versions(changes_max);
+            self.is_summary_dirty = true;
         }
     }
 
@@ -45,74 +45,74 @@ impl Kv {
         if self.store.ordering == Ordering::Total {
             return Err(KvError::OrderedTotally);
         }
-        let deleted = self.store.keys.iter().filter(|(_, versions)| versions.latest.is_delete());
-        let tombstone: Vec<_> = deleted.map(|(key, versions)| (key.to_vec(), versions.latest)).collect();
-        for (key, version) in tombstone {
+        let deleted_keys = self.store.keys.iter().filter(|(_, versions)| versions.latest.is_delete());
+        let tombstones: Vec<_> = deleted_keys.map(|(key, versions)| (key.to_vec(), versions.latest)).collect();
+        for (key, version) in tombstones {
             self.store.keys.remove(&key);
             self.store.revision_floor = self.store.revision_floor.max(version.revision);
-            self.store.discard(&key, &version);
+            self.store.discard_version(&key, &version);
         }
-        self.meta_dirty = true;
+        self.is_summary_dirty = true;
         Ok(self.store.revision)
     }
 }
 
 impl Store {
     fn compact(&mut self, revision: Revision) {
-        let first = self.first_revision();
-        self.compacted = revision;
+        let first_revision = self.first_revision();
+        self.compacted_revision = revision;
         // An unfinished compaction resumes at the revision that it had reached.
-        self.compaction_cursor = Some((first, 0)).filter(|_| first <= revision);
+        self.compaction_cursor = Some((first_revision, 0)).filter(|_| first_revision <= revision);
     }
 
     /// Processes up to `changes_max` changes at or below the compacted revision and removes the versions that they superseded. Log entries
     /// below the compacted revision are removed too.
-    pub(crate) fn remove_compacted(&mut self, changes_max: usize) {
+    pub(crate) fn remove_compacted_versions(&mut self, changes_max: usize) {
         for _ in 0..changes_max {
-            let Some((revision, sub)) = self.compaction_cursor else { return };
-            if revision < self.log_start && self.read_log.is_empty() {
-                self.read_log = match self.outlines.first_key_value() {
-                    Some((&first, outline)) if first == revision => [outline.clone()].into(),
-                    later => self.read_log(revision, later.map_or(self.log_start, |(&first, _)| first)),
+            let Some((revision, sub_revision)) = self.compaction_cursor else { return };
+            if revision < self.log_start && self.log_read_ahead.is_empty() {
+                self.log_read_ahead = match self.outlines.first_key_value() {
+                    Some((&first_revision, outline)) if first_revision == revision => [outline.clone()].into(),
+                    next_outline => self.read_log(revision, next_outline.map_or(self.log_start, |(&first_revision, _)| first_revision)),
                 };
             }
-            let records = self.read_log.front().or(self.log.front()).map_or(&[][..], |changes| changes.records());
+            let records = self.log_read_ahead.front().or(self.log.front()).map_or(&[][..], |changes| changes.records());
             // A second compaction restarts this revision. Versions that the first one removed are absent after a restart, so they must not
             // count towards `changes_max` without a restart either.
-            let start = records.partition_point(|record| record.version_id().1 < sub);
+            let start = records.partition_point(|record| record.version_id().1 < sub_revision);
             if let Some(record) = records[start..].iter().find(|record| self.find_version(record).is_some()).cloned() {
                 self.compaction_cursor = Some((revision, record.version_id().1 + 1));
-                self.remove_superseded(&record);
-            } else if revision < self.compacted {
+                self.remove_superseded_versions(&record);
+            } else if revision < self.compacted_revision {
                 self.outlines.remove(&revision);
-                if self.read_log.pop_front().is_none() {
+                if self.log_read_ahead.pop_front().is_none() {
                     self.log.pop_front();
                     self.log_start = revision.next();
                 }
                 self.compaction_cursor = Some((revision.next(), 0));
             } else {
                 self.compaction_cursor = None;
-                self.read_log.clear();
+                self.log_read_ahead.clear();
             }
         }
     }
 
-    fn remove_superseded(&mut self, record: &Record) {
-        let (revision, sub) = record.version_id();
-        let is_below_compacted = revision < self.compacted;
-        let bound = (revision, if is_below_compacted { sub } else { 0 });
+    fn remove_superseded_versions(&mut self, record: &Record) {
+        let (revision, sub_revision) = record.version_id();
+        let is_below_compacted = revision < self.compacted_revision;
+        let bound = (revision, if is_below_compacted { sub_revision } else { 0 });
         let key = record.key();
-        while let Some(replaced) = self.keys.get_mut(key).and_then(|versions| versions.pop_before(bound)) {
-            self.discard(key, &replaced);
+        while let Some(superseded_version) = self.keys.get_mut(key).and_then(|versions| versions.pop_before(bound)) {
+            self.discard_version(key, &superseded_version);
         }
         if is_below_compacted && record.is_delete() {
-            let tombstone = match self.keys.get_mut(key).and_then(|versions| versions.pop_before((revision, sub + 1))) {
+            let tombstone = match self.keys.get_mut(key).and_then(|versions| versions.pop_before((revision, sub_revision + 1))) {
                 Some(version) => Some(version),
                 None => self.keys.remove(key).map(|versions| versions.latest),
             };
             if let Some(tombstone) = tombstone {
-                assert_eq!(tombstone.id(), (revision, sub), "the tombstone is the oldest version left");
-                self.discard(key, &tombstone);
+                assert_eq!(tombstone.id(), (revision, sub_revision), "the tombstone is the oldest version left");
+                self.discard_version(key, &tombstone);
             }
         }
     }

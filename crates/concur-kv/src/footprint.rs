@@ -22,11 +22,11 @@ pub fn footprint(command: &Command, ordering: Ordering) -> Footprint {
         (Ordering::Total, _) => Footprint::Everything,
         (Ordering::PerKey, Command::Put(put)) => Footprint::write(put.key.clone()),
         (Ordering::PerKey, Command::DeleteRange(delete)) => {
-            Footprint::Spans { reads: Vec::new(), writes: vec![span(&delete.key, &delete.range_end)] }
+            Footprint::Spans { reads: Vec::new(), writes: vec![key_span(&delete.key, &delete.range_end)] }
         }
         (Ordering::PerKey, Command::Txn(txn)) => txn_footprint(txn),
         (Ordering::PerKey, Command::Read(Query::Range(range))) => {
-            Footprint::Spans { reads: vec![span(&range.key, &range.range_end)], writes: Vec::new() }
+            Footprint::Spans { reads: vec![key_span(&range.key, &range.range_end)], writes: Vec::new() }
         }
         (Ordering::PerKey, Command::Read(Query::Txn(txn))) => txn_footprint(txn),
         (Ordering::PerKey, Command::Read(_)) => full_read_footprint(),
@@ -64,18 +64,18 @@ fn txn_footprint(txn: &Txn) -> Footprint {
 }
 
 fn collect_spans(txn: &Txn, reads: &mut Vec<Span>, writes: &mut Vec<Span>) {
-    reads.extend(txn.compare.iter().map(|compare| span(&compare.key, &compare.range_end)));
+    reads.extend(txn.compare.iter().map(|compare| key_span(&compare.key, &compare.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
-            Op::Range(range) => reads.push(span(&range.key, &range.range_end)),
+            Op::Range(range) => reads.push(key_span(&range.key, &range.range_end)),
             Op::Put(put) => writes.push(Span::Key(put.key.clone())),
-            Op::DeleteRange(delete) => writes.push(span(&delete.key, &delete.range_end)),
+            Op::DeleteRange(delete) => writes.push(key_span(&delete.key, &delete.range_end)),
             Op::Txn(inner) => collect_spans(inner, reads, writes),
         }
     }
 }
 
-fn span(key: &Bytes, range_end: &Bytes) -> Span {
+fn key_span(key: &Bytes, range_end: &Bytes) -> Span {
     match &range_end[..] {
         [] => Span::Key(key.clone()),
         [0] => Span::From(key.clone()),

@@ -3,25 +3,25 @@
 //! The digest of a set is the sum of its members' hashes, so it can be updated incrementally and in any order. It detects corruption and
 //! divergence, not forgery.
 
-const K0: u64 = 0x9e37_79b9_7f4a_7c15;
-const K1: u64 = 0xd6e8_feb8_6659_fd93;
+const MIX_CONSTANT_0: u64 = 0x9e37_79b9_7f4a_7c15;
+const MIX_CONSTANT_1: u64 = 0xd6e8_feb8_6659_fd93;
 
 /// Hashes bytes, sixteen at a time, by folded multiplication.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
-    let mut state = K0;
+    let mut state = MIX_CONSTANT_0;
     let mut chunks = bytes.chunks_exact(16);
     for chunk in &mut chunks {
         let (low, high) = chunk.split_at(8);
-        state = folded_multiply(read_word(low) ^ state, read_word(high) ^ K1);
+        state = folded_multiply(read_word(low) ^ state, read_word(high) ^ MIX_CONSTANT_1);
     }
     let rest = chunks.remainder();
     let (low, high) = rest.split_at(rest.len().min(8));
-    folded_multiply(folded_multiply(read_word(low) ^ state, read_word(high) ^ K1) ^ bytes.len() as u64, K0)
+    folded_multiply(folded_multiply(read_word(low) ^ state, read_word(high) ^ MIX_CONSTANT_1) ^ bytes.len() as u64, MIX_CONSTANT_0)
 }
 
 /// Hashes two numbers. No stored data depends on this function.
 pub(crate) fn hash_pair(a: u64, b: u64) -> u64 {
-    folded_multiply(folded_multiply(a ^ K0, b ^ K1), K0)
+    folded_multiply(folded_multiply(a ^ MIX_CONSTANT_0, b ^ MIX_CONSTANT_1), MIX_CONSTANT_0)
 }
 
 /// Reads up to eight bytes as a little-endian number.
@@ -43,20 +43,20 @@ mod tests {
 
     #[test]
     fn hash_differs_for_any_changed_bit_or_length() {
-        let mut seen = BTreeSet::new();
-        let mut total = 0;
+        let mut hashes = BTreeSet::new();
+        let mut input_count = 0;
         for length in 0..80 {
             let zeros = vec![0u8; length];
-            seen.insert(hash(&zeros));
-            total += 1;
+            hashes.insert(hash(&zeros));
+            input_count += 1;
             for bit in 0..length * 8 {
-                let mut flipped = zeros.clone();
-                flipped[bit / 8] |= 1 << (bit % 8);
-                seen.insert(hash(&flipped));
-                total += 1;
+                let mut flipped_input = zeros.clone();
+                flipped_input[bit / 8] |= 1 << (bit % 8);
+                hashes.insert(hash(&flipped_input));
+                input_count += 1;
             }
         }
-        assert_eq!(seen.len(), total);
+        assert_eq!(hashes.len(), input_count);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-/// How many revisions [`Kv::history`] reads from the disk at once.
+/// How many revisions [`Kv::history`] reads from disk at once.
 const HISTORY_BLOCK_REVISIONS: usize = 256;
 
 /// The changes of one revision.
@@ -27,7 +27,7 @@ pub struct RevisionChanges<'a> {
 impl Kv {
     /// The changes of the last command. If it revoked several leases, they may have several revisions.
     pub fn applied(&self) -> &[Record] {
-        &self.store.written
+        &self.store.written_records
     }
 
     /// The changes of each existing revision in `from..=to`.
@@ -53,7 +53,7 @@ impl Kv {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);
         }
-        if from < self.store.compacted {
+        if from < self.store.compacted_revision {
             return Err(KvError::Compacted);
         }
         Ok(from.max(self.store.first_revision()).0..to.min(self.store.revision).next().0)
@@ -71,24 +71,24 @@ impl Kv {
 
     fn previous_version(&self, record: &Record) -> Option<&Version> {
         let previous_revision = Revision(record.revision().0 - 1);
-        if self.store.ordering == Ordering::PerKey || record.is_create() || previous_revision < self.store.compacted {
+        if self.store.ordering == Ordering::PerKey || record.is_create() || previous_revision < self.store.compacted_revision {
             return None;
         }
-        self.store.keys.get(record.key())?.at(previous_revision).filter(|version| !version.is_delete())
+        self.store.keys.get(record.key())?.at_revision(previous_revision).filter(|version| !version.is_delete())
     }
 }
 
 impl Store {
     fn iter_changes(&self, revisions: Range<i64>) -> impl Iterator<Item = (Revision, Cow<'_, [Record]>)> {
-        let mut read = VecDeque::new();
+        let mut read_ahead = VecDeque::new();
         revisions.map(Revision).map(move |revision| {
             if let Some(records) = self.cached_changes(revision) {
                 return (revision, records.into());
             }
-            if read.is_empty() {
-                read = self.read_log(revision, self.log_start);
+            if read_ahead.is_empty() {
+                read_ahead = self.read_log(revision, self.log_start);
             }
-            (revision, read.pop_front().expect("at least one revision is read").records().to_vec().into())
+            (revision, read_ahead.pop_front().expect("at least one revision is read").records().to_vec().into())
         })
     }
 
@@ -99,18 +99,20 @@ impl Store {
 
     /// The changes of a revision that is only on disk.
     fn load_changes(&self, revision: Revision) -> &[Record] {
-        let first = self.first_revision().0;
+        let first_revision = self.first_revision().0;
         let blocks = self
             .history_blocks
-            .get_or_init(|| vec![OnceLock::new(); ((self.log_start.0 - first) as usize).div_ceil(HISTORY_BLOCK_REVISIONS)]);
-        let (block, offset) =
-            ((revision.0 - first) as usize / HISTORY_BLOCK_REVISIONS, (revision.0 - first) as usize % HISTORY_BLOCK_REVISIONS);
-        let read = || {
+            .get_or_init(|| vec![OnceLock::new(); ((self.log_start.0 - first_revision) as usize).div_ceil(HISTORY_BLOCK_REVISIONS)]);
+        let (block, offset) = (
+            (revision.0 - first_revision) as usize / HISTORY_BLOCK_REVISIONS,
+            (revision.0 - first_revision) as usize % HISTORY_BLOCK_REVISIONS,
+        );
+        let load_block = || {
             self.iter_changes(revision.0 - offset as i64..self.log_start.0)
                 .take(HISTORY_BLOCK_REVISIONS)
                 .map(|(_, records)| RevisionRecords::new(&records))
                 .collect()
         };
-        blocks[block].get_or_init(read)[offset].records()
+        blocks[block].get_or_init(load_block)[offset].records()
     }
 }

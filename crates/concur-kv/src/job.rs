@@ -10,11 +10,11 @@ use std::collections::{VecDeque, btree_set};
 pub(crate) struct Job {
     pub(crate) command: Command,
     /// The branches that a transaction takes.
-    pub(crate) path: Vec<bool>,
+    pub(crate) branch_path: Vec<bool>,
     pub(crate) steps: VecDeque<Step>,
     /// The replies of the finished operations, without their nesting.
     pub(crate) replies: Vec<OpReply>,
-    pub(crate) expired: Vec<LeaseId>,
+    pub(crate) expired_lease_ids: Vec<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) enum Step {
     /// The remainder of a range, and the reply so far.
     DeleteRange(DeleteRange, DeleteReply),
     /// Revokes a lease if it is due at this logged time.
-    Expire(DueLease, u64),
+    ExpireLease(DueLease, u64),
     /// The remaining keys of a revoked lease.
     DeleteLeaseKeys(btree_set::IntoIter<Box<[u8]>>),
 }

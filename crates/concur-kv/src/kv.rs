@@ -26,14 +26,14 @@ pub struct Kv {
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) auth: Auth,
     /// Whether the summary has changed since it was last stored.
-    pub(crate) meta_dirty: bool,
+    pub(crate) is_summary_dirty: bool,
     /// `None` until the store has inspected its stored index.
     pub(crate) index_writer: Option<IndexWriter>,
     /// See [`Kv::started_from_index`].
-    pub(crate) index_outcome: Result<bool, Corrupt>,
+    pub(crate) index_load_result: Result<bool, Corrupt>,
     /// The command that is being applied in slices, with its response budget and reply requirements.
     pub(crate) job: Option<Box<(Job, Budget, ReplyNeeds)>>,
-    /// Encoded changes to the stored state. They precede those in `store.dirty`.
+    /// Encoded changes to the stored state. They precede those in `store.pending_changes`.
     pub(crate) encoded_changes: Vec<Change>,
 }
 
@@ -47,9 +47,9 @@ impl Kv {
             leases,
             alarms: BTreeSet::new(),
             auth,
-            meta_dirty: true,
+            is_summary_dirty: true,
             index_writer: None,
-            index_outcome: Ok(false),
+            index_load_result: Ok(false),
             job: None,
             encoded_changes: Vec::new(),
         }
@@ -67,7 +67,7 @@ impl Kv {
 
     /// The oldest readable revision; 0 or less if nothing was compacted.
     pub fn compacted(&self) -> Revision {
-        self.store.compacted
+        self.store.compacted_revision
     }
 
     /// Whether a compaction has versions left to remove. Each command removes some.
@@ -82,10 +82,10 @@ impl Kv {
 
     /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.
     pub fn execute(&mut self, command: &Command, time_ms: u64) -> Reply {
-        self.execute_within(command, time_ms, &mut Budget::unlimited())
+        self.execute_with_budget(command, time_ms, &mut Budget::unlimited())
     }
 
-    pub(crate) fn execute_within(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
+    pub(crate) fn execute_with_budget(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
         let reply = self.begin_command(command).and_then(|command| self.dispatch(command, time_ms, budget));
         self.end_command(matches!(command.split_account().1, Command::Read(_)));
         reply.unwrap_or_else(Reply::Refused)
@@ -94,7 +94,7 @@ impl Kv {
     /// Validates, authorises and admits a command. Returns it without its account.
     pub(crate) fn begin_command<'c>(&mut self, command: &'c Command) -> Result<&'c Command, KvError> {
         let (account, command) = command.split_account();
-        self.store.begin();
+        self.store.begin_command();
         check(command, self.config.txn_ops_max)?;
         if self.auth.is_enabled() {
             self.authorise(account, command)?;
@@ -104,21 +104,21 @@ impl Kv {
     }
 
     pub(crate) fn end_command(&mut self, is_read: bool) {
-        self.store.commit();
+        self.store.commit_revision();
         // Replicated reads commute with each other, so they must not change the state.
         if !is_read {
             self.continue_compaction(compaction::CHANGES_PER_COMMAND);
         }
-        if self.store.ordering == Ordering::Total && !self.store.written.is_empty() {
-            self.meta_dirty = true;
+        if self.store.ordering == Ordering::Total && !self.store.written_records.is_empty() {
+            self.is_summary_dirty = true;
         }
     }
 
     pub(crate) fn dispatch(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Result<Reply, KvError> {
         Ok(match command {
-            Command::Put(put) => Reply::Put(self.put(put, budget)?),
+            Command::Put(put) => Reply::Put(self.execute_put(put, budget)?),
             Command::DeleteRange(delete) => Reply::DeleteRange(self.delete_range(delete, budget)),
-            Command::Txn(txn) => Reply::Txn(self.txn(txn, budget)?),
+            Command::Txn(txn) => Reply::Txn(self.run_txn(txn, budget)?),
             Command::Compact { revision } => Reply::Done { revision: self.compact(*revision)? },
             Command::LeaseGrant { id, ttl_s } => self.grant_lease(*id, *ttl_s, time_ms)?,
             Command::LeaseRevoke { id } => Reply::Done { revision: self.revoke_lease(*id)? },
@@ -129,7 +129,7 @@ impl Kv {
             Command::AlarmDisarm { alarm } => self.set_alarm(*alarm, false),
             Command::SetQuota { quota_bytes } => self.set_quota(*quota_bytes),
             Command::Forget => Reply::Done { revision: self.purge_tombstones()? },
-            Command::Read(query) => Reply::Read(self.try_answer(query, budget).unwrap_or_else(Answer::Refused)),
+            Command::Read(query) => Reply::Read(self.try_serve_query(query, budget).unwrap_or_else(Answer::Refused)),
             Command::Auth(command) => {
                 self.auth.execute(command)?;
                 Reply::Done { revision: self.revision() }
@@ -140,7 +140,7 @@ impl Kv {
 
     /// Serves a query from the current state without checking permissions, for the node's own use.
     pub fn answer(&self, query: &Query) -> Answer {
-        self.try_answer(query, &mut Budget::unlimited()).unwrap_or_else(Answer::Refused)
+        self.try_serve_query(query, &mut Budget::unlimited()).unwrap_or_else(Answer::Refused)
     }
 
     /// Serves a query from the current state, if the account has the permission.
@@ -153,27 +153,27 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// If the response would exceed the limit.
-    pub fn answer_within(&self, account: &Account, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
+    /// [`Oversized`] if the response would exceed the limit.
+    pub fn serve_query_with_limit(&self, account: &Account, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
         let mut budget = Budget::new(bytes_max);
         let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
-        let answer = result.and_then(|()| self.try_answer(query, &mut budget)).unwrap_or_else(Answer::Refused);
+        let answer = result.and_then(|()| self.try_serve_query(query, &mut budget)).unwrap_or_else(Answer::Refused);
         if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(answer) }
     }
 
-    fn try_answer(&self, query: &Query, budget: &mut Budget) -> Result<Answer, KvError> {
+    fn try_serve_query(&self, query: &Query, budget: &mut Budget) -> Result<Answer, KvError> {
         check_query(query, self.config.txn_ops_max)?;
         Ok(match query {
-            Query::Range(range) => Answer::Range(self.range_within(range, budget)?),
-            Query::Txn(txn) => Answer::Txn(self.read_txn_within(txn, budget)?),
+            Query::Range(range) => Answer::Range(self.range_with_budget(range, budget)?),
+            Query::Txn(txn) => Answer::Txn(self.read_txn_with_budget(txn, budget)?),
             Query::LeaseTimeToLive { id, keys, now_ms } => {
                 let keys = *keys
                     && self.leases.by_id.get(id).is_some_and(|lease| lease.keys().all(|key| budget.charge(key.len() + KEY_OVERHEAD_BYTES)));
                 Answer::Lease(self.lease_time_to_live(*id, keys, *now_ms))
             }
             Query::Leases => {
-                let fits = budget.charge(self.leases.len() * size_of::<LeaseId>());
-                Answer::Leases { revision: self.revision(), ids: if fits { self.lease_ids() } else { Vec::new() } }
+                let is_within_budget = budget.charge(self.leases.len() * size_of::<LeaseId>());
+                Answer::Leases { revision: self.revision(), ids: if is_within_budget { self.lease_ids() } else { Vec::new() } }
             }
             Query::Alarms => Answer::Alarms { revision: self.revision(), alarms: self.alarms.iter().copied().collect() },
             Query::Status => Answer::Status(self.status()),
@@ -182,9 +182,9 @@ impl Kv {
                 let roles = &self.auth.user(name).ok_or(KvError::UserNotFound)?.roles;
                 Answer::Names { revision: self.revision(), names: roles.iter().cloned().collect() }
             }
-            Query::Users => Answer::Names { revision: self.revision(), names: names(self.auth.users()) },
+            Query::Users => Answer::Names { revision: self.revision(), names: collect_names(self.auth.users()) },
             Query::Role { name } => Answer::Role { revision: self.revision(), permissions: self.auth.permissions_of(name)? },
-            Query::Roles => Answer::Names { revision: self.revision(), names: names(self.auth.roles()) },
+            Query::Roles => Answer::Names { revision: self.revision(), names: collect_names(self.auth.roles()) },
             Query::AuthStatus => Answer::Auth(self.auth_status()),
             Query::As { .. } => return Err(KvError::Malformed),
         })
@@ -200,7 +200,7 @@ impl Kv {
         Status {
             revision: self.revision(),
             compacted: self.compacted(),
-            keys: self.store.live,
+            keys: self.store.live_key_count,
             leases: self.leases.len() as u64,
             used_bytes: self.used_bytes(),
             quota_bytes: self.config.quota_bytes,
@@ -208,7 +208,7 @@ impl Kv {
         }
     }
 
-    fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<PutReply, KvError> {
+    fn execute_put(&mut self, put: &Put, budget: &mut Budget) -> Result<PutReply, KvError> {
         self.check_put_preconditions(put)?;
         Ok(self.apply_put(put, budget))
     }
@@ -216,24 +216,24 @@ impl Kv {
     // A transaction may delete a range and then put one of its keys with `ignore_value`. The old value is deleted by then, so the key gets
     // an empty one.
     pub(crate) fn apply_put(&mut self, put: &Put, budget: &mut Budget) -> PutReply {
-        let returns_previous = put.prev_kv && budget.charge_records(self.store.live(&put.key).into_iter());
+        let returns_previous = put.prev_kv && budget.charge_records(self.store.live_version(&put.key).into_iter());
         let previous_record =
             if put.ignore_value || put.ignore_lease || returns_previous { self.store.live_record(&put.key) } else { None };
-        let previous = previous_record.as_ref().map(Record::view);
-        let value = if put.ignore_value { previous.map_or(&[][..], |view| view.value) } else { &put.value };
-        let lease = if put.ignore_lease { previous.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
+        let previous_view = previous_record.as_ref().map(Record::view);
+        let value = if put.ignore_value { previous_view.map_or(&[][..], |view| view.value) } else { &put.value };
+        let lease = if put.ignore_lease { previous_view.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
         let previous_lease = self.store.write(&put.key, Some((value, lease)));
-        self.leases.attach(&put.key, previous_lease, lease);
+        self.leases.reattach_key(&put.key, previous_lease, lease);
         let prev_kv = previous_record.filter(|_| returns_previous).map(|record| record.key_value());
         PutReply { revision: self.write_revision(), prev_kv }
     }
 
     /// Checks a put against the state. A transaction calls this before it applies any operation.
     pub(crate) fn check_put_preconditions(&self, put: &Put) -> Result<(), KvError> {
-        if put.lease != LeaseId::NONE && !self.leases.exists(put.lease) {
+        if put.lease != LeaseId::NONE && !self.leases.contains(put.lease) {
             return Err(KvError::LeaseNotFound);
         }
-        if (put.ignore_value || put.ignore_lease) && self.store.live(&put.key).is_none() {
+        if (put.ignore_value || put.ignore_lease) && self.store.live_version(&put.key).is_none() {
             return Err(KvError::KeyNotFound);
         }
         Ok(())
@@ -241,17 +241,17 @@ impl Kv {
 
     pub(crate) fn delete_range(&mut self, delete: &DeleteRange, budget: &mut Budget) -> DeleteReply {
         let prev_kvs = self.previous_values(delete, budget);
-        let deleted = self.delete_keys(delete, usize::MAX).len() as u64;
-        DeleteReply { revision: self.store.visible_revision(), deleted, prev_kvs }
+        let deleted_count = self.delete_keys(delete, usize::MAX).len() as u64;
+        DeleteReply { revision: self.store.visible_revision(), deleted: deleted_count, prev_kvs }
     }
 
     /// The values that a delete is about to remove, if it requests them and they fit the budget.
     pub(crate) fn previous_values(&self, delete: &DeleteRange, budget: &mut Budget) -> Vec<KeyValue> {
-        let found = || self.store.range(&delete.key, &delete.range_end, None);
-        if !delete.prev_kv || !budget.charge_records(found().map(|(_, version)| version)) {
+        let key_versions = || self.store.range(&delete.key, &delete.range_end, None);
+        if !delete.prev_kv || !budget.charge_records(key_versions().map(|(_, version)| version)) {
             return Vec::new();
         }
-        found().map(|found| self.store.record(found).key_value()).collect()
+        key_versions().map(|key_versions| self.store.record(key_versions).key_value()).collect()
     }
 
     /// Deletes the first `keys_max` keys of a range, and returns them.
@@ -260,7 +260,7 @@ impl Kv {
             self.store.range(&delete.key, &delete.range_end, None).take(keys_max).map(|(key, _)| key.into()).collect();
         for key in &keys {
             let lease = self.store.write(key, None);
-            self.leases.attach(key, lease, LeaseId::NONE);
+            self.leases.reattach_key(key, lease, LeaseId::NONE);
         }
         keys
     }
@@ -269,14 +269,15 @@ impl Kv {
     fn write_revision(&self) -> Revision {
         match self.store.ordering {
             Ordering::Total => self.store.visible_revision(),
-            Ordering::PerKey => self.store.written.last().map_or(Revision(0), Record::revision),
+            Ordering::PerKey => self.store.written_records.last().map_or(Revision(0), Record::revision),
         }
     }
 
     /// Rejects a command that an alarm or the quota forbids.
     fn check_admission(&mut self, command: &Command) -> Result<(), KvError> {
-        let alarms = matches!(command, Command::AlarmArm { .. } | Command::AlarmDisarm { .. } | Command::Read(_) | Command::Auth(_));
-        if !alarms && self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+        let is_exempt_from_alarms =
+            matches!(command, Command::AlarmArm { .. } | Command::AlarmDisarm { .. } | Command::Read(_) | Command::Auth(_));
+        if !is_exempt_from_alarms && self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(KvError::Corrupt);
         }
         match self.cost_bytes(command) {
@@ -291,6 +292,6 @@ impl Kv {
     }
 }
 
-fn names<'a, T>(entries: impl Iterator<Item = (&'a str, T)>) -> Vec<String> {
+fn collect_names<'a, T>(entries: impl Iterator<Item = (&'a str, T)>) -> Vec<String> {
     entries.map(|(name, _)| name.to_owned()).collect()
 }

@@ -1,20 +1,20 @@
 //! Leases, whose keys are deleted unless the lease is renewed in time.
 //!
-//! A lease has a time to live (TTL) and a deadline on the *lease clock*. Only group time advances that clock ([`StateMachine::elapse`]), so
-//! no member's wall clock matters. While the group cannot commit, renewal is impossible and the lease clock is paused. Renewal is a
-//! command, so it works through any member and survives a leader change.
+//! A lease has a time to live (TTL) and a deadline on the *lease clock*. Only group time, the replicated clock, advances the lease clock
+//! ([`StateMachine::elapse`]), so no member's wall clock matters. While the group cannot commit, renewal is impossible and the lease clock
+//! is paused. Renewal is a command, so it works through any member and survives a leader change.
 //!
 //! Expiry takes two steps. A node finds the leases that are due ([`Kv::expired`]) and proposes
 //! [`Command::LeaseExpire`](crate::Command::LeaseExpire) with the renewal counts that it saw. The command revokes only the leases that are
 //! still due when it is applied and have not been renewed since.
 //!
-//! If a member runs a release without group time, deadlines are in *logged* time, which comes from the proposers' wall clocks. A new leader
-//! then proposes [`Command::LeaseGrace`](crate::Command::LeaseGrace) to pause the lease clock for the leaderless interval. When the group
-//! switches to group time, every lease gets its full TTL again.
+//! At feature level 0 there is no group time, and deadlines are in *logged time*: the timestamp that a command carries in the log, taken
+//! from its proposer's wall clock. A new leader then proposes [`Command::LeaseGrace`](crate::Command::LeaseGrace) to pause the lease clock
+//! for the leaderless interval. When the group switches to group time, every lease gets its full TTL again.
 //!
 //! A lease that is due cannot be renewed, even before it is revoked, because its holder must already treat it as lost.
 //!
-//! Not here: which node proposes an expiry and how often, and enforcing the minimum TTL; [`ttl_min_s`] recommends one.
+//! Out of scope: which node proposes an expiry and how often, and enforcing the minimum TTL; [`ttl_min_s`] recommends one.
 
 use crate::command::DueLease;
 use crate::reply::{LeaseAnswer, Reply};
@@ -22,7 +22,7 @@ use crate::{Kv, KvError, LeaseId, Revision};
 use bytes::Bytes;
 #[cfg(doc)]
 use concur_core::StateMachine;
-use concur_core::{DEADLINE_ALLOWANCE_MS, wire_struct};
+use concur_core::{DEADLINE_TOLERANCE_MS, wire_struct};
 use std::collections::{BTreeMap, BTreeSet, btree_set};
 
 /// The size of a lease, as the quota counts it.
@@ -42,10 +42,10 @@ pub(crate) struct Leases {
     pub(crate) paused_ms: u64,
     /// The lease clock, if the group uses group time.
     pub(crate) group_time_ms: Option<u64>,
-    /// The allowance added to new deadlines, if it exceeds [`DEADLINE_ALLOWANCE_MS`].
-    pub(crate) raised_allowance_ms: Option<u64>,
+    /// The tolerance added to new deadlines, if it exceeds [`DEADLINE_TOLERANCE_MS`].
+    pub(crate) raised_tolerance_ms: Option<u64>,
     /// The leases whose changes are not yet in the stored state.
-    pub(crate) dirty: BTreeSet<LeaseId>,
+    pub(crate) dirty_ids: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -70,16 +70,16 @@ impl Leases {
         self.by_id.len()
     }
 
-    pub(crate) fn exists(&self, id: LeaseId) -> bool {
+    pub(crate) fn contains(&self, id: LeaseId) -> bool {
         self.by_id.contains_key(&id)
     }
 
-    pub(crate) fn allowance_ms(&self) -> u64 {
-        self.raised_allowance_ms.unwrap_or(DEADLINE_ALLOWANCE_MS)
+    pub(crate) fn tolerance_ms(&self) -> u64 {
+        self.raised_tolerance_ms.unwrap_or(DEADLINE_TOLERANCE_MS)
     }
 
-    pub(crate) fn set_allowance_ms(&mut self, allowance_ms: u64) {
-        self.raised_allowance_ms = Some(allowance_ms).filter(|&ms| ms > DEADLINE_ALLOWANCE_MS);
+    pub(crate) fn set_tolerance_ms(&mut self, tolerance_ms: u64) {
+        self.raised_tolerance_ms = Some(tolerance_ms).filter(|&ms| ms > DEADLINE_TOLERANCE_MS);
     }
 
     pub(crate) fn key_count(&self, id: LeaseId) -> usize {
@@ -98,7 +98,7 @@ impl Leases {
     }
 
     /// Moves a key from one lease to another. Either may be [`LeaseId::NONE`].
-    pub(crate) fn attach(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
+    pub(crate) fn reattach_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
         }
@@ -118,7 +118,7 @@ impl Leases {
     fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.by_id.remove(&id)?;
         self.by_deadline.remove(&(lease.terms.deadline_ms, id));
-        self.dirty.insert(id);
+        self.dirty_ids.insert(id);
         Some(lease)
     }
 
@@ -129,8 +129,8 @@ impl Leases {
 
     /// The deadline of a lease that is granted or renewed at a logged time.
     fn deadline_ms(&self, time_ms: u64, ttl_s: i64) -> u64 {
-        let allowance_ms = if self.group_time_ms.is_some() { self.allowance_ms() } else { 0 };
-        deadline_ms(self.clock_ms(time_ms), ttl_s).saturating_add(allowance_ms)
+        let tolerance_ms = if self.group_time_ms.is_some() { self.tolerance_ms() } else { 0 };
+        deadline_ms(self.clock_ms(time_ms), ttl_s).saturating_add(tolerance_ms)
     }
 
     /// Switches the lease clock to group time. The age of existing leases in group time is unknown, so their TTLs restart.
@@ -138,9 +138,9 @@ impl Leases {
         self.group_time_ms = Some(0);
         self.by_deadline.clear();
         for (&id, Lease { terms, .. }) in &mut self.by_id {
-            terms.deadline_ms = deadline_ms(DEADLINE_ALLOWANCE_MS, terms.ttl_s);
+            terms.deadline_ms = deadline_ms(DEADLINE_TOLERANCE_MS, terms.ttl_s);
             self.by_deadline.insert((terms.deadline_ms, id));
-            self.dirty.insert(id);
+            self.dirty_ids.insert(id);
         }
     }
 
@@ -157,7 +157,7 @@ impl Leases {
         // The count is only compared for equality, and the stored state may hold any value.
         terms.renewals = terms.renewals.wrapping_add(1);
         self.by_deadline.insert((terms.deadline_ms, id));
-        self.dirty.insert(id);
+        self.dirty_ids.insert(id);
         Some(terms.ttl_s)
     }
 }
@@ -180,13 +180,13 @@ fn deadline_ms(clock_ms: u64, ttl_s: i64) -> u64 {
 }
 
 impl Kv {
-    /// Advances group time by `by_ms`. The first call switches the lease clock to group time.
-    pub fn elapse(&mut self, by_ms: u64) {
+    /// Advances group time by `elapsed_ms`. The first call switches the lease clock to group time.
+    pub fn elapse(&mut self, elapsed_ms: u64) {
         if self.leases.group_time_ms.is_none() {
             self.leases.switch_to_group_time();
         }
-        self.leases.group_time_ms = self.leases.group_time_ms.map(|ms| ms.saturating_add(by_ms));
-        self.meta_dirty = true;
+        self.leases.group_time_ms = self.leases.group_time_ms.map(|ms| ms.saturating_add(elapsed_ms));
+        self.is_summary_dirty = true;
     }
 
     /// Whether leases expire by group time rather than by wall clocks.
@@ -197,8 +197,8 @@ impl Kv {
     /// The leases that are due by wall clock or group time, earliest deadline first. The caller proposes their expiry.
     pub fn expired(&self, now_ms: u64, leases_max: usize) -> Vec<DueLease> {
         let clock_ms = self.leases.clock_ms(now_ms);
-        let due = self.leases.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
-        due.take(leases_max).map(|&(_, id)| DueLease { id, renewals: self.leases.by_id[&id].terms.renewals }).collect()
+        let due_leases = self.leases.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
+        due_leases.take(leases_max).map(|&(_, id)| DueLease { id, renewals: self.leases.by_id[&id].terms.renewals }).collect()
     }
 
     /// The next lease deadline in logged time; `None` if there is no lease or the group uses group time.
@@ -211,7 +211,7 @@ impl Kv {
 
     /// Whether a lease exists.
     pub fn lease_exists(&self, id: LeaseId) -> bool {
-        self.leases.exists(id)
+        self.leases.contains(id)
     }
 
     /// All lease ids, earliest deadline first.
@@ -226,20 +226,20 @@ impl Kv {
         let Some(lease) = self.leases.by_id.get(&id).filter(|lease| !lease.terms.is_due(clock_ms)) else {
             return LeaseAnswer { revision, id, ttl_s: -1, ..LeaseAnswer::default() };
         };
-        // The allowance on top of the TTL is not reported.
+        // The deadline tolerance on top of the TTL is not reported.
         let ttl_s = i64::try_from((lease.terms.deadline_ms - clock_ms) / 1000).unwrap_or(i64::MAX).min(lease.terms.ttl_s);
         let keys = lease.keys.iter().filter(|_| keys).map(|key| Bytes::copy_from_slice(key)).collect();
         LeaseAnswer { revision, id, ttl_s, granted_ttl_s: lease.terms.ttl_s, keys }
     }
 
     pub(crate) fn grant_lease(&mut self, id: LeaseId, ttl_s: i64, time_ms: u64) -> Result<Reply, KvError> {
-        if self.leases.exists(id) {
+        if self.leases.contains(id) {
             return Err(KvError::LeaseExists);
         }
         let ttl_s = ttl_s.max(1);
         let terms = LeaseTerms { ttl_s, deadline_ms: self.leases.deadline_ms(time_ms, ttl_s), renewals: 0 };
         self.leases.insert(id, terms);
-        self.leases.dirty.insert(id);
+        self.leases.dirty_ids.insert(id);
         Ok(Reply::LeaseGranted { revision: self.revision(), id, ttl_s })
     }
 
@@ -248,7 +248,7 @@ impl Kv {
         for key in self.leases.take_keys(id)? {
             self.store.write(&key, None);
         }
-        Ok(self.store.commit())
+        Ok(self.store.commit_revision())
     }
 
     pub(crate) fn renew_leases(&mut self, ids: &[LeaseId], time_ms: u64) -> Reply {
@@ -267,9 +267,9 @@ impl Kv {
     }
 
     /// Has no effect under group time, where the command can only have been proposed before the switch.
-    pub(crate) fn pause_lease_clock(&mut self, by_ms: u64) -> Reply {
-        self.leases.paused_ms = self.leases.paused_ms.saturating_add(by_ms);
-        self.meta_dirty = true;
+    pub(crate) fn pause_lease_clock(&mut self, pause_ms: u64) -> Reply {
+        self.leases.paused_ms = self.leases.paused_ms.saturating_add(pause_ms);
+        self.is_summary_dirty = true;
         Reply::Done { revision: self.revision() }
     }
 }

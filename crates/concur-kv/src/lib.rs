@@ -2,7 +2,7 @@
 //!
 //! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! [`Kv`] is a state machine without I/O. It applies a [`Command`] at a logged time and returns a [`Reply`]; it serves a [`Query`] from its
+//! [`Kv`] is a state machine without I/O. It applies a [`Command`] at a *logged time* (the command's timestamp in the log) and returns a [`Reply`]; it serves a [`Query`] from its
 //! current state. Replicas that apply the same commands in the same order have byte-identical stored state.
 //!
 //! ```
@@ -28,7 +28,7 @@
 //! Users and roles are part of the replicated state ([`Auth`]). A command carries its sender's account, and the store checks permissions
 //! when it applies the command.
 //!
-//! Not here: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the request size limit, and gRPC apart from
+//! Out of scope: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the request size limit, and gRPC apart from
 //! its status codes.
 
 mod aliases;
@@ -69,7 +69,7 @@ mod values;
 
 pub use aliases::*;
 pub use auth::*;
-pub use budget::{ANSWER_BYTES_MAX, Oversized};
+pub use budget::{Oversized, RESPONSE_BYTES_MAX};
 pub use command::*;
 pub use config::{Config, Ordering, QUOTA_BYTES};
 pub use error::KvError;

@@ -1,5 +1,5 @@
 //! `OutlineBuilder` computes the [outlines](crate::store::Store::outlines) of a store that is being loaded, whose records are not in
-//! memory.
+//! memory. An *outline* is a revision's records without their values.
 
 use crate::index::Version;
 use crate::record::RecordView;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct OutlineBuilder {
     outlines: BTreeMap<Revision, RevisionRecords>,
-    previous: RecordHeaders,
-    current: RecordHeaders,
+    previous_headers: RecordHeaders,
+    current_headers: RecordHeaders,
 }
 
 /// The records of one revision, without their values.
@@ -20,41 +20,53 @@ pub(crate) struct OutlineBuilder {
 struct RecordHeaders {
     revision: Revision,
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    header_ends: Vec<usize>,
     /// The size of the records with their values.
     records_bytes: usize,
 }
 
 impl OutlineBuilder {
-    /// Builds the outlines from a store's index. `large` lists the revisions that have a large record.
-    pub(crate) fn from_index(store: &Store, mut large: Vec<Revision>) -> Self {
-        large.sort_unstable();
-        large.dedup();
-        let is_outlined =
-            |revision: Revision| large.get(large.partition_point(|at| *at < revision)).is_some_and(|at| *at <= revision.next());
-        let keys = store.keys.iter().take_while(|_| !large.is_empty());
-        let all = keys.flat_map(|(key, versions)| versions.iter().map(move |version| (version.id(), key, version)));
-        let mut outlined: Vec<_> =
-            all.filter(|((revision, _), ..)| *revision >= store.first_revision() && is_outlined(*revision)).collect();
-        outlined.sort_unstable_by_key(|(version_id, ..)| *version_id);
+    /// Builds the outlines from a store's index. `large_revisions` lists the revisions that have a large record.
+    pub(crate) fn from_index(store: &Store, mut large_revisions: Vec<Revision>) -> Self {
+        large_revisions.sort_unstable();
+        large_revisions.dedup();
+        let is_outlined = |revision: Revision| {
+            large_revisions
+                .get(large_revisions.partition_point(|large_revision| *large_revision < revision))
+                .is_some_and(|large_revision| *large_revision <= revision.next())
+        };
+        let keys = store.keys.iter().take_while(|_| !large_revisions.is_empty());
+        let all_versions = keys.flat_map(|(key, versions)| versions.iter().map(move |version| (version.id(), key, version)));
+        let mut outlined_versions: Vec<_> =
+            all_versions.filter(|((revision, _), ..)| *revision >= store.first_revision() && is_outlined(*revision)).collect();
+        outlined_versions.sort_unstable_by_key(|(version_id, ..)| *version_id);
         let (mut builder, mut scratch) = (Self::default(), Vec::new());
-        for ((revision, sub), key, indexed) in outlined {
-            let Version { create_revision, version, lease, .. } = *indexed;
-            let view = RecordView { deleted: indexed.is_delete(), revision, sub, create_revision, version, lease, key, value: &[] };
-            builder.add(revision, Record::new(view, &mut scratch).bytes(), indexed.record_bytes());
+        for ((revision, sub_revision), key, indexed_version) in outlined_versions {
+            let Version { create_revision, version, lease, .. } = *indexed_version;
+            let view = RecordView {
+                is_tombstone: indexed_version.is_delete(),
+                revision,
+                sub_revision,
+                create_revision,
+                version,
+                lease,
+                key,
+                value: &[],
+            };
+            builder.add(revision, Record::new(view, &mut scratch).bytes(), indexed_version.record_bytes());
         }
         builder
     }
 
     /// Adds the next record in revision order. `header` is its encoding without the value.
     pub(crate) fn add(&mut self, revision: Revision, header: &[u8], record_bytes: usize) {
-        if revision != self.current.revision {
+        if revision != self.current_headers.revision {
             self.close_revision();
-            self.current.revision = revision;
+            self.current_headers.revision = revision;
         }
-        self.current.bytes.extend_from_slice(header);
-        self.current.ends.push(self.current.bytes.len());
-        self.current.records_bytes += record_bytes;
+        self.current_headers.bytes.extend_from_slice(header);
+        self.current_headers.header_ends.push(self.current_headers.bytes.len());
+        self.current_headers.records_bytes += record_bytes;
     }
 
     /// Returns the outlines of the revisions below `end`.
@@ -65,21 +77,21 @@ impl OutlineBuilder {
     }
 
     fn close_revision(&mut self) {
-        if self.current.records_bytes > OUTLINE_RECORD_BYTES_MIN * self.current.ends.len() {
-            for headers in [&self.previous, &self.current].into_iter().filter(|headers| !headers.ends.is_empty()) {
-                self.outlines.entry(headers.revision).or_insert_with(|| headers.outline());
+        if self.current_headers.records_bytes > OUTLINE_RECORD_BYTES_MIN * self.current_headers.header_ends.len() {
+            for headers in [&self.previous_headers, &self.current_headers].into_iter().filter(|headers| !headers.header_ends.is_empty()) {
+                self.outlines.entry(headers.revision).or_insert_with(|| headers.to_outline());
             }
         }
-        std::mem::swap(&mut self.previous, &mut self.current);
-        self.current.bytes.clear();
-        self.current.ends.clear();
-        self.current.records_bytes = 0;
+        std::mem::swap(&mut self.previous_headers, &mut self.current_headers);
+        self.current_headers.bytes.clear();
+        self.current_headers.header_ends.clear();
+        self.current_headers.records_bytes = 0;
     }
 }
 
 impl RecordHeaders {
-    fn outline(&self) -> RevisionRecords {
-        let spans = [&0].into_iter().chain(&self.ends).zip(&self.ends);
-        RevisionRecords::new(&spans.map(|(&start, &end)| Record::from_checked(&self.bytes[start..end])).collect::<Vec<_>>())
+    fn to_outline(&self) -> RevisionRecords {
+        let spans = [&0].into_iter().chain(&self.header_ends).zip(&self.header_ends);
+        RevisionRecords::new(&spans.map(|(&start, &end)| Record::from_validated(&self.bytes[start..end])).collect::<Vec<_>>())
     }
 }

@@ -8,7 +8,7 @@ use crate::command::Alarm;
 use crate::lease::LeaseTerms;
 use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
-use crate::stored_state::{LEASE_PREFIX, META_FORMAT, META_KEY, Meta, decode_lease_id, lease_key};
+use crate::stored_state::{LEASE_PREFIX, SUMMARY_FORMAT, SUMMARY_KEY, StoreSummary, decode_lease_id, lease_key};
 use crate::{KeyValue, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};
@@ -80,11 +80,11 @@ impl PortableEntry {
                 let LeaseTerms { ttl_s, deadline_ms, .. } = LeaseTerms::from_bytes(value)?;
                 Ok(Self::Lease(PortableLease { id: decode_lease_id(id)?, ttl_s, deadline_ms }))
             }
-            Some((&META_KEY, [])) => Ok(Self::Summary(PortableSummary::from_meta(Meta::from_bytes(value)?)?)),
+            Some((&SUMMARY_KEY, [])) => Ok(Self::Summary(PortableSummary::from_stored(StoreSummary::from_bytes(value)?)?)),
             Some((&RECORD_PREFIX, _)) => {
                 let record = Record::decode(value)?;
-                let sub = record.version_id().1;
-                Ok(Self::Version(PortableVersion { kv: record.key_value(), sub, deleted: record.is_delete() }))
+                let sub_revision = record.version_id().1;
+                Ok(Self::Version(PortableVersion { kv: record.key_value(), sub: sub_revision, deleted: record.is_delete() }))
             }
             _ => Err(Corrupt::new("stored state: the key prefix has no portable form")),
         }
@@ -107,15 +107,15 @@ impl PortableEntry {
                 Ok((lease_key(*id), terms.to_bytes()))
             }
             Self::Summary(summary) => {
-                let meta = summary.to_meta();
-                meta.check_revisions()?;
-                Ok((Bytes::from_static(&[META_KEY]), meta.to_bytes()))
+                let stored_summary = summary.to_stored();
+                stored_summary.check_revisions()?;
+                Ok((Bytes::from_static(&[SUMMARY_KEY]), stored_summary.to_bytes()))
             }
-            Self::Version(PortableVersion { kv, sub, deleted }) => {
+            Self::Version(PortableVersion { kv, sub: sub_revision, deleted: is_tombstone }) => {
                 let put = RecordView {
-                    deleted: false,
+                    is_tombstone: false,
                     revision: kv.mod_revision,
-                    sub: *sub,
+                    sub_revision: *sub_revision,
                     create_revision: kv.create_revision,
                     version: kv.version,
                     lease: kv.lease,
@@ -123,44 +123,44 @@ impl PortableEntry {
                     value: &kv.value,
                 };
                 let tombstone =
-                    RecordView { deleted: true, create_revision: Revision(0), version: 0, lease: LeaseId::NONE, value: &[], ..put };
-                let record = Record::new(if *deleted { tombstone } else { put }, &mut Vec::new());
+                    RecordView { is_tombstone: true, create_revision: Revision(0), version: 0, lease: LeaseId::NONE, value: &[], ..put };
+                let record = Record::new(if *is_tombstone { tombstone } else { put }, &mut Vec::new());
                 Record::decode(record.bytes())?;
-                Ok((state_key(Ordering::Total, &kv.key, (kv.mod_revision, *sub)).into(), record.to_shared_bytes()))
+                Ok((state_key(Ordering::Total, &kv.key, (kv.mod_revision, *sub_revision)).into(), record.to_shared_bytes()))
             }
         }
     }
 }
 
 impl PortableSummary {
-    fn from_meta(meta: Meta) -> Result<Self, Corrupt> {
-        if meta.format != META_FORMAT || meta.ordering != Ordering::Total {
+    fn from_stored(stored_summary: StoreSummary) -> Result<Self, Corrupt> {
+        if stored_summary.format != SUMMARY_FORMAT || stored_summary.ordering != Ordering::Total {
             return Err(Corrupt::new("stored state: unsupported format or ordering"));
         }
         Ok(Self {
-            revision: meta.revision,
-            compacted: meta.compacted,
-            compacting: meta.cursor.is_some(),
-            paused_ms: meta.paused_ms,
-            agreed_ms: meta.group_time_ms,
-            quota_bytes: meta.quota_bytes,
-            alarms: meta.alarms.into_iter().collect(),
+            revision: stored_summary.revision,
+            compacted: stored_summary.compacted_revision,
+            compacting: stored_summary.compaction_cursor.is_some(),
+            paused_ms: stored_summary.paused_ms,
+            agreed_ms: stored_summary.group_time_ms,
+            quota_bytes: stored_summary.quota_bytes,
+            alarms: stored_summary.alarms.into_iter().collect(),
         })
     }
 
-    fn to_meta(&self) -> Meta {
-        Meta {
-            format: META_FORMAT,
+    fn to_stored(&self) -> StoreSummary {
+        StoreSummary {
+            format: SUMMARY_FORMAT,
             ordering: Ordering::Total,
             revision: self.revision,
-            compacted: self.compacted,
-            cursor: None,
-            floor: Revision(0),
+            compacted_revision: self.compacted,
+            compaction_cursor: None,
+            revision_floor: Revision(0),
             quota_bytes: self.quota_bytes,
             txn_ops_max: crate::TXN_OPS_MAX as u64,
             paused_ms: self.paused_ms,
             group_time_ms: self.agreed_ms,
-            allowance_ms: None,
+            tolerance_ms: None,
             alarms: self.alarms.iter().copied().collect(),
         }
     }

@@ -101,7 +101,7 @@ impl Kv {
             return Ok(());
         }
         self.alarms.insert(Alarm { member: 0, kind: AlarmKind::NoSpace });
-        self.meta_dirty = true;
+        self.is_summary_dirty = true;
         Err(KvError::NoSpace)
     }
 
@@ -109,16 +109,16 @@ impl Kv {
         self.used_bytes().saturating_add(cost_bytes) <= self.config.quota_bytes
     }
 
-    pub(crate) fn set_alarm(&mut self, alarm: Alarm, armed: bool) -> Reply {
-        let changed = if armed { self.alarms.insert(alarm) } else { self.alarms.remove(&alarm) };
-        self.meta_dirty |= changed;
-        let alarms = if armed || changed { vec![alarm] } else { vec![] };
+    pub(crate) fn set_alarm(&mut self, alarm: Alarm, should_arm: bool) -> Reply {
+        let has_changed = if should_arm { self.alarms.insert(alarm) } else { self.alarms.remove(&alarm) };
+        self.is_summary_dirty |= has_changed;
+        let alarms = if should_arm || has_changed { vec![alarm] } else { vec![] };
         Reply::Alarms { revision: self.revision(), alarms }
     }
 
     pub(crate) fn set_quota(&mut self, quota_bytes: u64) -> Reply {
         self.config.quota_bytes = quota_bytes;
-        self.meta_dirty = true;
+        self.is_summary_dirty = true;
         Reply::Done { revision: self.revision() }
     }
 }

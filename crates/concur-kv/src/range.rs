@@ -1,7 +1,7 @@
 //! Range queries.
 
 use crate::auth::Account;
-use crate::budget::{ANSWER_BYTES_MAX, Budget, Oversized};
+use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Query, RangeQuery, SortOrder, SortTarget};
 use crate::index::Version;
 use crate::kv::KEY_OVERHEAD_BYTES;
@@ -12,7 +12,7 @@ use crate::{KeyValue, Kv, KvError, LeaseId, Ordering, Revision, StoredValue};
 use bytes::Bytes;
 
 /// How many bytes of a [`LazyRange`] are read from disk eagerly.
-const EAGER_BYTES: usize = 64 << 10;
+const EAGER_READ_BYTES_MAX: usize = 64 << 10;
 
 /// A range response in which some values are not read yet, so that it may be larger than memory.
 #[derive(Debug, Clone, Default)]
@@ -25,10 +25,10 @@ pub struct LazyRange {
 
 impl LazyRange {
     /// Appends the next page of the same range.
-    pub fn extend(&mut self, part: Self) {
-        self.stored.extend(part.stored.into_iter().map(|(index, value)| (self.answer.kvs.len() + index, value)));
-        self.answer.kvs.extend(part.answer.kvs);
-        self.answer.more = part.answer.more;
+    pub fn extend(&mut self, page: Self) {
+        self.stored.extend(page.stored.into_iter().map(|(index, value)| (self.answer.kvs.len() + index, value)));
+        self.answer.kvs.extend(page.answer.kvs);
+        self.answer.more = page.answer.more;
     }
 }
 
@@ -40,10 +40,10 @@ impl Kv {
     /// [`KvError::EmptyKey`], [`KvError::Compacted`] or [`KvError::FutureRevision`]. [`KvError::OrderedPerKey`] for any revision but 0 with
     /// per-key ordering.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, KvError> {
-        self.range_within(query, &mut Budget::unlimited())
+        self.range_with_budget(query, &mut Budget::unlimited())
     }
 
-    pub(crate) fn range_within(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangeAnswer, KvError> {
+    pub(crate) fn range_with_budget(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangeAnswer, KvError> {
         check_range(query)?;
         self.check_readable(query.revision)?;
         Ok(self.execute_range(query, budget))
@@ -53,12 +53,12 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// If the sort would need more than [`ANSWER_BYTES_MAX`].
+    /// If the sort would need more than [`RESPONSE_BYTES_MAX`].
     pub fn check_sort_size(&self, query: &RangeQuery) -> Result<(), Oversized> {
-        let fits = query.sort_target != SortTarget::Value
+        let is_within_limit = query.sort_target != SortTarget::Value
             || query.count_only
-            || query.sort_memory_bytes(&self.candidates(query).0) <= ANSWER_BYTES_MAX;
-        if fits { Ok(()) } else { Err(Oversized::read_only(self.revision())) }
+            || query.sort_memory_bytes(&self.candidate_keys(query).0) <= RESPONSE_BYTES_MAX;
+        if is_within_limit { Ok(()) } else { Err(Oversized::read_only(self.revision())) }
     }
 
     /// Reads a range on behalf of an account, deferring most of the values that are only on disk.
@@ -75,10 +75,10 @@ impl Kv {
         }
         check_range(query)?;
         self.check_readable(query.revision)?;
-        let Some(keys_max) = keys_max else { return Ok(self.select(query, EAGER_BYTES, &mut Budget::unlimited())) };
+        let Some(keys_max) = keys_max else { return Ok(self.select_keys(query, EAGER_READ_BYTES_MAX, &mut Budget::unlimited())) };
         let mut keys = self.store.range(&query.key, &query.range_end, query.read_revision());
-        let found = keys.by_ref().take(keys_max).collect();
-        Ok(self.build_response(query, found, keys.next().is_some(), 0, EAGER_BYTES))
+        let key_versions = keys.by_ref().take(keys_max).collect();
+        Ok(self.build_response(query, key_versions, keys.next().is_some(), 0, EAGER_READ_BYTES_MAX))
     }
 
     /// Reads the current version of one key, without the overhead of a range query.
@@ -93,7 +93,7 @@ impl Kv {
         if revision > self.store.revision {
             return Err(KvError::FutureRevision);
         }
-        if revision > Revision::CURRENT && revision < self.store.compacted {
+        if revision > Revision::CURRENT && revision < self.store.compacted_revision {
             return Err(KvError::Compacted);
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Kv {
 
     /// Like `check_readable`, but in a transaction a negative revision does not mean the current one.
     pub(crate) fn check_readable_in_txn(&self, revision: Revision) -> Result<(), KvError> {
-        if revision < Revision::CURRENT && revision < self.store.compacted && self.store.ordering == Ordering::Total {
+        if revision < Revision::CURRENT && revision < self.store.compacted_revision && self.store.ordering == Ordering::Total {
             return Err(KvError::Compacted);
         }
         self.check_readable(revision)
@@ -109,49 +109,62 @@ impl Kv {
 
     /// Executes a validated range query. The response is empty if it exceeds the budget.
     pub(crate) fn execute_range(&self, query: &RangeQuery, budget: &mut Budget) -> RangeAnswer {
-        if budget.is_exceeded() { RangeAnswer::default() } else { self.select(query, usize::MAX, budget).answer }
+        if budget.is_exceeded() { RangeAnswer::default() } else { self.select_keys(query, usize::MAX, budget).answer }
     }
 
     /// Selects the keys from the index and builds the response.
-    fn select(&self, query: &RangeQuery, eager_bytes: usize, budget: &mut Budget) -> LazyRange {
+    fn select_keys(&self, query: &RangeQuery, eager_bytes: usize, budget: &mut Budget) -> LazyRange {
         if query.count_only {
-            return self.build_response(query, Vec::new(), false, self.store.count(&query.key, &query.range_end, query.read_revision()), 0);
+            return self.build_response(
+                query,
+                Vec::new(),
+                false,
+                self.store.count_keys(&query.key, &query.range_end, query.read_revision()),
+                0,
+            );
         }
-        let ((mut found, count), limit) = (self.candidates(query), query.keys_max());
-        if query.sort_target == SortTarget::Value && !budget.charge(query.sort_memory_bytes(&found)) {
+        let ((mut key_versions, count), limit) = (self.candidate_keys(query), query.keys_max());
+        if query.sort_target == SortTarget::Value && !budget.charge(query.sort_memory_bytes(&key_versions)) {
             return LazyRange::default();
         }
-        query.sort(&self.store, &mut found, limit.saturating_add(1));
-        let more = found.len() > limit;
-        found.truncate(limit);
-        let fits = match query.keys_only {
-            true => found.iter().all(|(key, _)| budget.charge(key.len() + KEY_OVERHEAD_BYTES)),
-            false => budget.charge_records(found.iter().map(|(_, version)| *version)),
+        query.sort(&self.store, &mut key_versions, limit.saturating_add(1));
+        let has_more = key_versions.len() > limit;
+        key_versions.truncate(limit);
+        let is_within_limit = match query.keys_only {
+            true => key_versions.iter().all(|(key, _)| budget.charge(key.len() + KEY_OVERHEAD_BYTES)),
+            false => budget.charge_records(key_versions.iter().map(|(_, version)| *version)),
         };
-        if fits { self.build_response(query, found, more, count as u64, eager_bytes) } else { LazyRange::default() }
+        if is_within_limit { self.build_response(query, key_versions, has_more, count as u64, eager_bytes) } else { LazyRange::default() }
     }
 
     /// The keys from which the response is selected, and the total number of keys in the range.
-    fn candidates<'a>(&'a self, query: &'a RangeQuery) -> (Vec<KeyVersion<'a>>, usize) {
+    fn candidate_keys<'a>(&'a self, query: &'a RangeQuery) -> (Vec<KeyVersion<'a>>, usize) {
         let mut keys = self.store.range(&query.key, &query.range_end, query.read_revision());
-        let mut found: Vec<KeyVersion<'_>>;
+        let mut key_versions: Vec<KeyVersion<'_>>;
         let count;
         if query.is_in_default_order() && !query.is_filtered() {
             // One key beyond the limit determines `more`; the rest are only counted.
-            found = keys.by_ref().take(query.keys_max().saturating_add(1)).collect();
-            count = found.len() + keys.count();
+            key_versions = keys.by_ref().take(query.keys_max().saturating_add(1)).collect();
+            count = key_versions.len() + keys.count();
         } else {
-            found = keys.collect();
-            count = found.len();
-            found.retain(|(_, version)| query.matches_filters(version));
+            key_versions = keys.collect();
+            count = key_versions.len();
+            key_versions.retain(|(_, version)| query.matches_filters(version));
         }
-        (found, count)
+        (key_versions, count)
     }
 
     /// Loads the values of the keys. Beyond `eager_bytes`, values that are not in memory are deferred.
-    fn build_response(&self, query: &RangeQuery, found: Vec<KeyVersion<'_>>, more: bool, count: u64, eager_bytes: usize) -> LazyRange {
-        let (mut stored, mut bytes) = (Vec::new(), 0);
-        let key_value = |(index, (key, version)): (usize, KeyVersion<'_>)| {
+    fn build_response(
+        &self,
+        query: &RangeQuery,
+        key_versions: Vec<KeyVersion<'_>>,
+        has_more: bool,
+        count: u64,
+        eager_bytes: usize,
+    ) -> LazyRange {
+        let (mut deferred_values, mut response_bytes) = (Vec::new(), 0);
+        let to_key_value = |(index, (key, version)): (usize, KeyVersion<'_>)| {
             let without_value = |lease| KeyValue {
                 key: Bytes::copy_from_slice(key),
                 value: Bytes::new(),
@@ -164,17 +177,17 @@ impl Kv {
                 // etcd serves these from its index, which has no leases. To sort by value it reads whole records.
                 return without_value(if query.sort_target == SortTarget::Value { version.lease } else { LeaseId::NONE });
             }
-            bytes += version.record_bytes();
-            if bytes > eager_bytes
-                && let Some(value) = self.store.values.deferred(key, version)
+            response_bytes += version.record_bytes();
+            if response_bytes > eager_bytes
+                && let Some(value) = self.store.values.defer_read(key, version)
             {
-                stored.push((index, value));
+                deferred_values.push((index, value));
                 return without_value(version.lease);
             }
             self.store.record((key, version)).key_value()
         };
-        let kvs = found.into_iter().enumerate().map(key_value).collect();
-        LazyRange { answer: RangeAnswer { revision: self.store.visible_revision(), kvs, more, count }, stored }
+        let kvs = key_versions.into_iter().enumerate().map(to_key_value).collect();
+        LazyRange { answer: RangeAnswer { revision: self.store.visible_revision(), kvs, more: has_more, count }, stored: deferred_values }
     }
 }
 
@@ -193,7 +206,7 @@ impl RangeQuery {
     }
 
     fn read_revision(&self) -> Option<Revision> {
-        Some(self.revision).filter(|&index| index > Revision::CURRENT)
+        Some(self.revision).filter(|&revision| revision > Revision::CURRENT)
     }
 
     fn keys_max(&self) -> usize {
@@ -201,42 +214,42 @@ impl RangeQuery {
     }
 
     /// The peak memory use of [`sort_by_value`](Self::sort_by_value).
-    fn sort_memory_bytes(&self, found: &[KeyVersion<'_>]) -> usize {
-        let sizes = || found.iter().map(|(_, version)| version.record_bytes());
+    fn sort_memory_bytes(&self, key_versions: &[KeyVersion<'_>]) -> usize {
+        let sizes = || key_versions.iter().map(|(_, version)| version.record_bytes());
         let values_max = self.keys_max().saturating_add(1).saturating_mul(2);
         sizes().sum::<usize>().min(sizes().max().unwrap_or(0).saturating_mul(values_max))
     }
 
     fn matches_filters(&self, version: &Version) -> bool {
-        let within = |value: Revision, min: Revision, max: Revision| {
+        let is_within_bounds = |value: Revision, min: Revision, max: Revision| {
             (min == Revision::CURRENT || value >= min) && (max == Revision::CURRENT || value <= max)
         };
-        within(version.revision, self.min_mod_revision, self.max_mod_revision)
-            && within(version.create_revision, self.min_create_revision, self.max_create_revision)
+        is_within_bounds(version.revision, self.min_mod_revision, self.max_mod_revision)
+            && is_within_bounds(version.create_revision, self.min_create_revision, self.max_create_revision)
     }
 
     // A target other than the key sorts ascending by default. Ties stay in key order.
-    fn sort(&self, store: &Store, found: &mut Vec<KeyVersion<'_>>, limit: usize) {
+    fn sort(&self, store: &Store, key_versions: &mut Vec<KeyVersion<'_>>, limit: usize) {
         let sort_key: fn(&Version) -> i64 = match self.sort_target {
-            SortTarget::Key if self.sort_order == SortOrder::Descend => return found.reverse(),
+            SortTarget::Key if self.sort_order == SortOrder::Descend => return key_versions.reverse(),
             SortTarget::Key => return,
-            SortTarget::Value => return self.sort_by_value(store, found, limit),
+            SortTarget::Value => return self.sort_by_value(store, key_versions, limit),
             SortTarget::Version => |version| version.version,
             SortTarget::Create => |version| version.create_revision.0,
             SortTarget::Mod => |version| version.revision.0,
         };
-        found.sort_by(|(_, a), (_, b)| self.apply_direction(sort_key(a).cmp(&sort_key(b))));
+        key_versions.sort_by(|(_, a), (_, b)| self.apply_direction(sort_key(a).cmp(&sort_key(b))));
     }
 
     /// Keeps the first `limit` keys by value, with at most twice as many values in memory.
-    fn sort_by_value(&self, store: &Store, found: &mut Vec<KeyVersion<'_>>, limit: usize) {
-        let mut smallest = Vec::new();
-        for more in found.chunks(limit) {
-            smallest.extend(more.iter().map(|&found| (store.record(found).key_value().value, found)));
-            smallest.sort_by(|(a, _), (b, _)| self.apply_direction(a.cmp(b)));
-            smallest.truncate(limit);
+    fn sort_by_value(&self, store: &Store, key_versions: &mut Vec<KeyVersion<'_>>, limit: usize) {
+        let mut best_entries = Vec::new();
+        for batch in key_versions.chunks(limit) {
+            best_entries.extend(batch.iter().map(|&key_versions| (store.record(key_versions).key_value().value, key_versions)));
+            best_entries.sort_by(|(a, _), (b, _)| self.apply_direction(a.cmp(b)));
+            best_entries.truncate(limit);
         }
-        *found = smallest.into_iter().map(|(_, found)| found).collect();
+        *key_versions = best_entries.into_iter().map(|(_, key_versions)| key_versions).collect();
     }
 
     fn apply_direction(&self, ascending: std::cmp::Ordering) -> std::cmp::Ordering {

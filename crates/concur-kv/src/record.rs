@@ -79,9 +79,9 @@ const TOMBSTONE_FLAG: u8 = 1;
 /// The decoded fields of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecordView<'a> {
-    pub(crate) deleted: bool,
+    pub(crate) is_tombstone: bool,
     pub(crate) revision: Revision,
-    pub(crate) sub: u64,
+    pub(crate) sub_revision: u64,
     pub(crate) create_revision: Revision,
     pub(crate) version: i64,
     pub(crate) lease: LeaseId,
@@ -93,11 +93,12 @@ impl<'a> RecordView<'a> {
     /// Decodes and validates a stored record.
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let view = parse(bytes).ok_or(Malformed { what: "record" })?;
-        let is_well_formed = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
+        let view = parse_record(bytes).ok_or(Malformed { what: "record" })?;
+        let is_well_formed =
+            view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub_revision.max(bytes.len() as u64)).is_ok();
         let is_valid_put = view.create_revision.0 > 0 && view.create_revision <= view.revision && view.version > 0;
         let is_in_range = view.revision.0.max(view.version) <= COUNTER_MAX;
-        if is_well_formed && is_in_range && (view.deleted || is_valid_put) { Ok(view) } else { Err(Malformed { what: "record" }) }
+        if is_well_formed && is_in_range && (view.is_tombstone || is_valid_put) { Ok(view) } else { Err(Malformed { what: "record" }) }
     }
 }
 
@@ -105,10 +106,10 @@ impl Record {
     /// Encodes a version, through `scratch` so that the record is one allocation of its exact size.
     pub(crate) fn new(view: RecordView<'_>, scratch: &mut Vec<u8>) -> Self {
         scratch.clear();
-        scratch.push(if view.deleted { TOMBSTONE_FLAG } else { 0 });
+        scratch.push(if view.is_tombstone { TOMBSTONE_FLAG } else { 0 });
         put_varint(view.revision.0 as u64, scratch);
-        put_varint(view.sub, scratch);
-        if !view.deleted {
+        put_varint(view.sub_revision, scratch);
+        if !view.is_tombstone {
             put_varint(view.create_revision.0 as u64, scratch);
             put_varint(view.version as u64, scratch);
             put_varint(view.lease.0 as u64, scratch);
@@ -120,23 +121,23 @@ impl Record {
     }
 
     /// Computes the length of a record's value from the record length, the numeric fields and the key length.
-    pub(crate) fn value_bytes(record_bytes: usize, numbers: [i64; 5], key_bytes: usize) -> usize {
-        let varints = numbers.into_iter().chain([key_bytes as i64]).map(|number| (number as u64 | 1).ilog2() as usize / 7 + 1);
-        record_bytes - 1 - varints.sum::<usize>() - key_bytes
+    pub(crate) fn value_bytes(record_bytes: usize, numeric_fields: [i64; 5], key_bytes: usize) -> usize {
+        let varint_lengths = numeric_fields.into_iter().chain([key_bytes as i64]).map(|field| (field as u64 | 1).ilog2() as usize / 7 + 1);
+        record_bytes - 1 - varint_lengths.sum::<usize>() - key_bytes
     }
 
     /// Validates and copies a stored record.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        RecordView::decode(bytes).map(|_| Self::from_checked(bytes))
+        RecordView::decode(bytes).map(|_| Self::from_validated(bytes))
     }
 
     /// Copies an encoding that [`RecordView::decode`] accepts.
-    pub(crate) fn from_checked(bytes: &[u8]) -> Self {
+    pub(crate) fn from_validated(bytes: &[u8]) -> Self {
         Self(Arc::from(bytes))
     }
 
     pub(crate) fn view(&self) -> RecordView<'_> {
-        parse(&self.0).expect("records are validated on creation")
+        parse_record(&self.0).expect("records are validated on creation")
     }
 
     /// The encoding, without a copy.
@@ -150,8 +151,8 @@ impl Record {
 
     pub(crate) fn version_id(&self) -> (Revision, u64) {
         let mut rest = &self.0[1..];
-        let number = |rest: &mut &[u8]| take_varint(rest).expect("records are validated on creation");
-        (Revision(number(&mut rest) as i64), number(&mut rest))
+        let next_varint = |rest: &mut &[u8]| take_varint(rest).expect("records are validated on creation");
+        (Revision(next_varint(&mut rest) as i64), next_varint(&mut rest))
     }
 
     /// The key.
@@ -177,7 +178,7 @@ impl Record {
     /// Whether the key did not exist before.
     pub fn is_create(&self) -> bool {
         let view = self.view();
-        !view.deleted && view.version == 1
+        !view.is_tombstone && view.version == 1
     }
 
     /// The version as callers see it; key and value share the record's memory.
@@ -218,23 +219,23 @@ impl fmt::Debug for Record {
 }
 
 #[inline]
-fn parse(bytes: &[u8]) -> Option<RecordView<'_>> {
+fn parse_record(bytes: &[u8]) -> Option<RecordView<'_>> {
     let (&flags, mut rest) = bytes.split_first()?;
     if flags & !TOMBSTONE_FLAG != 0 {
         return None;
     }
     let revision = Revision(take_varint(&mut rest)? as i64);
-    let sub = take_varint(&mut rest)?;
+    let sub_revision = take_varint(&mut rest)?;
     if flags & TOMBSTONE_FLAG != 0 {
         let (create_revision, lease) = (Revision(0), LeaseId::NONE);
-        return Some(RecordView { deleted: true, revision, sub, create_revision, version: 0, lease, key: rest, value: &[] });
+        return Some(RecordView { is_tombstone: true, revision, sub_revision, create_revision, version: 0, lease, key: rest, value: &[] });
     }
     let create_revision = Revision(take_varint(&mut rest)? as i64);
     let version = take_varint(&mut rest)? as i64;
     let lease = LeaseId(take_varint(&mut rest)? as i64);
     let key_bytes = usize::try_from(take_varint(&mut rest)?).ok()?;
     let (key, value) = rest.split_at_checked(key_bytes)?;
-    Some(RecordView { deleted: false, revision, sub, create_revision, version, lease, key, value })
+    Some(RecordView { is_tombstone: false, revision, sub_revision, create_revision, version, lease, key, value })
 }
 
 #[cfg(test)]
@@ -245,9 +246,9 @@ mod tests {
     fn record_round_trips() {
         let mut scratch = Vec::new();
         let put = RecordView {
-            deleted: false,
+            is_tombstone: false,
             revision: Revision(300),
-            sub: 7,
+            sub_revision: 7,
             create_revision: Revision(2),
             version: 130,
             lease: LeaseId(-5),
@@ -259,9 +260,10 @@ mod tests {
         assert_eq!(Record::decode(record.bytes()), Ok(record.clone()));
         let kv = record.key_value();
         assert_eq!((&kv.key[..], &kv.value[..], kv.version, kv.lease), (&b"key"[..], &b"value"[..], 130, LeaseId(-5)));
-        let deletion = RecordView { deleted: true, create_revision: Revision(0), version: 0, lease: LeaseId(0), value: b"", ..put };
-        let tombstone = Record::new(deletion, &mut scratch);
-        assert_eq!(tombstone.view(), deletion);
+        let tombstone_view =
+            RecordView { is_tombstone: true, create_revision: Revision(0), version: 0, lease: LeaseId(0), value: b"", ..put };
+        let tombstone = Record::new(tombstone_view, &mut scratch);
+        assert_eq!(tombstone.view(), tombstone_view);
         assert!(tombstone.is_delete());
         assert_eq!(&tombstone.key_value().key[..], b"key");
     }
@@ -270,9 +272,9 @@ mod tests {
     fn corrupt_record_is_malformed() {
         let mut scratch = Vec::new();
         let put = RecordView {
-            deleted: false,
+            is_tombstone: false,
             revision: Revision(3),
-            sub: 0,
+            sub_revision: 0,
             create_revision: Revision(3),
             version: 1,
             lease: LeaseId(0),

@@ -1,7 +1,7 @@
 //! The store's responses: a `Reply` for a command, an `Answer` for a query.
 
 use crate::auth::{AuthStatus, Permission};
-use crate::command::{Alarm, FORMAT, NESTING_MAX};
+use crate::command::{Alarm, FORMAT, NESTING_DEPTH_MAX};
 use crate::{KeyValue, KvError, LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
@@ -207,19 +207,19 @@ pub struct HashAnswer {
     pub hash: u64,
 }
 
-fn get_txn(r: &mut Reader, depth: usize) -> Result<TxnReply, Malformed> {
+fn decode_txn_reply(r: &mut Reader, depth: usize) -> Result<TxnReply, Malformed> {
     let (revision, succeeded) = (Wire::get(r)?, Wire::get(r)?);
     let count = r.count(1)?;
-    let replies = (0..count).map(|_| get_op(r, depth)).collect::<Result<_, _>>()?;
+    let replies = (0..count).map(|_| decode_op_reply(r, depth)).collect::<Result<_, _>>()?;
     Ok(TxnReply { revision, succeeded, replies })
 }
 
-fn get_op(r: &mut Reader, depth: usize) -> Result<OpReply, Malformed> {
+fn decode_op_reply(r: &mut Reader, depth: usize) -> Result<OpReply, Malformed> {
     match r.byte()? {
         0 => Ok(OpReply::Range(Wire::get(r)?)),
         1 => Ok(OpReply::Put(Wire::get(r)?)),
         2 => Ok(OpReply::DeleteRange(Wire::get(r)?)),
-        3 if depth < NESTING_MAX => Ok(OpReply::Txn(get_txn(r, depth + 1)?)),
+        3 if depth < NESTING_DEPTH_MAX => Ok(OpReply::Txn(decode_txn_reply(r, depth + 1)?)),
         _ => Err(Malformed { what: "operation reply" }),
     }
 }
@@ -231,7 +231,7 @@ impl Wire for TxnReply {
         self.replies.put(out);
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        get_txn(r, 0)
+        decode_txn_reply(r, 0)
     }
 }
 
@@ -245,7 +245,7 @@ impl Wire for OpReply {
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        get_op(r, 0)
+        decode_op_reply(r, 0)
     }
 }
 

@@ -27,7 +27,7 @@ pub enum Retention {
 /// The compaction interval under [`Retention::Revisions`].
 const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// The maximum compaction interval under [`Retention::Period`], however long the period.
-const PERIOD_INTERVAL_MS_MAX: u64 = 60 * 60 * 1000;
+const PERIOD_INTERVAL_MAX_MS: u64 = 60 * 60 * 1000;
 /// How many samples are taken between two compactions.
 const SAMPLES_PER_INTERVAL: u64 = 10;
 
@@ -38,13 +38,13 @@ pub struct AutoCompaction {
     /// Pairs of a time and the revision at that time, oldest first.
     samples: VecDeque<(u64, Revision)>,
     compacted_at_ms: Option<u64>,
-    compacted: Revision,
+    compacted_revision: Revision,
 }
 
 impl AutoCompaction {
     /// Starts with no samples, so nothing is compacted until a whole period has been observed.
     pub fn new(retention: Retention) -> Self {
-        Self { retention, samples: VecDeque::new(), compacted_at_ms: None, compacted: Revision(0) }
+        Self { retention, samples: VecDeque::new(), compacted_at_ms: None, compacted_revision: Revision(0) }
     }
 
     /// How often to call [`sample`](Self::sample).
@@ -57,24 +57,24 @@ impl AutoCompaction {
     }
 
     /// Records a sample. Returns the revision to compact to, if a compaction is due.
-    pub fn sample(&mut self, now_ms: u64, current: Revision) -> Option<Revision> {
+    pub fn sample(&mut self, now_ms: u64, current_revision: Revision) -> Option<Revision> {
         let target = match self.retention {
             Retention::Everything => None,
-            Retention::Period { keep_ms } => self.period_target(now_ms, current, keep_ms),
-            Retention::Revisions { keep } => Some(Revision(current.0.saturating_sub(keep))).filter(|_| self.is_due(now_ms)),
+            Retention::Period { keep_ms } => self.period_target(now_ms, current_revision, keep_ms),
+            Retention::Revisions { keep } => Some(Revision(current_revision.0.saturating_sub(keep))).filter(|_| self.is_due(now_ms)),
         }?;
-        if target <= self.compacted.max(Revision(0)) {
+        if target <= self.compacted_revision.max(Revision(0)) {
             return None;
         }
-        self.compacted = target;
+        self.compacted_revision = target;
         self.compacted_at_ms = Some(now_ms);
         Some(target)
     }
 
     // The newest sample that is at least one period old: clients have had a whole period to read its revision.
-    fn period_target(&mut self, now_ms: u64, current: Revision, keep_ms: u64) -> Option<Revision> {
-        self.samples.push_back((now_ms, current));
-        let expired_count = self.samples.partition_point(|(at_ms, _)| at_ms.saturating_add(keep_ms) <= now_ms);
+    fn period_target(&mut self, now_ms: u64, current_revision: Revision, keep_ms: u64) -> Option<Revision> {
+        self.samples.push_back((now_ms, current_revision));
+        let expired_count = self.samples.partition_point(|(time_ms, _)| time_ms.saturating_add(keep_ms) <= now_ms);
         self.samples.drain(..expired_count.saturating_sub(1));
         if expired_count == 0 || !self.is_due(now_ms) {
             return None;
@@ -83,12 +83,12 @@ impl AutoCompaction {
     }
 
     fn is_due(&self, now_ms: u64) -> bool {
-        self.compacted_at_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= self.compaction_interval_ms())
+        self.compacted_at_ms.is_none_or(|time_ms| now_ms.saturating_sub(time_ms) >= self.compaction_interval_ms())
     }
 
     fn compaction_interval_ms(&self) -> u64 {
         match self.retention {
-            Retention::Period { keep_ms } => keep_ms.min(PERIOD_INTERVAL_MS_MAX),
+            Retention::Period { keep_ms } => keep_ms.min(PERIOD_INTERVAL_MAX_MS),
             Retention::Everything | Retention::Revisions { .. } => REVISION_INTERVAL_MS,
         }
     }
@@ -103,41 +103,41 @@ mod tests {
     #[test]
     fn retention_compacts_nothing_younger_than_the_period() {
         for keep_ms in [HOUR_MS / 6, HOUR_MS, 10 * HOUR_MS] {
-            let mut auto = AutoCompaction::new(Retention::Period { keep_ms });
-            let step_ms = auto.interval_ms().unwrap();
-            let mut last_ms = None;
+            let mut auto_compaction = AutoCompaction::new(Retention::Period { keep_ms });
+            let step_ms = auto_compaction.interval_ms().unwrap();
+            let mut last_compaction_ms = None;
             for step in 0..1000 {
                 let now_ms = step * step_ms;
                 // The revision equals the step number, so the target shows when it was current.
-                let Some(target) = auto.sample(now_ms, Revision(step as i64 + 1)) else { continue };
+                let Some(target) = auto_compaction.sample(now_ms, Revision(step as i64 + 1)) else { continue };
                 let current_until_ms = (target.0 as u64 - 1) * step_ms;
-                assert!(now_ms - current_until_ms >= keep_ms, "{target} at {now_ms}");
-                assert!(now_ms - current_until_ms < keep_ms + 2 * step_ms, "{target} at {now_ms} is late");
-                let since_ms = now_ms - last_ms.unwrap_or(0);
-                assert!(since_ms >= keep_ms.min(HOUR_MS), "compacted again after {since_ms} ms");
-                last_ms = Some(now_ms);
+                assert!(now_ms - current_until_ms >= keep_ms, "compacted revision {target} at {now_ms} ms, within the retention period");
+                assert!(now_ms - current_until_ms < keep_ms + 2 * step_ms, "compacted revision {target} too late, at {now_ms} ms");
+                let interval_ms = now_ms - last_compaction_ms.unwrap_or(0);
+                assert!(interval_ms >= keep_ms.min(HOUR_MS), "compacted again after {interval_ms} ms");
+                last_compaction_ms = Some(now_ms);
             }
-            assert!(last_ms.is_some());
-            assert!(auto.samples.len() as u64 <= keep_ms / step_ms + 2, "samples are bounded");
+            assert!(last_compaction_ms.is_some());
+            assert!(auto_compaction.samples.len() as u64 <= keep_ms / step_ms + 2, "samples are bounded");
         }
     }
 
     #[test]
     fn retention_compacts_an_idle_store_once() {
-        let mut auto = AutoCompaction::new(Retention::Period { keep_ms: HOUR_MS });
-        let targets: Vec<_> = (0..100).filter_map(|step| auto.sample(step * HOUR_MS / 10, Revision(7))).collect();
+        let mut auto_compaction = AutoCompaction::new(Retention::Period { keep_ms: HOUR_MS });
+        let targets: Vec<_> = (0..100).filter_map(|step| auto_compaction.sample(step * HOUR_MS / 10, Revision(7))).collect();
         assert_eq!(targets, [Revision(7)]);
     }
 
     #[test]
     fn retention_keeps_the_newest_revisions() {
-        let mut auto = AutoCompaction::new(Retention::Revisions { keep: 100 });
-        assert_eq!(auto.sample(0, Revision(99)), None);
-        assert_eq!(auto.sample(0, Revision(100)), None);
-        assert_eq!(auto.sample(0, Revision(150)), Some(Revision(50)));
-        assert_eq!(auto.sample(1000, Revision(500)), None, "too soon");
-        assert_eq!(auto.sample(REVISION_INTERVAL_MS, Revision(500)), Some(Revision(400)));
-        assert_eq!(auto.sample(2 * REVISION_INTERVAL_MS, Revision(500)), None, "no new revisions");
+        let mut auto_compaction = AutoCompaction::new(Retention::Revisions { keep: 100 });
+        assert_eq!(auto_compaction.sample(0, Revision(99)), None);
+        assert_eq!(auto_compaction.sample(0, Revision(100)), None);
+        assert_eq!(auto_compaction.sample(0, Revision(150)), Some(Revision(50)));
+        assert_eq!(auto_compaction.sample(1000, Revision(500)), None, "the compaction interval has not passed");
+        assert_eq!(auto_compaction.sample(REVISION_INTERVAL_MS, Revision(500)), Some(Revision(400)));
+        assert_eq!(auto_compaction.sample(2 * REVISION_INTERVAL_MS, Revision(500)), None, "no new revisions");
         assert_eq!(AutoCompaction::new(Retention::Everything).sample(0, Revision(9)), None);
     }
 }

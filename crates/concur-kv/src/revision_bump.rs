@@ -2,7 +2,7 @@
 
 use crate::record::RecordView;
 use crate::state_key::RECORD_PREFIX;
-use crate::stored_state::{META_KEY, Meta};
+use crate::stored_state::{SUMMARY_KEY, StoreSummary};
 use crate::{Ordering, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};
@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 pub struct RevisionBump {
     revision: Revision,
     /// The revision and sub-revision of each live key's latest version.
-    latest: BTreeMap<Box<[u8]>, (Revision, u64)>,
+    latest_version_ids: BTreeMap<Box<[u8]>, (Revision, u64)>,
 }
 
 impl RevisionBump {
     /// Creates a bump to `revision`, which must be above the store's revision.
-    pub fn to(revision: Revision) -> Self {
-        Self { revision, latest: BTreeMap::new() }
+    pub fn new(revision: Revision) -> Self {
+        Self { revision, latest_version_ids: BTreeMap::new() }
     }
 
     /// Processes the next entry of the first pass.
@@ -31,9 +31,9 @@ impl RevisionBump {
     pub fn observe(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key.first() == Some(&RECORD_PREFIX) {
             let view = RecordView::decode(value)?;
-            match view.deleted {
-                true => self.latest.remove(view.key),
-                false => self.latest.insert(view.key.into(), (view.revision, view.sub)),
+            match view.is_tombstone {
+                true => self.latest_version_ids.remove(view.key),
+                false => self.latest_version_ids.insert(view.key.into(), (view.revision, view.sub_revision)),
             };
         }
         Ok(())
@@ -48,14 +48,17 @@ impl RevisionBump {
         match key {
             [RECORD_PREFIX, ..] => {
                 let view = RecordView::decode(&value)?;
-                let is_latest = self.latest.get(view.key) == Some(&(view.revision, view.sub));
+                let is_latest = self.latest_version_ids.get(view.key) == Some(&(view.revision, view.sub_revision));
                 Ok(is_latest.then_some(value))
             }
-            [META_KEY] => match Meta::from_bytes(&value)? {
-                Meta { ordering: Ordering::PerKey, .. } => {
+            [SUMMARY_KEY] => match StoreSummary::from_bytes(&value)? {
+                StoreSummary { ordering: Ordering::PerKey, .. } => {
                     Err(Corrupt::new("stored state: a store that is ordered per key has no revision"))
                 }
-                meta => Ok(Some(Meta { revision: self.revision, compacted: self.revision, cursor: None, ..meta }.to_bytes())),
+                summary => Ok(Some(
+                    StoreSummary { revision: self.revision, compacted_revision: self.revision, compaction_cursor: None, ..summary }
+                        .to_bytes(),
+                )),
             },
             _ => Ok(Some(value)),
         }

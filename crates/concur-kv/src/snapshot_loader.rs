@@ -1,9 +1,9 @@
-//! `SnapshotLoader` loads a store from the parts of a snapshot while the engine stores the same parts.
+//! `SnapshotLoader` loads a store from the chunks of a snapshot while the engine stores the same chunks.
 //!
 //! Values stay in their receive buffers until the engine has stored them. Only those that are still unstored at the end are copied.
 
-use crate::state_key::{KEY_PREFIX, RECORD_PREFIX};
-use crate::store_builder::{Boundary, StoreBuilder};
+use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX};
+use crate::store_builder::{CacheBoundary, StoreBuilder};
 use crate::{Config, Kv};
 use bytes::Bytes;
 use concur_core::{Corrupt, EncodedEntries, Loader, StoredState};
@@ -16,30 +16,30 @@ use std::sync::Arc;
 pub(crate) struct SnapshotLoader {
     builder: StoreBuilder,
     /// The engine has stored the records before this boundary.
-    stored_boundary: Boundary,
-    /// The parts with records after that boundary, each with the serial numbers of its records.
-    unstored_parts: VecDeque<(Range<u64>, EncodedEntries)>,
-    /// The last entry of each part, and the boundary that the engine has passed once it has stored that entry.
-    probes: VecDeque<((Bytes, Bytes), Boundary)>,
+    stored_boundary: CacheBoundary,
+    /// The chunks with records after that boundary, each with the serial numbers of its records.
+    unstored_chunks: VecDeque<(Range<u64>, EncodedEntries)>,
+    /// The last entry of each chunk, and the boundary that the engine has passed once it has stored that entry.
+    probes: VecDeque<((Bytes, Bytes), CacheBoundary)>,
 }
 
 impl SnapshotLoader {
     pub(crate) fn new(config: Config) -> Self {
         Self {
             builder: StoreBuilder::new(config),
-            stored_boundary: Boundary::default(),
-            unstored_parts: VecDeque::new(),
+            stored_boundary: CacheBoundary::default(),
+            unstored_chunks: VecDeque::new(),
             probes: VecDeque::new(),
         }
     }
 
-    fn release_stored_parts(&mut self) {
+    fn release_stored_chunks(&mut self) {
         // Entries that cannot be read back stay in memory, whatever the reason.
-        while let Some(stored) = &self.builder.kv.store.values.stored
+        while let Some(stored_state) = &self.builder.kv.store.values.stored_state
             && let Some(((key, value), boundary)) = self.probes.front()
-            && stored.get(key).is_ok_and(|found| found.as_ref() == Some(value))
+            && stored_state.get(key).is_ok_and(|stored_value| stored_value.as_ref() == Some(value))
         {
-            self.unstored_parts.retain(|(serials, _)| serials.end > boundary.serial);
+            self.unstored_chunks.retain(|(serials, _)| serials.end > boundary.serial);
             self.stored_boundary = *boundary;
             self.probes.pop_front();
         }
@@ -52,33 +52,34 @@ impl Loader<Kv> for SnapshotLoader {
     }
 
     fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
-        self.release_stored_parts();
-        let (mut last, mut serials) = (None, None);
+        self.release_stored_chunks();
+        let (mut last_entry, mut serials) = (None, None);
         for (key, value) in entries.iter() {
             if let Some(serial) = self.builder.add_entry(key, value)? {
                 serials.get_or_insert(serial..serial).end = serial + 1;
             }
-            last = Some((key, value));
+            last_entry = Some((key, value));
         }
-        self.probes.extend(last.map(|(key, value)| ((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)), self.builder.boundary)));
-        self.unstored_parts.extend(serials.map(|serials| (serials, entries)));
+        self.probes
+            .extend(last_entry.map(|(key, value)| ((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)), self.builder.boundary)));
+        self.unstored_chunks.extend(serials.map(|serials| (serials, entries)));
         Ok(())
     }
 
-    fn stored_in(&mut self, stored: Arc<dyn StoredState>) {
-        self.builder.kv.store.values.stored = Some(stored);
+    fn stored_in(&mut self, stored_state: Arc<dyn StoredState>) {
+        self.builder.kv.store.values.stored_state = Some(stored_state);
     }
 
     fn finish(mut self: Box<Self>, machine: &mut Kv) -> Result<(), Corrupt> {
-        self.release_stored_parts();
+        self.release_stored_chunks();
         self.builder.cache_from(self.stored_boundary.revision);
-        for (serials, entries) in self.unstored_parts {
-            let records = entries.iter().filter(|(key, _)| matches!(key[0], KEY_PREFIX | RECORD_PREFIX));
+        for (serials, entries) in self.unstored_chunks {
+            let records = entries.iter().filter(|(key, _)| matches!(key[0], PER_KEY_RECORD_PREFIX | RECORD_PREFIX));
             for (serial, (_, record)) in serials.zip(records).filter(|(serial, _)| *serial >= self.stored_boundary.serial) {
                 self.builder.cache_record(serial, record);
             }
         }
-        machine.replace(self.builder.finish()?);
+        machine.replace_state(self.builder.finish()?);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use crate::{Ordering, Revision};
 use bytes::BufMut;
 
 /// The first byte of a record's state key: with per-key ordering, and with total ordering.
-pub(crate) const KEY_PREFIX: u8 = b'k';
+pub(crate) const PER_KEY_RECORD_PREFIX: u8 = b'k';
 pub(crate) const RECORD_PREFIX: u8 = b'r';
 
 /// The length of a record's state key with total ordering.
@@ -24,22 +24,22 @@ pub(crate) fn state_key_bytes(ordering: Ordering, key: &[u8]) -> usize {
     }
 }
 
-pub(crate) fn put_state_key(ordering: Ordering, key: &[u8], (revision, sub): (Revision, u64), out: &mut impl BufMut) {
+pub(crate) fn put_state_key(ordering: Ordering, key: &[u8], (revision, sub_revision): (Revision, u64), out: &mut impl BufMut) {
     match ordering {
         Ordering::PerKey => {
-            out.put_u8(KEY_PREFIX);
+            out.put_u8(PER_KEY_RECORD_PREFIX);
             out.put_slice(key);
         }
         Ordering::Total => {
             out.put_u8(RECORD_PREFIX);
             out.put_i64(revision.0);
-            out.put_u64(sub);
+            out.put_u64(sub_revision);
         }
     }
 }
 
 /// Parses the revision and sub-revision from a state key; `None` unless it is a record's key with total ordering.
 pub(crate) fn parse_version_id(key: &[u8]) -> Option<(Revision, u64)> {
-    let (revision, sub) = key.strip_prefix(&[RECORD_PREFIX])?.split_first_chunk()?;
-    Some((Revision(i64::from_be_bytes(*revision)), u64::from_be_bytes(sub.try_into().ok()?)))
+    let (revision, sub_revision) = key.strip_prefix(&[RECORD_PREFIX])?.split_first_chunk()?;
+    Some((Revision(i64::from_be_bytes(*revision)), u64::from_be_bytes(sub_revision.try_into().ok()?)))
 }

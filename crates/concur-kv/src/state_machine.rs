@@ -1,6 +1,6 @@
 //! The `StateMachine` implementation of the store: encoded commands in, encoded replies out.
 
-use crate::budget::{ANSWER_BYTES_MAX, Budget, Oversized};
+use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
 use crate::reply::{Answer, Reply};
@@ -19,33 +19,33 @@ impl Kv {
     }
 
     /// Applies a command to completion and returns the reply.
-    fn apply_directly(&mut self, command: &Bytes, at: &ApplyContext, needs: ReplyNeeds) -> Bytes {
-        let mut step = self.begin_apply(command, at, needs);
+    fn apply_to_completion(&mut self, command: &Bytes, context: &ApplyContext, reply_needs: ReplyNeeds) -> Bytes {
+        let mut step = self.begin_apply(command, context, reply_needs);
         loop {
             match step {
-                ApplyStep::Done { answer, .. } => return answer,
+                ApplyStep::Done { client_reply, .. } => return client_reply,
                 _ => step = self.continue_apply(),
             }
         }
     }
 
     /// Encodes the required replies. A reply above its size limit becomes an [`Oversized`].
-    fn encode_replies(&self, reply: &Reply, is_write: bool, budget: &Budget, needs: ReplyNeeds) -> ApplyStep {
-        let oversized = || {
+    fn encode_replies(&self, reply: &Reply, is_write: bool, budget: &Budget, reply_needs: ReplyNeeds) -> ApplyStep {
+        let encode_oversized = || {
             let succeeded = if let Reply::Txn(txn) = reply { Some(txn.succeeded) } else { None };
-            Oversized { applied: is_write, succeeded, revision: self.revision() }.to_bytes()
+            Oversized { is_applied: is_write, succeeded, revision: self.revision() }.to_bytes()
         };
-        let answer = match (needs.answer || needs.session_bytes_max.is_some(), budget.is_exceeded()) {
+        let client_reply = match (reply_needs.is_client_waiting || reply_needs.session_bytes_max.is_some(), budget.is_exceeded()) {
             (false, _) => Bytes::new(),
-            (true, true) => oversized(),
+            (true, true) => encode_oversized(),
             (true, false) => encode_with_capacity(budget.used_bytes(), |out| reply.put(out)),
         };
-        let session_reply = match needs.session_bytes_max {
-            Some(bytes_max) if budget.used_bytes() > bytes_max => oversized(),
-            Some(_) => answer.clone(),
+        let session_reply = match reply_needs.session_bytes_max {
+            Some(bytes_max) if budget.used_bytes() > bytes_max => encode_oversized(),
+            Some(_) => client_reply.clone(),
             None => Bytes::new(),
         };
-        ApplyStep::Done { answer, session_reply }
+        ApplyStep::Done { client_reply, session_reply }
     }
 }
 
@@ -57,48 +57,48 @@ impl StateMachine for Kv {
         }
     }
 
-    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
-        self.apply_directly(command, at, ReplyNeeds::new(true, None))
+    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
+        self.apply_to_completion(command, context, ReplyNeeds::new(true, None))
     }
 
-    fn apply_unanswered(&mut self, command: &Bytes, at: &ApplyContext) {
-        self.apply_directly(command, at, ReplyNeeds::new(false, None));
+    fn apply_unanswered(&mut self, command: &Bytes, context: &ApplyContext) {
+        self.apply_to_completion(command, context, ReplyNeeds::new(false, None));
     }
 
-    fn begin_apply(&mut self, command: &Bytes, at: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
-        let mut budget = match (needs.answer, needs.session_bytes_max) {
-            (false, None) => Budget::exceeded(),
+    fn begin_apply(&mut self, command: &Bytes, context: &ApplyContext, reply_needs: ReplyNeeds) -> ApplyStep {
+        let mut budget = match (reply_needs.is_client_waiting, reply_needs.session_bytes_max) {
+            (false, None) => Budget::exhausted(),
             (false, Some(bytes_max)) => Budget::new(bytes_max),
-            (true, bytes_max) => Budget::new(ANSWER_BYTES_MAX.max(bytes_max.unwrap_or(0))),
+            (true, bytes_max) => Budget::new(RESPONSE_BYTES_MAX.max(bytes_max.unwrap_or(0))),
         };
         let Ok(command) = Command::from_bytes(command) else {
-            self.store.begin();
-            return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, needs);
+            self.store.begin_command();
+            return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, reply_needs);
         };
-        let reply = match self.begin_command(&command).and_then(|command| Ok((command, self.plan_job(command, at.time_ms)?))) {
+        let reply = match self.begin_command(&command).and_then(|command| Ok((command, self.plan_job(command, context.time_ms)?))) {
             Ok((_, Some(job))) => {
-                self.job = Some(Box::new((job, budget, needs)));
+                self.job = Some(Box::new((job, budget, reply_needs)));
                 return ApplyStep::Pending;
             }
-            Ok((command, None)) => self.dispatch(command, at.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
+            Ok((command, None)) => self.dispatch(command, context.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
             Err(error) => Reply::Refused(error),
         };
         let command = command.split_account().1;
         let is_read = matches!(command, Command::Read(_));
         self.end_command(is_read);
         let is_write = !is_read && !matches!(command, Command::Txn(txn) if txn.is_read_only());
-        self.encode_replies(&reply, is_write, &budget, needs)
+        self.encode_replies(&reply, is_write, &budget, reply_needs)
     }
 
     fn continue_apply(&mut self) -> ApplyStep {
-        let Some(mut pending) = self.job.take() else { return ApplyStep::done(Bytes::new()) };
-        let (job, budget, needs) = &mut *pending;
+        let Some(mut pending_job) = self.job.take() else { return ApplyStep::done(Bytes::new()) };
+        let (job, budget, reply_needs) = &mut *pending_job;
         let Some(reply) = self.advance_job(job, budget) else {
-            self.job = Some(pending);
+            self.job = Some(pending_job);
             return ApplyStep::Pending;
         };
         self.end_command(false);
-        self.encode_replies(&reply, true, budget, *needs)
+        self.encode_replies(&reply, true, budget, *reply_needs)
     }
 
     fn elapse(&mut self, by_ms: u64) {
@@ -109,13 +109,13 @@ impl StateMachine for Kv {
         self.leases.len() > 0
     }
 
-    fn deadline_allowance_ms(&self) -> Option<u64> {
-        Some(self.leases.allowance_ms())
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
+        Some(self.leases.tolerance_ms())
     }
 
-    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
-        self.leases.set_allowance_ms(allowance_ms);
-        self.meta_dirty = true;
+    fn set_deadline_tolerance_ms(&mut self, allowance_ms: u64) {
+        self.leases.set_tolerance_ms(allowance_ms);
+        self.is_summary_dirty = true;
     }
 
     /// Returns an encoded [`Reply::Read`], as for a replicated read, or an [`Oversized`].
@@ -123,11 +123,11 @@ impl StateMachine for Kv {
         let answer = match Query::from_bytes(&Bytes::copy_from_slice(query)) {
             Ok(query) => {
                 let (account, query) = query.split_account();
-                self.answer_within(account, query, ANSWER_BYTES_MAX)
+                self.serve_query_with_limit(account, query, RESPONSE_BYTES_MAX)
             }
             Err(_) => Ok(Answer::Refused(KvError::Malformed)),
         };
-        answer.map_or_else(|oversized| oversized.to_bytes(), |answer| Reply::Read(answer).to_bytes())
+        answer.map_or_else(|encode_oversized| encode_oversized.to_bytes(), |answer| Reply::Read(answer).to_bytes())
     }
 
     fn query_footprint(&self, query: &[u8]) -> Footprint {
@@ -147,7 +147,7 @@ impl StateMachine for Kv {
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        self.replace(Self::from_state_entries(self.config, entries)?);
+        self.replace_state(Self::from_state_entries(self.config, entries)?);
         Ok(())
     }
 
@@ -155,27 +155,27 @@ impl StateMachine for Kv {
         self.sendable_loader()
     }
 
-    fn resume(&mut self, stored: Arc<dyn StoredState>) -> Result<(), Corrupt> {
-        self.replace(Self::from_stored(self.config, &stored)?);
+    fn resume(&mut self, stored_state: Arc<dyn StoredState>) -> Result<(), Corrupt> {
+        self.replace_state(Self::from_stored_state(self.config, &stored_state)?);
         Ok(())
     }
 
-    fn stored_in(&mut self, stored: Arc<dyn StoredState>) {
-        self.store.values.stored = Some(stored);
-        self.store.evict();
+    fn stored_in(&mut self, stored_state: Arc<dyn StoredState>) {
+        self.store.values.stored_state = Some(stored_state);
+        self.store.evict_records();
     }
 
     fn index_changes(&mut self) -> Vec<Change> {
         let Self { store, index_writer, encoded_changes, .. } = self;
         // An index part must not include a change that may never reach the stored state.
-        let stored = store
+        let stored_state = store
             .values
-            .stored
+            .stored_state
             .as_ref()
-            .filter(|_| store.ordering == Ordering::Total && store.dirty.is_empty() && encoded_changes.is_empty());
-        let Some(index) = stored.and_then(|stored| stored.index()) else { return Vec::new() };
+            .filter(|_| store.ordering == Ordering::Total && store.pending_changes.is_empty() && encoded_changes.is_empty());
+        let Some(index) = stored_state.and_then(|stored_state| stored_state.index()) else { return Vec::new() };
         if index_writer.is_none() {
-            *index_writer = IndexWriter::replacing(index.as_ref(), store);
+            *index_writer = IndexWriter::new_replacing(index.as_ref(), store);
         }
         index_writer.as_mut().map_or_else(Vec::new, |writer| writer.advance(index.as_ref(), store))
     }
@@ -195,12 +195,13 @@ mod tests {
         let put = Command::Put(Put { key: "a".into(), prev_kv: true, ..Put::default() });
         let delete = Command::DeleteRange(DeleteRange { key: "a".into(), range_end: Bytes::new(), prev_kv: true });
         let commands = [put.clone(), put, delete, Command::Compact { revision: Revision(3) }].map(|command| command.to_bytes());
-        let (mut replying, mut other, at) = (Kv::new(Config::default()), Kv::new(Config::default()), ApplyContext { time_ms: 1 });
+        let (mut replying_store, mut non_replying_store, context) =
+            (Kv::new(Config::default()), Kv::new(Config::default()), ApplyContext { time_ms: 1 });
         for command in commands.iter().chain([&Bytes::from("malformed")]) {
-            replying.apply(command, &at);
-            other.apply_unanswered(command, &at);
-            assert_eq!((replying.digest(), replying.changes()), (other.digest(), other.changes()));
+            replying_store.apply(command, &context);
+            non_replying_store.apply_unanswered(command, &context);
+            assert_eq!((replying_store.digest(), replying_store.changes()), (non_replying_store.digest(), non_replying_store.changes()));
         }
-        assert_eq!(other.revision(), Revision(4));
+        assert_eq!(non_replying_store.revision(), Revision(4));
     }
 }

@@ -4,8 +4,8 @@
 //! holds the changes of revision `log_start + n`. It goes back only as far as records are cached. The stored state is sorted by revision,
 //! so it serves as the log before that.
 //!
-//! A write goes straight into the index and belongs to the open revision until [`Store::commit`]. A transaction is checked before it
-//! writes, so nothing is ever rolled back. With per-key ordering there is no log. Only the newest version of each key is kept, and its
+//! A write goes straight into the index and belongs to the open revision until [`Store::commit_revision`]. A transaction is checked before
+//! it writes, so nothing is ever rolled back. With per-key ordering there is no log. Only the newest version of each key is kept, and its
 //! revision counts the key's changes. Deleted keys stay as tombstones, so no revision of a key ever repeats.
 //!
 //! This layer has no leases and rejects nothing.
@@ -13,7 +13,7 @@
 use crate::index::{Index, Version};
 use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
-use crate::values::{Values, verify};
+use crate::values::{Values, verify_hash};
 use crate::{LeaseId, Ordering, Record, Revision};
 use concur_core::{Corrupt, StateLost};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,7 +30,7 @@ pub(crate) struct Store {
     /// The last committed revision; 0 with per-key ordering.
     pub(crate) revision: Revision,
     /// The oldest readable revision.
-    pub(crate) compacted: Revision,
+    pub(crate) compacted_revision: Revision,
     /// The first change that a pending compaction has not processed yet.
     pub(crate) compaction_cursor: Option<(Revision, u64)>,
     /// With per-key ordering, a new key starts above this revision.
@@ -41,23 +41,23 @@ pub(crate) struct Store {
     pub(crate) log: VecDeque<RevisionRecords>,
     pub(crate) log_start: Revision,
     /// A read-ahead buffer of the log from the compaction cursor on, while that is before `log_start`.
-    pub(crate) read_log: VecDeque<RevisionRecords>,
+    pub(crate) log_read_ahead: VecDeque<RevisionRecords>,
     /// *Outlines*: the changes of some revisions before `log_start`, without their values. Each command compacts a fixed number of changes,
     /// and reading that many large values would take too long.
     pub(crate) outlines: BTreeMap<Revision, RevisionRecords>,
     /// Blocks of the log before `log_start` that [`Kv::history`](crate::Kv::history) has loaded since the last command.
     pub(crate) history_blocks: OnceLock<Vec<OnceLock<Vec<RevisionRecords>>>>,
-    /// The records written since [`Store::begin`].
-    pub(crate) written: Vec<Record>,
-    /// Where in `written` the open revision starts.
-    open_start: usize,
+    /// The records written since [`Store::begin_command`].
+    pub(crate) written_records: Vec<Record>,
+    /// Where in `written_records` the open revision starts.
+    open_revision_start: usize,
     /// The changes that are not yet in the stored state, in order.
-    pub(crate) dirty: Vec<PendingChange>,
+    pub(crate) pending_changes: Vec<PendingChange>,
     /// The sum of the hashes of all records.
     pub(crate) digest: u64,
     pub(crate) used_bytes: u64,
     /// The number of live keys.
-    pub(crate) live: u64,
+    pub(crate) live_key_count: u64,
     scratch: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Store {
 pub(crate) enum PendingChange {
     Put(Record),
     /// Removes the entry with this state key.
-    Removed(Vec<u8>),
+    Remove(Vec<u8>),
 }
 
 /// A key, and one of its versions.
@@ -98,7 +98,7 @@ impl RevisionRecords {
         self.records().iter().map(|record| record.bytes().len()).sum::<usize>() > OUTLINE_RECORD_BYTES_MIN * self.records().len()
     }
 
-    fn outline(&self, scratch: &mut Vec<u8>) -> Self {
+    fn to_outline(&self, scratch: &mut Vec<u8>) -> Self {
         Self::new(&self.records().iter().map(|record| Record::new(RecordView { value: &[], ..record.view() }, scratch)).collect::<Vec<_>>())
     }
 }
@@ -112,46 +112,46 @@ impl Store {
         Self {
             ordering,
             revision,
-            compacted: Revision(-1),
+            compacted_revision: Revision(-1),
             compaction_cursor: None,
             revision_floor: Revision(0),
             keys: Index::new(),
             values: Values::new(ordering),
             log: VecDeque::new(),
             log_start: Revision::EMPTY.next(),
-            read_log: VecDeque::new(),
+            log_read_ahead: VecDeque::new(),
             outlines: BTreeMap::new(),
             history_blocks: OnceLock::new(),
-            written: Vec::new(),
-            open_start: 0,
-            dirty: Vec::new(),
+            written_records: Vec::new(),
+            open_revision_start: 0,
+            pending_changes: Vec::new(),
             digest: 0,
             used_bytes: 0,
-            live: 0,
+            live_key_count: 0,
             scratch: Vec::new(),
         }
     }
 
     /// The first revision whose changes are retained, in memory or on disk.
     pub(crate) fn first_revision(&self) -> Revision {
-        self.compaction_cursor.map_or(self.compacted.max(Revision::EMPTY.next()), |(revision, _)| revision)
+        self.compaction_cursor.map_or(self.compacted_revision.max(Revision::EMPTY.next()), |(revision, _)| revision)
     }
 
     /// Starts a command.
-    pub(crate) fn begin(&mut self) {
-        self.written.clear();
-        self.open_start = 0;
+    pub(crate) fn begin_command(&mut self) {
+        self.written_records.clear();
+        self.open_revision_start = 0;
         self.history_blocks.take();
     }
 
     /// Closes the open revision, if anything was written.
-    pub(crate) fn commit(&mut self) -> Revision {
-        if self.written.len() > self.open_start {
+    pub(crate) fn commit_revision(&mut self) -> Revision {
+        if self.written_records.len() > self.open_revision_start {
             if self.ordering == Ordering::Total {
                 self.revision = self.revision.next();
-                self.log.push_back(RevisionRecords::new(&self.written[self.open_start..]));
+                self.log.push_back(RevisionRecords::new(&self.written_records[self.open_revision_start..]));
             }
-            self.open_start = self.written.len();
+            self.open_revision_start = self.written_records.len();
         }
         self.revision
     }
@@ -159,19 +159,19 @@ impl Store {
     /// The revision that the open transaction sees.
     pub(crate) fn visible_revision(&self) -> Revision {
         match self.ordering {
-            Ordering::Total if self.written.len() > self.open_start => self.revision.next(),
+            Ordering::Total if self.written_records.len() > self.open_revision_start => self.revision.next(),
             _ => self.revision,
         }
     }
 
     /// The key's current version, if the key is live.
-    pub(crate) fn live(&self, key: &[u8]) -> Option<&Version> {
+    pub(crate) fn live_version(&self, key: &[u8]) -> Option<&Version> {
         self.keys.get(key).map(|versions| &versions.latest).filter(|version| !version.is_delete())
     }
 
     /// The key's current record, if the key is live.
     pub(crate) fn live_record(&self, key: &[u8]) -> Option<Record> {
-        self.live(key).map(|version| self.record((key, version)))
+        self.live_version(key).map(|version| self.record((key, version)))
     }
 
     /// The record of a version. This may read the disk.
@@ -185,39 +185,45 @@ impl Store {
     }
 
     /// The live keys of a range, in order, at a revision or in the current state.
-    pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8], at: Option<Revision>) -> impl Iterator<Item = KeyVersion<'a>> {
+    pub(crate) fn range<'a>(
+        &'a self,
+        key: &'a [u8],
+        range_end: &'a [u8],
+        read_revision: Option<Revision>,
+    ) -> impl Iterator<Item = KeyVersion<'a>> {
         self.keys.range(key, range_end).filter_map(move |(key, versions)| {
-            let version = at.map_or(Some(&versions.latest), |revision| versions.at(revision))?;
+            let version = read_revision.map_or(Some(&versions.latest), |revision| versions.at_revision(revision))?;
             (!version.is_delete()).then_some((key, version))
         })
     }
 
     /// The number of live keys in a range.
-    pub(crate) fn count(&self, key: &[u8], range_end: &[u8], at: Option<Revision>) -> u64 {
-        self.range(key, range_end, at).count() as u64
+    pub(crate) fn count_keys(&self, key: &[u8], range_end: &[u8], read_revision: Option<Revision>) -> u64 {
+        self.range(key, range_end, read_revision).count() as u64
     }
 
     /// Writes a version of a key in the open revision. `None` deletes the key, which must be live. Returns the key's previous lease.
-    pub(crate) fn write(&mut self, key: &[u8], new: Option<(&[u8], LeaseId)>) -> LeaseId {
-        let previous = self.keys.write(key, self.ordering == Ordering::Total, |last| {
-            let existing = last.filter(|last| !last.is_delete());
-            let (revision, sub) = match self.ordering {
-                Ordering::Total => (self.revision.next(), (self.written.len() - self.open_start) as u64),
-                Ordering::PerKey => (last.map_or(self.revision_floor, |last| last.revision).next(), 0),
+    pub(crate) fn write(&mut self, key: &[u8], new_value: Option<(&[u8], LeaseId)>) -> LeaseId {
+        let previous_version = self.keys.write(key, self.ordering == Ordering::Total, |latest_version| {
+            let live_version = latest_version.filter(|latest_version| !latest_version.is_delete());
+            let (revision, sub_revision) = match self.ordering {
+                Ordering::Total => (self.revision.next(), (self.written_records.len() - self.open_revision_start) as u64),
+                Ordering::PerKey => (latest_version.map_or(self.revision_floor, |latest_version| latest_version.revision).next(), 0),
             };
-            let view = match new {
+            let view = match new_value {
                 Some((value, lease)) => {
-                    let (create_revision, version) = existing.map_or((revision, 1), |last| (last.create_revision, last.version + 1));
-                    self.live += u64::from(existing.is_none());
-                    RecordView { deleted: false, revision, sub, create_revision, version, lease, key, value }
+                    let (create_revision, version) =
+                        live_version.map_or((revision, 1), |latest_version| (latest_version.create_revision, latest_version.version + 1));
+                    self.live_key_count += u64::from(live_version.is_none());
+                    RecordView { is_tombstone: false, revision, sub_revision, create_revision, version, lease, key, value }
                 }
                 None => {
-                    debug_assert!(existing.is_some(), "only live keys are deleted");
-                    self.live -= 1;
+                    debug_assert!(live_version.is_some(), "only live keys are deleted");
+                    self.live_key_count -= 1;
                     RecordView {
-                        deleted: true,
+                        is_tombstone: true,
                         revision,
-                        sub,
+                        sub_revision,
                         create_revision: Revision(0),
                         version: 0,
                         lease: LeaseId::NONE,
@@ -227,23 +233,23 @@ impl Store {
                 }
             };
             let record = Record::new(view, &mut self.scratch);
-            self.dirty.push(PendingChange::Put(record.clone()));
-            self.written.push(record.clone());
+            self.pending_changes.push(PendingChange::Put(record.clone()));
+            self.written_records.push(record.clone());
             let version = self.values.add(record, &view);
             self.digest = self.digest.wrapping_add(version.hash);
             self.used_bytes += version.size_bytes();
             version
         });
-        if let (Some(replaced), Ordering::PerKey) = (&previous, self.ordering) {
-            self.release_version(replaced);
+        if let (Some(replaced_version), Ordering::PerKey) = (&previous_version, self.ordering) {
+            self.release_version(replaced_version);
         }
-        previous.map_or(LeaseId::NONE, |previous| previous.lease)
+        previous_version.map_or(LeaseId::NONE, |previous_version| previous_version.lease)
     }
 
     /// Releases a version that was removed from the index, and deletes it from the stored state.
-    pub(crate) fn discard(&mut self, key: &[u8], version: &Version) {
+    pub(crate) fn discard_version(&mut self, key: &[u8], version: &Version) {
         self.release_version(version);
-        self.dirty.push(PendingChange::Removed(state_key(self.ordering, key, version.id())));
+        self.pending_changes.push(PendingChange::Remove(state_key(self.ordering, key, version.id())));
     }
 
     fn release_version(&mut self, version: &Version) {
@@ -253,16 +259,16 @@ impl Store {
     }
 
     /// Evicts old records from memory once the engine has stored them.
-    pub(crate) fn evict(&mut self) {
+    pub(crate) fn evict_records(&mut self) {
         while let Some(revision) = self.values.evict() {
             self.history_blocks.take();
-            // `revision` itself stays in the log: a snapshot that is being installed may hold only part of it.
+            // `revision` itself stays in the log: a snapshot that is being installed may hold only some of its records.
             while self.log_start < revision
                 && let Some(changes) = self.log.pop_front()
             {
                 // Reading a revision also reads the first record of the next one.
                 if changes.is_large() || self.log.front().is_some_and(RevisionRecords::is_large) {
-                    self.outlines.insert(self.log_start, changes.outline(&mut self.scratch));
+                    self.outlines.insert(self.log_start, changes.to_outline(&mut self.scratch));
                 }
                 self.log_start = self.log_start.next();
             }
@@ -276,28 +282,28 @@ impl Store {
     }
 
     fn try_read_log(&self, from: Revision, mut end: Revision) -> Result<VecDeque<RevisionRecords>, Corrupt> {
-        let (mut read, mut bytes, mut last) = (Vec::new(), 0, from);
+        let (mut stored_records, mut read_bytes, mut last_revision) = (Vec::new(), 0, from);
         self.values.stored_state().scan(&state_key(Ordering::Total, &[], (from, 0)), &mut |key, value| {
             if key.first() != Some(&RECORD_PREFIX) {
                 return false;
             }
             let record = Record::decode(value);
-            let revision = record.as_ref().map_or(last, Record::revision);
-            if revision >= end || (revision > last && bytes >= LOG_READ_BYTES) {
+            let revision = record.as_ref().map_or(last_revision, Record::revision);
+            if revision >= end || (revision > last_revision && read_bytes >= LOG_READ_BYTES) {
                 end = end.min(revision);
                 return false;
             }
-            (last, bytes) = (revision, bytes + value.len());
-            read.push(record);
+            (last_revision, read_bytes) = (revision, read_bytes + value.len());
+            stored_records.push(record);
             true
         })?;
-        let read = read.into_iter().collect::<Result<Vec<Record>, _>>()?;
-        let (mut rest, mut log) = (&read[..], VecDeque::new());
+        let stored_records = stored_records.into_iter().collect::<Result<Vec<Record>, _>>()?;
+        let (mut rest, mut log) = (&stored_records[..], VecDeque::new());
         for revision in (from.0..end.0).map(Revision) {
-            let (records, later) = rest.split_at(rest.iter().take_while(|record| record.revision() == revision).count());
+            let (records, later_records) = rest.split_at(rest.iter().take_while(|record| record.revision() == revision).count());
             self.verify_changes(revision, records)?;
             log.push_back(RevisionRecords::new(records));
-            rest = later;
+            rest = later_records;
         }
         if rest.is_empty() && !log.is_empty() {
             Ok(log)
@@ -309,14 +315,14 @@ impl Store {
     fn verify_changes(&self, revision: Revision, records: &[Record]) -> Result<(), Corrupt> {
         // Only the oldest revision may have lost changes to a compaction. The stored state lags and may still have them.
         let is_oldest = revision == self.first_revision();
-        let mismatch = || Corrupt::new(format!("the stored changes of revision {revision} do not match the index"));
-        if records.is_empty() && !is_oldest && revision != self.compacted {
-            return Err(mismatch());
+        let mismatch_error = || Corrupt::new(format!("the stored changes of revision {revision} do not match the index"));
+        if records.is_empty() && !is_oldest && revision != self.compacted_revision {
+            return Err(mismatch_error());
         }
         records.iter().try_for_each(|record| match self.find_version(record) {
-            Some(version) => verify(record.bytes(), version.hash),
+            Some(version) => verify_hash(record.bytes(), version.hash),
             None if is_oldest => Ok(()),
-            None => Err(mismatch()),
+            None => Err(mismatch_error()),
         })
     }
 }

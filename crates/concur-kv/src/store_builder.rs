@@ -8,9 +8,9 @@ use crate::index::Version;
 use crate::lease::LeaseTerms;
 use crate::outline::OutlineBuilder;
 use crate::record::RecordView;
-use crate::state_key::{KEY_PREFIX, RECORD_PREFIX, parse_version_id};
+use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX, parse_version_id};
 use crate::store::RevisionRecords;
-use crate::stored_state::{LEASE_PREFIX, META_FORMAT, META_KEY, Meta, decode_lease_id};
+use crate::stored_state::{LEASE_PREFIX, SUMMARY_FORMAT, SUMMARY_KEY, StoreSummary, decode_lease_id};
 use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};
@@ -20,9 +20,9 @@ use concur_core::{Corrupt, Wire};
 pub(crate) struct StoreBuilder {
     pub(crate) kv: Kv,
     /// The most recent boundary.
-    pub(crate) boundary: Boundary,
+    pub(crate) boundary: CacheBoundary,
     pub(crate) outline_builder: OutlineBuilder,
-    meta: Option<Meta>,
+    summary: Option<StoreSummary>,
     /// The previous entry's key; initially empty.
     previous_key: Vec<u8>,
     /// The cached records of the revision that is not yet in the log.
@@ -33,7 +33,7 @@ pub(crate) struct StoreBuilder {
 
 /// A point at which the record cache may start: the first record of a revision, or any record with per-key ordering.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Boundary {
+pub(crate) struct CacheBoundary {
     pub(crate) revision: Revision,
     pub(crate) serial: u64,
 }
@@ -45,7 +45,7 @@ impl StoreBuilder {
             kv: Kv::new(config),
             boundary,
             outline_builder,
-            meta: None,
+            summary: None,
             previous_key: Vec::new(),
             open_records: Vec::new(),
             has_leased_keys: false,
@@ -58,35 +58,38 @@ impl StoreBuilder {
             return Err(Corrupt::new("stored state: keys out of order"));
         }
         key.clone_into(&mut self.previous_key);
-        let copy = Bytes::copy_from_slice;
+        let to_bytes = Bytes::copy_from_slice;
         match key.split_first() {
-            Some((&KEY_PREFIX | &RECORD_PREFIX, _)) => return self.load_record(key, value).map(Some),
-            Some((&LEASE_PREFIX, id)) => self.kv.leases.insert(decode_lease_id(id)?, LeaseTerms::from_bytes(&copy(value))?),
-            Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&copy(key), &copy(value))?,
-            Some((&META_KEY, [])) => self.load_summary(Meta::from_bytes(&copy(value))?)?,
+            Some((&PER_KEY_RECORD_PREFIX | &RECORD_PREFIX, _)) => return self.load_record(key, value).map(Some),
+            Some((&LEASE_PREFIX, id)) => self.kv.leases.insert(decode_lease_id(id)?, LeaseTerms::from_bytes(&to_bytes(value))?),
+            Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&to_bytes(key), &to_bytes(value))?,
+            Some((&SUMMARY_KEY, [])) => self.load_summary(StoreSummary::from_bytes(&to_bytes(value))?)?,
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }
         Ok(None)
     }
 
-    fn load_summary(&mut self, meta: Meta) -> Result<(), Corrupt> {
+    fn load_summary(&mut self, summary: StoreSummary) -> Result<(), Corrupt> {
         let Kv { config, store, leases, alarms, .. } = &mut self.kv;
-        if meta.format != META_FORMAT || meta.ordering != config.ordering {
+        if summary.format != SUMMARY_FORMAT || summary.ordering != config.ordering {
             return Err(Corrupt::new("stored state: its format or ordering does not match this store"));
         }
-        meta.check_revisions()?;
-        let is_cursor_valid = meta.cursor.is_none_or(|(at, _)| at > Revision::EMPTY && at <= meta.compacted);
-        if meta.compacted > meta.revision || !is_cursor_valid {
+        summary.check_revisions()?;
+        let is_cursor_valid = summary
+            .compaction_cursor
+            .is_none_or(|(cursor_revision, _)| cursor_revision > Revision::EMPTY && cursor_revision <= summary.compacted_revision);
+        if summary.compacted_revision > summary.revision || !is_cursor_valid {
             return Err(Corrupt::new("stored state: the compacted revision or the compaction cursor is out of range"));
         }
-        config.quota_bytes = meta.quota_bytes;
-        config.txn_ops_max = usize::try_from(meta.txn_ops_max).unwrap_or(usize::MAX);
-        alarms.clone_from(&meta.alarms);
-        (leases.paused_ms, leases.group_time_ms, leases.raised_allowance_ms) = (meta.paused_ms, meta.group_time_ms, meta.allowance_ms);
-        (store.revision, store.compacted, store.compaction_cursor, store.revision_floor) =
-            (meta.revision, meta.compacted, meta.cursor, meta.floor);
+        config.quota_bytes = summary.quota_bytes;
+        config.txn_ops_max = usize::try_from(summary.txn_ops_max).unwrap_or(usize::MAX);
+        alarms.clone_from(&summary.alarms);
+        (leases.paused_ms, leases.group_time_ms, leases.raised_tolerance_ms) =
+            (summary.paused_ms, summary.group_time_ms, summary.tolerance_ms);
+        (store.revision, store.compacted_revision, store.compaction_cursor, store.revision_floor) =
+            (summary.revision, summary.compacted_revision, summary.compaction_cursor, summary.revision_floor);
         store.log_start = store.first_revision();
-        self.meta = Some(meta);
+        self.summary = Some(summary);
         Ok(())
     }
 
@@ -105,11 +108,11 @@ impl StoreBuilder {
     #[inline]
     pub(crate) fn check_record<'a>(&mut self, key: &[u8], record: &'a [u8]) -> Result<(RecordView<'a>, Version), Corrupt> {
         let (view, ordering) = (RecordView::decode(record)?, self.kv.store.ordering);
-        let key_matches = match ordering {
-            Ordering::PerKey => key[0] == KEY_PREFIX && key[1..] == *view.key,
-            Ordering::Total => parse_version_id(key) == Some((view.revision, view.sub)),
+        let does_key_match = match ordering {
+            Ordering::PerKey => key[0] == PER_KEY_RECORD_PREFIX && key[1..] == *view.key,
+            Ordering::Total => parse_version_id(key) == Some((view.revision, view.sub_revision)),
         };
-        if !key_matches {
+        if !does_key_match {
             return Err(Corrupt::new("stored state: a record does not match its key"));
         }
         Ok((view, Version::from_record(record, &view, self.assign_serial(view.revision)?)))
@@ -122,36 +125,37 @@ impl StoreBuilder {
         if self.kv.store.ordering == Ordering::PerKey {
             self.boundary.serial = serial;
         } else if revision != self.boundary.revision {
-            if self.meta.as_ref().is_none_or(|meta| revision > meta.revision) {
+            if self.summary.as_ref().is_none_or(|summary| revision > summary.revision) {
                 return Err(Corrupt::new("stored state: a record is above the store's revision"));
             }
-            self.check_gap(revision)?;
-            self.boundary = Boundary { revision, serial };
+            self.check_revision_gap(revision)?;
+            self.boundary = CacheBoundary { revision, serial };
         }
         Ok(serial)
     }
 
     /// Checks that the revisions between the last record's and `end` may legitimately have no records.
-    fn check_gap(&self, end: Revision) -> Result<(), Corrupt> {
+    fn check_revision_gap(&self, end: Revision) -> Result<(), Corrupt> {
         let store = &self.kv.store;
         for revision in (self.boundary.revision.next().max(store.first_revision()).0..end.0).map(Revision) {
             // The revision at the compaction cursor may have lost all its records. The compacted revision may be empty in an imported
             // store: some sources do not keep a tombstone there, and a bumped revision has no changes.
-            let is_partly_compacted = store.compaction_cursor.is_some_and(|(at, sub)| at == revision && sub > 0);
-            if !is_partly_compacted && revision != store.compacted {
+            let is_partly_compacted =
+                store.compaction_cursor.is_some_and(|(cursor_revision, sub_revision)| cursor_revision == revision && sub_revision > 0);
+            if !is_partly_compacted && revision != store.compacted_revision {
                 return Err(Corrupt::new(format!("stored state: no record at revision {revision}")));
             }
         }
         Ok(())
     }
 
-    /// Adds an indexed version to the store's digest and counters. `existed` is whether its key was live before.
-    pub(crate) fn count_version(&mut self, version: &Version, existed: bool) {
+    /// Adds an indexed version to the store's digest and counters. `was_live` is whether its key was live before.
+    pub(crate) fn count_version(&mut self, version: &Version, was_live: bool) {
         let store = &mut self.kv.store;
         store.digest = store.digest.wrapping_add(version.hash);
         store.used_bytes += version.size_bytes();
-        store.live += u64::from(!version.is_delete());
-        store.live -= u64::from(existed);
+        store.live_key_count += u64::from(!version.is_delete());
+        store.live_key_count -= u64::from(was_live);
         self.has_leased_keys |= version.lease != LeaseId::NONE;
     }
 
@@ -162,7 +166,7 @@ impl StoreBuilder {
 
     /// Copies the next record into the cache. It must already be checked and indexed.
     pub(crate) fn cache_record(&mut self, serial: u64, record: &[u8]) {
-        let record = Record::from_checked(record);
+        let record = Record::from_validated(record);
         if self.kv.store.ordering == Ordering::Total && record.revision() >= self.kv.store.log_start {
             self.fill_log_before(record.revision());
             self.open_records.push(record.clone());
@@ -181,32 +185,32 @@ impl StoreBuilder {
 
     /// Returns the store after the last entry.
     pub(crate) fn finish(mut self) -> Result<Kv, Corrupt> {
-        let Some(meta) = &self.meta else {
+        let Some(summary) = &self.summary else {
             return if self.previous_key.is_empty() { Ok(self.kv) } else { Err(Corrupt::new("stored state: the summary is missing")) };
         };
-        if meta.ordering == Ordering::Total {
-            self.check_gap(meta.revision.next())?;
-            self.fill_log_before(meta.revision.next());
+        if summary.ordering == Ordering::Total {
+            self.check_revision_gap(summary.revision.next())?;
+            self.fill_log_before(summary.revision.next());
         }
-        let Kv { store, leases, meta_dirty, .. } = &mut self.kv;
+        let Kv { store, leases, is_summary_dirty, .. } = &mut self.kv;
         store.outlines = self.outline_builder.finish(store.log_start);
         let keys = self.has_leased_keys.then(|| store.range(&[], &[0], None)).into_iter().flatten();
         for (key, version) in keys.filter(|(_, version)| version.lease != LeaseId::NONE) {
-            if !leases.exists(version.lease) {
+            if !leases.contains(version.lease) {
                 return Err(Corrupt::new("stored state: a key is attached to a missing lease"));
             }
-            leases.attach(key, LeaseId::NONE, version.lease);
+            leases.reattach_key(key, LeaseId::NONE, version.lease);
         }
-        leases.dirty.clear();
-        *meta_dirty = false;
+        leases.dirty_ids.clear();
+        *is_summary_dirty = false;
         Ok(self.kv)
     }
 }
 
 impl Kv {
     /// Replaces the state with a loaded one.
-    pub(crate) fn replace(&mut self, mut loaded: Self) {
-        loaded.auth.inherit_counters(&self.auth);
-        *self = loaded;
+    pub(crate) fn replace_state(&mut self, mut loaded_store: Self) {
+        loaded_store.auth.inherit_counters(&self.auth);
+        *self = loaded_store;
     }
 }

@@ -28,104 +28,104 @@ use concur_core::{Change, Corrupt, Malformed, Reader, Wire, wire_enum};
 use std::collections::BTreeSet;
 
 pub(crate) const LEASE_PREFIX: u8 = b'l';
-pub(crate) const META_KEY: u8 = b'm';
+pub(crate) const SUMMARY_KEY: u8 = b'm';
 /// Records up to this size are copied into a change, which is cheaper than sharing them with the engine thread.
-const COPIED_BYTES_MAX: usize = 512;
+const COPIED_RECORD_BYTES_MAX: usize = 512;
 
 /// The summary entry: the store-wide metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Meta {
+pub(crate) struct StoreSummary {
     pub(crate) format: u8,
     pub(crate) ordering: Ordering,
     pub(crate) revision: Revision,
-    pub(crate) compacted: Revision,
-    pub(crate) cursor: Option<(Revision, u64)>,
-    pub(crate) floor: Revision,
+    pub(crate) compacted_revision: Revision,
+    pub(crate) compaction_cursor: Option<(Revision, u64)>,
+    pub(crate) revision_floor: Revision,
     pub(crate) quota_bytes: u64,
     pub(crate) txn_ops_max: u64,
     pub(crate) paused_ms: u64,
     pub(crate) alarms: BTreeSet<Alarm>,
     /// The lease clock under group time. Present from format 2 on.
     pub(crate) group_time_ms: Option<u64>,
-    /// The allowance added to new deadlines, if it is not the default. Present only in format 3.
-    pub(crate) allowance_ms: Option<u64>,
+    /// The tolerance added to new deadlines, if it is not the default. Present only in format 3.
+    pub(crate) tolerance_ms: Option<u64>,
 }
 
-pub(crate) const META_FORMAT: u8 = 1;
-/// The format that adds group time for leases. Releases without group time reject it.
-const META_FORMAT_GROUP_TIME: u8 = 2;
-/// The format that adds an allowance. It needs feature level 4.
-const META_FORMAT_ALLOWANCE: u8 = 3;
+pub(crate) const SUMMARY_FORMAT: u8 = 1;
+/// The format that adds group time for leases. It needs feature level 1.
+const SUMMARY_FORMAT_GROUP_TIME: u8 = 2;
+/// The format that adds a deadline tolerance. It needs feature level 4.
+const SUMMARY_FORMAT_TOLERANCE: u8 = 3;
 
 wire_enum!(Ordering { 0 => Total, 1 => PerKey });
 
-impl Meta {
+impl StoreSummary {
     /// Checks that the revision counters are in range, so that they cannot overflow.
     pub(crate) fn check_revisions(&self) -> Result<(), Corrupt> {
-        let first = if self.ordering == Ordering::Total { Revision::EMPTY.0 } else { 0 };
-        let in_range = (first..=COUNTER_MAX).contains(&self.revision.0) && (0..=COUNTER_MAX).contains(&self.floor.0);
-        if in_range { Ok(()) } else { Err(Corrupt::new("stored state: the store's revision is out of range")) }
+        let revision_min = if self.ordering == Ordering::Total { Revision::EMPTY.0 } else { 0 };
+        let is_in_range = (revision_min..=COUNTER_MAX).contains(&self.revision.0) && (0..=COUNTER_MAX).contains(&self.revision_floor.0);
+        if is_in_range { Ok(()) } else { Err(Corrupt::new("stored state: the store's revision is out of range")) }
     }
 }
 
-impl Wire for Meta {
+impl Wire for StoreSummary {
     fn put(&self, out: &mut Vec<u8>) {
         let Self {
             format,
             ordering,
             revision,
-            compacted,
-            cursor,
-            floor,
+            compacted_revision,
+            compaction_cursor,
+            revision_floor,
             quota_bytes,
             txn_ops_max,
             paused_ms,
             alarms,
             group_time_ms,
-            allowance_ms,
+            tolerance_ms,
         } = self;
-        let format = match (group_time_ms, allowance_ms) {
+        let format = match (group_time_ms, tolerance_ms) {
             (None, _) => *format,
-            (Some(_), None) => META_FORMAT_GROUP_TIME,
-            (Some(_), Some(_)) => META_FORMAT_ALLOWANCE,
+            (Some(_), None) => SUMMARY_FORMAT_GROUP_TIME,
+            (Some(_), Some(_)) => SUMMARY_FORMAT_TOLERANCE,
         };
         format.put(out);
         ordering.put(out);
         revision.put(out);
-        compacted.put(out);
-        cursor.put(out);
-        floor.put(out);
+        compacted_revision.put(out);
+        compaction_cursor.put(out);
+        revision_floor.put(out);
         quota_bytes.put(out);
         txn_ops_max.put(out);
         paused_ms.put(out);
         alarms.put(out);
-        if let Some(agreed_ms) = group_time_ms {
-            agreed_ms.put(out);
-            allowance_ms.iter().for_each(|ms| ms.put(out));
+        if let Some(time_ms) = group_time_ms {
+            time_ms.put(out);
+            tolerance_ms.iter().for_each(|ms| ms.put(out));
         }
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        let mut meta = Self {
+        let mut summary = Self {
             format: Wire::get(r)?,
             ordering: Wire::get(r)?,
             revision: Wire::get(r)?,
-            compacted: Wire::get(r)?,
-            cursor: Wire::get(r)?,
-            floor: Wire::get(r)?,
+            compacted_revision: Wire::get(r)?,
+            compaction_cursor: Wire::get(r)?,
+            revision_floor: Wire::get(r)?,
             quota_bytes: Wire::get(r)?,
             txn_ops_max: Wire::get(r)?,
             paused_ms: Wire::get(r)?,
             alarms: Wire::get(r)?,
             group_time_ms: None,
-            allowance_ms: None,
+            tolerance_ms: None,
         };
-        if let META_FORMAT_GROUP_TIME | META_FORMAT_ALLOWANCE = meta.format {
-            meta.group_time_ms = Some(Wire::get(r)?);
-            meta.allowance_ms = (meta.format == META_FORMAT_ALLOWANCE).then(|| Wire::get(r)).transpose()?;
-            meta.format = META_FORMAT;
+        if let SUMMARY_FORMAT_GROUP_TIME | SUMMARY_FORMAT_TOLERANCE = summary.format {
+            summary.group_time_ms = Some(Wire::get(r)?);
+            summary.tolerance_ms = (summary.format == SUMMARY_FORMAT_TOLERANCE).then(|| Wire::get(r)).transpose()?;
+            summary.format = SUMMARY_FORMAT;
         }
-        Ok(meta)
+        Ok(summary)
     }
 }
 
@@ -135,33 +135,33 @@ impl Wire for Meta {
 ///
 /// If the summary is malformed.
 pub fn state_summary(key: &[u8], value: &Bytes) -> Result<Option<(Ordering, Revision)>, Corrupt> {
-    if key != [META_KEY] {
+    if key != [SUMMARY_KEY] {
         return Ok(None);
     }
-    let meta = Meta::from_bytes(value)?;
-    Ok(Some((meta.ordering, meta.revision)))
+    let summary = StoreSummary::from_bytes(value)?;
+    Ok(Some((summary.ordering, summary.revision)))
 }
 
 impl Kv {
     /// Encodes the written and removed records for the next call of [`changes`](Self::changes).
     pub(crate) fn encode_changes(&mut self) {
-        let dirty = std::mem::take(&mut self.store.dirty);
+        let pending_changes = std::mem::take(&mut self.store.pending_changes);
         // Leave capacity for the summary and for the entries that the replica adds.
-        self.encoded_changes.reserve(dirty.len() + 8);
-        let is_copied = |record: &Record| record.bytes().len() <= COPIED_BYTES_MAX;
+        self.encoded_changes.reserve(pending_changes.len() + 8);
+        let is_copied = |record: &Record| record.bytes().len() <= COPIED_RECORD_BYTES_MAX;
         let key_bytes = |record: &Record| match self.store.ordering {
             Ordering::Total => VERSION_KEY_BYTES,
             Ordering::PerKey => state_key_bytes(Ordering::PerKey, record.key()),
         };
-        let bytes = |entry: &PendingChange| match entry {
+        let buffered_bytes = |entry: &PendingChange| match entry {
             PendingChange::Put(record) => key_bytes(record) + if is_copied(record) { record.bytes().len() } else { 0 },
-            PendingChange::Removed(_) => 0,
+            PendingChange::Remove(_) => 0,
         };
-        let mut buffer = BytesMut::with_capacity(dirty.iter().map(bytes).sum());
-        self.encoded_changes.extend(dirty.into_iter().map(|entry| match entry {
+        let mut buffer = BytesMut::with_capacity(pending_changes.iter().map(buffered_bytes).sum());
+        self.encoded_changes.extend(pending_changes.into_iter().map(|entry| match entry {
             PendingChange::Put(record) => {
                 let view = record.view();
-                put_state_key(self.store.ordering, view.key, (view.revision, view.sub), &mut buffer);
+                put_state_key(self.store.ordering, view.key, (view.revision, view.sub_revision), &mut buffer);
                 let key = buffer.split().freeze();
                 if !is_copied(&record) {
                     return Change { key, value: Some(Bytes::from_owner(record)) };
@@ -169,38 +169,38 @@ impl Kv {
                 buffer.extend_from_slice(record.bytes());
                 Change { key, value: Some(buffer.split().freeze()) }
             }
-            PendingChange::Removed(key) => Change { key: key.into(), value: None },
+            PendingChange::Remove(key) => Change { key: key.into(), value: None },
         }));
     }
 
     /// Returns the changes to the stored state since the last call.
     pub fn changes(&mut self) -> Vec<Change> {
-        self.store.evict();
+        self.store.evict_records();
         self.encode_changes();
         let mut changes = std::mem::take(&mut self.encoded_changes);
         changes.extend(self.auth.take_changes());
-        for id in std::mem::take(&mut self.leases.dirty) {
+        for id in std::mem::take(&mut self.leases.dirty_ids) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
             changes.push(Change { key: lease_key(id), value });
         }
-        if std::mem::take(&mut self.meta_dirty) {
-            changes.push(Change { key: Bytes::from_static(&[META_KEY]), value: Some(self.meta().to_bytes()) });
+        if std::mem::take(&mut self.is_summary_dirty) {
+            changes.push(Change { key: Bytes::from_static(&[SUMMARY_KEY]), value: Some(self.summary().to_bytes()) });
         }
         changes
     }
 
     /// All entries of the stored state, in key order.
     pub fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
-        let entry = |key_version| self.store.state_entry(&self.store.record(key_version));
-        let (per_key, total) = match self.store.ordering {
+        let to_entry = |key_version| self.store.state_entry(&self.store.record(key_version));
+        let (per_key_versions, versions_by_revision) = match self.store.ordering {
             Ordering::PerKey => (Some(self.store.keys.iter().map(|(key, versions)| (key, &versions.latest))), None),
             Ordering::Total => (None, Some(self.store.versions_by_revision())),
         };
         let leases = self.leases.by_id.iter().map(|(&id, lease)| (lease_key(id), lease.terms.to_bytes()));
-        let meta = (Bytes::from_static(&[META_KEY]), self.meta().to_bytes());
-        let newest = per_key.into_iter().flatten().map(entry);
+        let summary = (Bytes::from_static(&[SUMMARY_KEY]), self.summary().to_bytes());
+        let per_key_entries = per_key_versions.into_iter().flatten().map(to_entry);
         let auth = self.auth.state_entries();
-        auth.chain(newest).chain(leases).chain([meta]).chain(total.into_iter().flatten().map(entry))
+        auth.chain(per_key_entries).chain(leases).chain([summary]).chain(versions_by_revision.into_iter().flatten().map(to_entry))
     }
 
     /// Builds a store from its state entries. With no entries, the result is an empty store with this configuration.
@@ -221,9 +221,9 @@ impl Kv {
     /// A hash of the whole state.
     pub fn digest(&self) -> u64 {
         let leases = self.leases.by_id.iter().map(|(id, lease)| hash(&(*id, lease.terms).to_bytes()));
-        let meta = hash(&self.meta().to_bytes());
+        let summary = hash(&self.summary().to_bytes());
         let auth = self.auth.state_entries().map(|entry| hash(&entry.to_bytes()));
-        leases.chain(auth).fold(self.store.digest.wrapping_add(meta), u64::wrapping_add)
+        leases.chain(auth).fold(self.store.digest.wrapping_add(summary), u64::wrapping_add)
     }
 
     /// Hashes every key as of a revision. The hash is the same on all replicas, however far each has compacted.
@@ -255,30 +255,30 @@ impl Kv {
         if up_to > store.revision {
             return Err(KvError::FutureRevision);
         }
-        if up_to < store.compacted {
+        if up_to < store.compacted_revision {
             return Err(KvError::Compacted);
         }
         let hash = match store.ordering {
             Ordering::PerKey => store.digest,
             Ordering::Total => hash(store, up_to),
         };
-        Ok(HashAnswer { revision: store.revision, hash_revision: up_to, compacted: store.compacted, hash })
+        Ok(HashAnswer { revision: store.revision, hash_revision: up_to, compacted: store.compacted_revision, hash })
     }
 
-    fn meta(&self) -> Meta {
-        Meta {
-            format: META_FORMAT,
+    fn summary(&self) -> StoreSummary {
+        StoreSummary {
+            format: SUMMARY_FORMAT,
             ordering: self.config.ordering,
             revision: self.store.revision,
-            compacted: self.store.compacted,
-            cursor: self.store.compaction_cursor,
-            floor: self.store.revision_floor,
+            compacted_revision: self.store.compacted_revision,
+            compaction_cursor: self.store.compaction_cursor,
+            revision_floor: self.store.revision_floor,
             quota_bytes: self.config.quota_bytes,
             txn_ops_max: self.config.txn_ops_max as u64,
             paused_ms: self.leases.paused_ms,
             alarms: self.alarms.clone(),
             group_time_ms: self.leases.group_time_ms,
-            allowance_ms: self.leases.raised_allowance_ms,
+            tolerance_ms: self.leases.raised_tolerance_ms,
         }
     }
 }
@@ -297,13 +297,14 @@ pub(crate) fn decode_lease_id(bytes: &[u8]) -> Result<LeaseId, Corrupt> {
 impl Store {
     fn state_entry(&self, record: &Record) -> (Bytes, Bytes) {
         let view = record.view();
-        (state_key(self.ordering, view.key, (view.revision, view.sub)).into(), record.to_shared_bytes())
+        (state_key(self.ordering, view.key, (view.revision, view.sub_revision)).into(), record.to_shared_bytes())
     }
 
     fn versions_by_revision(&self) -> Vec<KeyVersion<'_>> {
-        let mut all: Vec<_> = self.keys.iter().flat_map(|(key, versions)| versions.iter().map(move |version| (key, version))).collect();
-        all.sort_unstable_by_key(|(_, version)| version.id());
-        all
+        let mut all_versions: Vec<_> =
+            self.keys.iter().flat_map(|(key, versions)| versions.iter().map(move |version| (key, version))).collect();
+        all_versions.sort_unstable_by_key(|(_, version)| version.id());
+        all_versions
     }
 
     // The keys that were live at a revision are unaffected by compaction, unlike the versions before them.
@@ -315,10 +316,10 @@ impl Store {
     fn hash_history(&self, up_to: Revision) -> u64 {
         let mut sum = 0u64;
         for (_, versions) in self.keys.iter() {
-            let base = versions.at(self.compacted.min(up_to)).map(Version::id);
+            let base_version_id = versions.at_revision(self.compacted_revision.min(up_to)).map(Version::id);
             for version in versions.iter().take_while(|version| version.revision <= up_to) {
-                let is_base = Some(version.id()) == base && !version.is_delete();
-                if version.revision >= self.compacted || is_base {
+                let is_base = Some(version.id()) == base_version_id && !version.is_delete();
+                if version.revision >= self.compacted_revision || is_base {
                     sum = sum.wrapping_add(version.hash);
                 }
             }

@@ -16,9 +16,9 @@ use std::cmp::Ordering::{self, Equal, Greater, Less};
 pub(crate) type BranchPath = std::vec::IntoIter<bool>;
 
 impl Kv {
-    pub(crate) fn txn(&mut self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
-        let path = self.plan_txn(txn)?;
-        let reply = self.execute_txn(txn, &mut path.into_iter(), budget);
+    pub(crate) fn run_txn(&mut self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
+        let branch_path = self.plan_txn(txn)?;
+        let reply = self.execute_txn(txn, &mut branch_path.into_iter(), budget);
         Ok(TxnReply { revision: self.store.visible_revision(), ..reply })
     }
 
@@ -28,77 +28,77 @@ impl Kv {
     ///
     /// [`KvError::NotReadOnly`] if the transaction writes, or an error if it is invalid or reads a revision that is not readable.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnReply, KvError> {
-        self.read_txn_within(txn, &mut Budget::unlimited())
+        self.read_txn_with_budget(txn, &mut Budget::unlimited())
     }
 
-    pub(crate) fn read_txn_within(&self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
+    pub(crate) fn read_txn_with_budget(&self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
         if !txn.is_read_only() {
             return Err(KvError::NotReadOnly);
         }
         check_txn(txn, self.config.txn_ops_max)?;
-        let path = self.plan_txn(txn)?;
-        let reply = self.execute_read_txn(txn, &mut path.into_iter(), budget);
+        let branch_path = self.plan_txn(txn)?;
+        let reply = self.execute_read_txn(txn, &mut branch_path.into_iter(), budget);
         Ok(TxnReply { revision: self.store.visible_revision(), ..reply })
     }
 
     pub(crate) fn plan_txn(&self, txn: &Txn) -> Result<Vec<bool>, KvError> {
-        let mut path = Vec::with_capacity(1);
-        self.choose_branches(txn, &mut path);
-        self.check_preconditions(txn, &mut path.clone().into_iter())?;
-        Ok(path)
+        let mut branch_path = Vec::with_capacity(1);
+        self.choose_branches(txn, &mut branch_path);
+        self.check_preconditions(txn, &mut branch_path.clone().into_iter())?;
+        Ok(branch_path)
     }
 
-    fn choose_branches(&self, txn: &Txn, path: &mut Vec<bool>) {
+    fn choose_branches(&self, txn: &Txn, branch_path: &mut Vec<bool>) {
         let succeeded = txn.compare.iter().all(|compare| self.evaluate_compare(compare));
-        path.push(succeeded);
+        branch_path.push(succeeded);
         for op in txn.branch(succeeded) {
             if let Op::Txn(inner) = op {
-                self.choose_branches(inner, path);
+                self.choose_branches(inner, branch_path);
             }
         }
     }
 
-    fn check_preconditions(&self, txn: &Txn, path: &mut BranchPath) -> Result<(), KvError> {
-        let succeeded = path.next().expect("the path has a branch for every transaction");
+    fn check_preconditions(&self, txn: &Txn, branch_path: &mut BranchPath) -> Result<(), KvError> {
+        let succeeded = branch_path.next().expect("the path has a branch for every transaction");
         txn.branch(succeeded).iter().try_for_each(|op| match op {
             Op::Range(range) => self.check_readable_in_txn(range.revision),
             Op::Put(put) => self.check_put_preconditions(put),
             Op::DeleteRange(_) => Ok(()),
-            Op::Txn(inner) => self.check_preconditions(inner, path),
+            Op::Txn(inner) => self.check_preconditions(inner, branch_path),
         })
     }
 
-    fn execute_txn(&mut self, txn: &Txn, path: &mut BranchPath, budget: &mut Budget) -> TxnReply {
-        let succeeded = path.next().expect("the path has a branch for every transaction");
-        let replies = txn.branch(succeeded).iter().map(|op| self.execute_op(op, path, budget)).collect();
+    fn execute_txn(&mut self, txn: &Txn, branch_path: &mut BranchPath, budget: &mut Budget) -> TxnReply {
+        let succeeded = branch_path.next().expect("the path has a branch for every transaction");
+        let replies = txn.branch(succeeded).iter().map(|op| self.execute_op(op, branch_path, budget)).collect();
         TxnReply { revision: Revision(0), succeeded, replies }
     }
 
-    pub(crate) fn execute_op(&mut self, op: &Op, path: &mut BranchPath, budget: &mut Budget) -> OpReply {
+    pub(crate) fn execute_op(&mut self, op: &Op, branch_path: &mut BranchPath, budget: &mut Budget) -> OpReply {
         match op {
             Op::Range(range) => OpReply::Range(self.execute_range(range, budget)),
             Op::Put(put) => OpReply::Put(self.apply_put(put, budget)),
             Op::DeleteRange(delete) => OpReply::DeleteRange(self.delete_range(delete, budget)),
-            Op::Txn(inner) => OpReply::Txn(self.execute_txn(inner, path, budget)),
+            Op::Txn(inner) => OpReply::Txn(self.execute_txn(inner, branch_path, budget)),
         }
     }
 
-    fn execute_read_txn(&self, txn: &Txn, path: &mut BranchPath, budget: &mut Budget) -> TxnReply {
-        let succeeded = path.next().expect("the path has a branch for every transaction");
-        let execute = |op: &Op| match op {
+    fn execute_read_txn(&self, txn: &Txn, branch_path: &mut BranchPath, budget: &mut Budget) -> TxnReply {
+        let succeeded = branch_path.next().expect("the path has a branch for every transaction");
+        let execute_read = |op: &Op| match op {
             Op::Range(range) => OpReply::Range(self.execute_range(range, budget)),
-            Op::Txn(inner) => OpReply::Txn(self.execute_read_txn(inner, path, budget)),
+            Op::Txn(inner) => OpReply::Txn(self.execute_read_txn(inner, branch_path, budget)),
             Op::Put(_) | Op::DeleteRange(_) => unreachable!("the transaction was checked to be read-only"),
         };
-        TxnReply { revision: Revision(0), succeeded, replies: txn.branch(succeeded).iter().map(execute).collect() }
+        TxnReply { revision: Revision(0), succeeded, replies: txn.branch(succeeded).iter().map(execute_read).collect() }
     }
 
     fn evaluate_compare(&self, compare: &Compare) -> bool {
-        let mut records = self.store.range(&compare.key, &compare.range_end, None).peekable();
-        if records.peek().is_none() {
-            return compare.evaluate_missing();
+        let mut key_versions = self.store.range(&compare.key, &compare.range_end, None).peekable();
+        if key_versions.peek().is_none() {
+            return compare.evaluate_missing_key();
         }
-        records.all(|key_version| compare.evaluate(&self.store, key_version))
+        key_versions.all(|key_version| compare.evaluate(&self.store, key_version))
     }
 }
 
@@ -109,24 +109,24 @@ impl Txn {
 }
 
 impl Compare {
-    fn evaluate(&self, store: &Store, (key, indexed): KeyVersion<'_>) -> bool {
+    fn evaluate(&self, store: &Store, (key, indexed_version): KeyVersion<'_>) -> bool {
         self.relation.matches(match &self.target {
-            Target::Version(version) => indexed.version.cmp(version),
-            Target::Create(revision) => indexed.create_revision.cmp(revision),
-            Target::Mod(revision) => indexed.revision.cmp(revision),
+            Target::Version(version) => indexed_version.version.cmp(version),
+            Target::Create(revision) => indexed_version.create_revision.cmp(revision),
+            Target::Mod(revision) => indexed_version.revision.cmp(revision),
             // Values of different lengths are unequal, so the stored value need not be read.
             Target::Value(value)
-                if matches!(self.relation, Relation::Equal | Relation::NotEqual) && indexed.value_bytes(key) != value.len() =>
+                if matches!(self.relation, Relation::Equal | Relation::NotEqual) && indexed_version.value_bytes(key) != value.len() =>
             {
                 Less
             }
-            Target::Value(value) => store.record((key, indexed)).value().cmp(value),
-            Target::Lease(lease) => indexed.lease.cmp(lease),
+            Target::Value(value) => store.record((key, indexed_version)).value().cmp(value),
+            Target::Lease(lease) => indexed_version.lease.cmp(lease),
         })
     }
 
     // A missing key has no value to compare with, not even an empty one.
-    fn evaluate_missing(&self) -> bool {
+    fn evaluate_missing_key(&self) -> bool {
         self.relation.matches(match &self.target {
             Target::Version(version) => 0.cmp(version),
             Target::Create(revision) | Target::Mod(revision) => Revision(0).cmp(revision),

@@ -87,21 +87,21 @@ fn check_key(key: &Bytes) -> Result<(), KvError> {
 /// [`KvError::TooManyOps`], [`KvError::DuplicateKey`], or the error of the first invalid operation.
 pub fn check_txn(txn: &Txn, ops_max: usize) -> Result<(), KvError> {
     check_ops(txn, ops_max)?;
-    write_set(&txn.success)?;
-    write_set(&txn.failure)?;
+    build_write_set(&txn.success)?;
+    build_write_set(&txn.failure)?;
     Ok(())
 }
 
 /// The longest of the three lists counts against the limit; a nested transaction may use the remainder.
 fn check_ops(txn: &Txn, ops_max: usize) -> Result<(), KvError> {
-    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let remaining = ops_max.checked_sub(longest).ok_or(KvError::TooManyOps)?;
+    let longest_list_len = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let remaining_ops = ops_max.checked_sub(longest_list_len).ok_or(KvError::TooManyOps)?;
     txn.compare.iter().try_for_each(|compare| check_key(&compare.key))?;
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
         Op::Range(range) => check_range(range),
         Op::Put(put) => check_put(put),
         Op::DeleteRange(delete) => check_delete(delete),
-        Op::Txn(inner) => check_ops(inner, remaining),
+        Op::Txn(inner) => check_ops(inner, remaining_ops),
     })
 }
 
@@ -115,34 +115,34 @@ struct WriteSet<'a> {
 /// Rejects a key that is put twice, or both put and deleted. Deletes may overlap, and the two branches of a transaction are mutually
 /// exclusive. The order is etcd's: a nested transaction is checked against the deletes of this list and of earlier nested transactions,
 /// then this list's puts are checked against everything.
-fn write_set(ops: &[Op]) -> Result<WriteSet<'_>, KvError> {
-    let mut written = WriteSet::default();
+fn build_write_set(ops: &[Op]) -> Result<WriteSet<'_>, KvError> {
+    let mut writes = WriteSet::default();
     for op in ops {
         if let Op::DeleteRange(delete) = op {
-            written.deletes.insert(&delete.key, &delete.range_end);
+            writes.deletes.insert(&delete.key, &delete.range_end);
         }
     }
     for op in ops {
         let Op::Txn(inner) = op else { continue };
-        let (on_success, on_failure) = (write_set(&inner.success)?, write_set(&inner.failure)?);
-        for key in &on_success.puts {
-            written.put(key)?;
+        let (success_writes, failure_writes) = (build_write_set(&inner.success)?, build_write_set(&inner.failure)?);
+        for key in &success_writes.puts {
+            writes.put(key)?;
         }
-        for key in &on_failure.puts {
-            if on_success.puts.contains(key) {
+        for key in &failure_writes.puts {
+            if success_writes.puts.contains(key) {
                 continue;
             }
-            written.put(key)?;
+            writes.put(key)?;
         }
-        written.deletes.merge(on_success.deletes);
-        written.deletes.merge(on_failure.deletes);
+        writes.deletes.merge(success_writes.deletes);
+        writes.deletes.merge(failure_writes.deletes);
     }
     for op in ops {
         if let Op::Put(put) = op {
-            written.put(&put.key)?;
+            writes.put(&put.key)?;
         }
     }
-    Ok(written)
+    Ok(writes)
 }
 
 impl<'a> WriteSet<'a> {
@@ -180,12 +180,12 @@ impl<'a> Intervals<'a> {
         if let Some((&other_start, &other_end)) = self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(start))).next_back()
             && other_end.covers(start)
         {
-            (start, end) = (other_start, end.furthest(other_end));
+            (start, end) = (other_start, end.max(other_end));
         }
         while let Some((&other_start, &other_end)) = self.ends.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next()
             && (other_start == start || end.covers(other_start))
         {
-            end = end.furthest(other_end);
+            end = end.max(other_end);
             self.ends.remove(other_start);
         }
         self.ends.insert(start, end);
@@ -198,8 +198,8 @@ impl<'a> Intervals<'a> {
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        let preceding = self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        preceding.is_some_and(|(_, end)| end.covers(key))
+        let preceding_interval = self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        preceding_interval.is_some_and(|(_, end)| end.covers(key))
     }
 }
 
@@ -212,7 +212,7 @@ impl IntervalEnd<'_> {
         }
     }
 
-    fn furthest(self, other: Self) -> Self {
+    fn max(self, other: Self) -> Self {
         let (Self::Inclusive(a) | Self::Exclusive(a), Self::Inclusive(b) | Self::Exclusive(b)) = (self, other);
         match a.cmp(b) {
             std::cmp::Ordering::Less => other,
@@ -230,8 +230,8 @@ mod tests {
     use crate::command::{Compare, Relation, Target};
     use KvError::{DuplicateKey, EmptyKey, LeaseProvided, TooManyOps, ValueProvided};
 
-    fn bytes(other_start: &'static str) -> Bytes {
-        Bytes::from_static(other_start.as_bytes())
+    fn bytes(text: &'static str) -> Bytes {
+        Bytes::from_static(text.as_bytes())
     }
 
     fn put(key: &'static str) -> Op {

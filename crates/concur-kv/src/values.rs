@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The maximum number of bytes evicted per probe of the stored state.
-const EVICT_BYTES: usize = 128 << 10;
+const EVICTION_BYTES_MAX: usize = 128 << 10;
 
 /// The records of all versions.
 #[derive(Debug)]
@@ -27,18 +27,18 @@ pub(crate) struct Values {
     ordering: Ordering,
     /// Sorted by serial number. A removed record leaves a gap, until half of the slots are gaps.
     cache: VecDeque<(u64, Option<Record>)>,
-    gaps: usize,
+    gap_count: usize,
     pub(crate) cached_bytes: usize,
     next_serial: u64,
     /// How many records were removed since the store was loaded.
     removed_count: u64,
-    pub(crate) stored: Option<Arc<dyn StoredState>>,
+    pub(crate) stored_state: Option<Arc<dyn StoredState>>,
 }
 
 /// A handle to a value that is only on disk. It can be read later, on any thread.
 #[derive(Debug, Clone)]
 pub struct StoredValue {
-    stored: Arc<dyn StoredState>,
+    stored_state: Arc<dyn StoredState>,
     version_id: (Revision, u64),
     hash: u64,
     bytes: usize,
@@ -46,7 +46,7 @@ pub struct StoredValue {
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        Self { ordering, cache: VecDeque::new(), gaps: 0, cached_bytes: 0, next_serial: 0, removed_count: 0, stored: None }
+        Self { ordering, cache: VecDeque::new(), gap_count: 0, cached_bytes: 0, next_serial: 0, removed_count: 0, stored_state: None }
     }
 
     pub(crate) fn add(&mut self, record: Record, view: &RecordView<'_>) -> Version {
@@ -67,7 +67,7 @@ impl Values {
     }
 
     /// The number of records, cached or not.
-    pub(crate) fn count(&self) -> u64 {
+    pub(crate) fn record_count(&self) -> u64 {
         self.next_serial - self.removed_count
     }
 
@@ -80,20 +80,20 @@ impl Values {
         self.removed_count += 1;
         if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.take()) {
             self.cached_bytes -= record.size_bytes() as usize;
-            self.gaps += 1;
+            self.gap_count += 1;
         }
-        if self.gaps > self.cache.len() / 2 {
+        if self.gap_count > self.cache.len() / 2 {
             self.cache.retain(|(_, record)| record.is_some());
-            self.gaps = 0;
+            self.gap_count = 0;
         }
     }
 
     /// The position of a version's record in the cache, if it is cached.
     fn cache_position(&self, version: &Version) -> Option<usize> {
-        // The guess is exact unless earlier gaps were closed.
-        let guess = usize::try_from(version.serial.checked_sub(self.cache.front()?.0)?).unwrap_or(usize::MAX);
-        if self.cache.get(guess).is_some_and(|(serial, _)| *serial == version.serial) {
-            return Some(guess);
+        // The guessed index is exact unless earlier gaps were closed.
+        let guessed_index = usize::try_from(version.serial.checked_sub(self.cache.front()?.0)?).unwrap_or(usize::MAX);
+        if self.cache.get(guessed_index).is_some_and(|(serial, _)| *serial == version.serial) {
+            return Some(guessed_index);
         }
         self.cache.binary_search_by_key(&version.serial, |(serial, _)| *serial).ok()
     }
@@ -103,21 +103,22 @@ impl Values {
         if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.as_ref()) {
             return record.clone();
         }
-        let read = self.stored_state().get(&state_key(self.ordering, key, version.id())).and_then(|found| {
-            let found = found.ok_or_else(|| Corrupt::new(format!("a value of revision {} is missing", version.revision)))?;
-            decode_verified(&found, version.hash)
+        let read_result = self.stored_state().get(&state_key(self.ordering, key, version.id())).and_then(|stored_record| {
+            let stored_record =
+                stored_record.ok_or_else(|| Corrupt::new(format!("a value of revision {} is missing", version.revision)))?;
+            decode_verified(&stored_record, version.hash)
         });
-        read.unwrap_or_else(|error| StateLost(error).stop())
+        read_result.unwrap_or_else(|error| StateLost(error).stop())
     }
 
     /// A handle to a version's value, unless it is cached. With per-key ordering a later write would overwrite the value on disk, so the
     /// read cannot be deferred.
-    pub(crate) fn deferred(&self, key: &[u8], version: &Version) -> Option<StoredValue> {
+    pub(crate) fn defer_read(&self, key: &[u8], version: &Version) -> Option<StoredValue> {
         if self.ordering == Ordering::PerKey || self.cache_position(version).is_some() {
             return None;
         }
         Some(StoredValue {
-            stored: self.stored_state().clone(),
+            stored_state: self.stored_state().clone(),
             version_id: version.id(),
             hash: version.hash,
             bytes: version.value_bytes(key),
@@ -125,27 +126,27 @@ impl Values {
     }
 
     pub(crate) fn stored_state(&self) -> &Arc<dyn StoredState> {
-        self.stored.as_ref().expect("records are evicted only if there is stored state")
+        self.stored_state.as_ref().expect("records are evicted only if there is stored state")
     }
 
     /// Evicts some of the oldest records, if the cache is over its limit and the engine has stored them. Returns the revision of the last
     /// one.
     pub(crate) fn evict(&mut self) -> Option<Revision> {
-        let stored = self.stored.as_ref().filter(|stored| self.cached_bytes > stored.cache_bytes_max())?;
-        let (mut bytes, target_bytes) = (0, EVICT_BYTES.min(stored.cache_bytes_max()));
+        let stored_state = self.stored_state.as_ref().filter(|stored_state| self.cached_bytes > stored_state.cache_bytes_max())?;
+        let (mut evicted_bytes, target_bytes) = (0, EVICTION_BYTES_MAX.min(stored_state.cache_bytes_max()));
         let mut records = self.cache.iter().enumerate().filter_map(|(index, (_, record))| Some((index, record.as_ref()?)));
-        let (index, last) = records.find(|(_, record)| {
-            bytes += record.size_bytes() as usize;
-            bytes >= target_bytes
+        let (index, last_record) = records.find(|(_, record)| {
+            evicted_bytes += record.size_bytes() as usize;
+            evicted_bytes >= target_bytes
         })?;
         // Records that cannot be read back stay in memory, whatever the reason.
-        let found = stored.get(&state_key(self.ordering, last.key(), last.version_id())).ok().flatten();
-        if found.as_deref() != Some(last.bytes()) {
+        let stored_record = stored_state.get(&state_key(self.ordering, last_record.key(), last_record.version_id())).ok().flatten();
+        if stored_record.as_deref() != Some(last_record.bytes()) {
             return None;
         }
-        let revision = last.revision();
-        self.gaps -= self.cache.drain(..=index).filter(|(_, record)| record.is_none()).count();
-        self.cached_bytes -= bytes;
+        let revision = last_record.revision();
+        self.gap_count -= self.cache.drain(..=index).filter(|(_, record)| record.is_none()).count();
+        self.cached_bytes -= evicted_bytes;
         Some(revision)
     }
 }
@@ -162,17 +163,17 @@ impl StoredValue {
     ///
     /// If the engine fails, or the value does not match its hash.
     pub fn read(&self) -> Result<Option<Bytes>, Corrupt> {
-        let Some(found) = self.stored.get(&state_key(Ordering::Total, &[], self.version_id))? else { return Ok(None) };
-        verify(&found, self.hash)?;
-        Ok(Some(found.slice(found.len() - self.bytes..)))
+        let Some(stored_record) = self.stored_state.get(&state_key(Ordering::Total, &[], self.version_id))? else { return Ok(None) };
+        verify_hash(&stored_record, self.hash)?;
+        Ok(Some(stored_record.slice(stored_record.len() - self.bytes..)))
     }
 }
 
-fn decode_verified(bytes: &[u8], expected: u64) -> Result<Record, Corrupt> {
-    verify(bytes, expected)?;
+fn decode_verified(bytes: &[u8], expected_hash: u64) -> Result<Record, Corrupt> {
+    verify_hash(bytes, expected_hash)?;
     Ok(Record::decode(bytes)?)
 }
 
-pub(crate) fn verify(bytes: &[u8], expected: u64) -> Result<(), Corrupt> {
-    if hash(bytes) == expected { Ok(()) } else { Err(Corrupt::new("checksum mismatch in a stored value")) }
+pub(crate) fn verify_hash(bytes: &[u8], expected_hash: u64) -> Result<(), Corrupt> {
+    if hash(bytes) == expected_hash { Ok(()) } else { Err(Corrupt::new("checksum mismatch in a stored value")) }
 }

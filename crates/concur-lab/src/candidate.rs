@@ -9,7 +9,7 @@ pub struct Candidate {
     /// The consensus protocol.
     #[serde(serialize_with = "serialize_as_name")]
     pub strategy: DecisionMaking,
-    /// The region of each replica, as its index among the [places](crate::Places), in ascending order.
+    /// The region of each replica, as its index in the [`RegionTable`](crate::RegionTable), in ascending order.
     pub replicas: Vec<usize>,
     /// Which replica leads, if the strategy has leaders.
     pub leader: Option<usize>,
@@ -34,14 +34,14 @@ impl Candidate {
     }
 
     /// The replicas outside these regions.
-    pub(crate) fn surviving_replicas(&self, lost: &[usize]) -> ReplicaSet {
-        let survivors = self.replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region));
-        survivors.map(|(number, _)| ReplicaId(number as u8)).collect()
+    pub(crate) fn surviving_replicas(&self, lost_regions: &[usize]) -> ReplicaSet {
+        let survivors = self.replicas.iter().enumerate().filter(|(_, region)| !lost_regions.contains(region));
+        survivors.map(|(replica, _)| ReplicaId(replica as u8)).collect()
     }
 
     /// Whether writes still succeed after these regions have failed.
-    pub fn survives(&self, lost: &[usize]) -> bool {
-        let (quorums, survivors) = (self.quorum_system(), self.surviving_replicas(lost));
+    pub fn survives(&self, lost_regions: &[usize]) -> bool {
+        let (quorums, survivors) = (self.quorum_system(), self.surviving_replicas(lost_regions));
         quorums.is_quorum(Phase::Prepare, survivors) && quorums.is_quorum(Phase::Accept, survivors)
     }
 
@@ -57,7 +57,7 @@ impl Candidate {
         regions
     }
 
-    /// The regions whose loss alone stops it.
+    /// The regions whose loss alone stops the candidate.
     pub(crate) fn critical_regions(&self) -> Vec<usize> {
         self.regions().into_iter().filter(|region| !self.survives(&[*region])).collect()
     }

@@ -1,18 +1,18 @@
 //! `Comparison` holds every run of a search.
 
+use crate::candidate_result::CandidateResult;
 use crate::curve::{Crossover, Curve};
 use crate::deployment;
 use crate::namespaces::Assignment;
-use crate::placements::Ranked;
-use crate::setting::Setting;
-use crate::standing::Standing;
+use crate::placements::RankedCandidate;
+use crate::search_space::SearchSpace;
 use crate::successive_halving::Runner;
 
-/// Every run of a search. It borrows the scenario to draw pictures; [`Comparison::result`] gives the owned summary.
+/// Every run of a search. It borrows the scenario to render figures; [`Comparison::result`] gives the owned summary.
 #[derive(Debug)]
 pub struct Comparison<'s> {
     /// The simulated candidates of the default namespace: the recommended one first, then the others by their scores.
-    pub standings: Vec<Standing>,
+    pub standings: Vec<CandidateResult>,
     /// How many candidates the closed forms evaluated.
     pub seen: usize,
     /// Whether another candidate tied with the recommended one, which is the less complex.
@@ -21,50 +21,50 @@ pub struct Comparison<'s> {
     pub curves: Vec<Curve>,
     /// The confirmed crossovers.
     pub flips: Vec<Crossover>,
-    pub(crate) setting: Setting<'s>,
-    /// The default namespace's setting without the regions that other namespaces reserved.
-    pub(crate) unconstrained: Setting<'s>,
+    pub(crate) space: SearchSpace<'s>,
+    /// The default namespace's search space without the regions that other namespaces reserved.
+    pub(crate) unconstrained_space: SearchSpace<'s>,
     pub(crate) runner: Runner<'s>,
     /// The ranking by the closed forms.
-    pub(crate) candidates: Vec<Ranked>,
-    /// The other namespaces.
+    pub(crate) candidates: Vec<RankedCandidate>,
+    /// The candidates chosen for the other namespaces.
     pub(crate) assignments: Vec<Assignment<'s>>,
 }
 
 impl<'s> Comparison<'s> {
     /// The recommended candidate of the default namespace.
-    pub fn best(&self) -> &Standing {
+    pub fn best(&self) -> &CandidateResult {
         &self.standings[0]
     }
 
     /// The best candidate of another strategy.
-    pub fn second(&self) -> Option<&Standing> {
+    pub fn runner_up(&self) -> Option<&CandidateResult> {
         self.contenders().get(1).map(|index| &self.standings[*index])
     }
 
-    /// The index among the standings of each strategy's best candidate.
+    /// The *contenders*: the index in `standings` of each strategy's best candidate.
     pub fn contenders(&self) -> Vec<usize> {
         let name = |index: usize| self.standings[index].ranked.candidate.name();
-        (0..self.standings.len()).filter(|&index| (0..index).all(|better| name(better) != name(index))).collect()
+        (0..self.standings.len()).filter(|&index| (0..index).all(|earlier| name(earlier) != name(index))).collect()
     }
 
     /// The search space of the default namespace.
-    pub fn setting(&self) -> &Setting<'s> {
-        &self.setting
+    pub fn space(&self) -> &SearchSpace<'s> {
+        &self.space
     }
 
     /// The recommended system: the scenario's own, with the members, strategies, quorums and leaders that the lab chose.
     pub fn system(&self) -> concur::System {
-        deployment::system(&self.setting, &self.best().ranked.candidate, &self.assignments)
+        deployment::build_system(&self.space, &self.best().ranked.candidate, &self.assignments)
     }
 
     /// The file of the recommended system, with the scenario's tables and comments on how to deploy it.
     pub fn system_toml(&self) -> String {
-        deployment::file(self.setting.scenario, self.system())
+        deployment::system_file(self.space.scenario, self.system())
     }
 
-    /// The standing of each strategy's best candidate.
-    pub(crate) fn contender_standings(&self) -> Vec<&Standing> {
+    /// The result of each strategy's best candidate.
+    pub(crate) fn contender_results(&self) -> Vec<&CandidateResult> {
         self.contenders().into_iter().map(|index| &self.standings[index]).collect()
     }
 }

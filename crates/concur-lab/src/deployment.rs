@@ -1,14 +1,14 @@
 //! The system that runs the chosen candidates: the scenario's own, with only the lab's decisions replaced.
 
 use crate::candidate::Candidate;
-use crate::namespaces::{Assignment, assign, etcd_namespace};
-use crate::setting::{DEFAULT_NAMESPACE, Setting};
-use crate::standing::Standing;
-use concur::regions::identity;
+use crate::candidate_result::CandidateResult;
+use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace};
+use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use concur::regions::canonical_name;
 use concur::{Link, Member, Namespace, Quorums, RoundTripSource, Scenario, System};
 
 /// The comment at the top of `system.toml`.
-const HEADER: &str = "\
+const FILE_HEADER: &str = "\
 # Written by `concur lab`. `concur validate` checks this file, and `concur lab` reads it again.
 #
 # Members with an address of 127.0.0.1 run on this machine: concur serve --config system.toml
@@ -25,48 +25,54 @@ const HEADER: &str = "\
 
 impl Candidate {
     /// The scenario's system with this candidate as its default namespace. Members that the scenario does not list get addresses on this
-    /// machine. The other namespaces are placed by the closed forms; if one has no place among these members, it keeps its constraints,
+    /// machine. The other namespaces are placed by the closed forms; if one cannot be placed on these members, it keeps its constraints,
     /// and the system does not validate.
-    pub fn system(&self, setting: &Setting<'_>) -> System {
-        let assignments = assign(setting, self, |_, ranked| Ok(Standing::new(ranked[0].clone())));
-        system(setting, self, &assignments.unwrap_or_default())
+    pub fn build_system(&self, space: &SearchSpace<'_>) -> System {
+        let assignments = assign_namespaces(space, self, |_, ranked| Ok(CandidateResult::new(ranked[0].clone())));
+        build_system(space, self, &assignments.unwrap_or_default())
     }
 }
 
-pub(crate) fn system(setting: &Setting<'_>, default: &Candidate, assignments: &[Assignment<'_>]) -> System {
-    let (names, mut system) = (&setting.places.names, setting.scenario.system.clone());
-    system.members = members(setting, default);
+pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> System {
+    let (names, mut system) = (&space.places.names, space.scenario.system.clone());
+    system.members = choose_members(space, default_candidate);
     system.quorum_size = system.members.len();
-    (system.decision_making, system.order) = (default.strategy, default.order);
-    system.quorums = default.quorums.map_or(Quorums::Majority, |(prepare, accept, fast)| Quorums::Counts { prepare, accept, fast });
-    system.timeouts.election = setting.election_timeout(default);
-    system.timeouts.heartbeat = setting.heartbeat(default, system.timeouts.election);
+    (system.decision_making, system.order) = (default_candidate.strategy, default_candidate.order);
+    system.quorums =
+        default_candidate.quorums.map_or(Quorums::Majority, |(prepare, accept, fast)| Quorums::Counts { prepare, accept, fast });
+    system.timeouts.election = space.election_timeout(default_candidate);
+    system.timeouts.heartbeat = space.heartbeat_interval(default_candidate, system.timeouts.election);
     if system.data_dir.as_os_str().is_empty() {
         system.data_dir = "concur-data".into();
     }
-    for region in default.regions() {
+    for region in default_candidate.regions() {
         system.regions.entry(names[region].clone()).or_default();
     }
     // Estimates are not written as links, so that they stay marked as estimates.
-    for (a, b, source) in setting.places.sources(&setting.scenario.system.links) {
-        if a < b && default.replicas.contains(&a) && default.replicas.contains(&b) && matches!(source, RoundTripSource::Measured { .. }) {
-            system.links.push(Link { between: (names[a].clone(), names[b].clone()), round_trip: setting.places.round_trips[a][b] });
+    for (a, b, source) in space.places.sources(&space.scenario.system.links) {
+        if a < b
+            && default_candidate.replicas.contains(&a)
+            && default_candidate.replicas.contains(&b)
+            && matches!(source, RoundTripSource::Measured { .. })
+        {
+            system.links.push(Link { between: (names[a].clone(), names[b].clone()), round_trip: space.places.round_trips[a][b] });
         }
     }
-    let others = assignments.iter().map(|assignment| (&assignment.setting, &assignment.standing.ranked.candidate));
-    system.lead = lead(&std::iter::once((setting, default)).chain(others).collect::<Vec<_>>());
-    if etcd_namespace(setting.scenario) != DEFAULT_NAMESPACE {
-        system.etcd_namespace = etcd_namespace(setting.scenario).into();
+    let other_namespaces = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
+    system.lead = preferred_leader_regions(&std::iter::once((space, default_candidate)).chain(other_namespaces).collect::<Vec<_>>());
+    if etcd_namespace(space.scenario) != DEFAULT_NAMESPACE {
+        system.etcd_namespace = etcd_namespace(space.scenario).into();
     }
     for assignment in assignments {
-        let (name, candidate) = (&assignment.setting.namespace, &assignment.standing.ranked.candidate);
-        if assignment.is_added {
+        let (name, candidate) = (&assignment.space.namespace, &assignment.result.ranked.candidate);
+        if assignment.is_implicit {
             system.namespaces.push(Namespace::new(name));
             system.etcd_namespace.clone_from(name);
         }
         // A namespace of all members would inherit the default one's quorum sizes.
-        let lists_voters =
-            candidate.replicas != default.replicas || default.quorums.is_some() || !assignment.setting.jurisdiction.is_empty();
+        let lists_voters = candidate.replicas != default_candidate.replicas
+            || default_candidate.quorums.is_some()
+            || !assignment.space.jurisdiction.is_empty();
         let voters = candidate.replicas.chunk_by(PartialEq::eq).flat_map(|group| {
             system.members.iter().filter(|member| member.region == names[group[0]]).take(group.len()).map(|member| member.name.clone())
         });
@@ -78,30 +84,30 @@ pub(crate) fn system(setting: &Setting<'_>, default: &Candidate, assignments: &[
     system
 }
 
-/// The file of a system, with the scenario's own tables and the steps that lead to real machines.
-pub(crate) fn file(scenario: &Scenario, system: System) -> String {
-    HEADER.to_owned() + &Scenario { system, ..scenario.clone() }.to_toml()
+/// The file of a system, with the scenario's own tables and instructions for deploying it on real machines.
+pub(crate) fn system_file(scenario: &Scenario, system: System) -> String {
+    FILE_HEADER.to_owned() + &Scenario { system, ..scenario.clone() }.to_toml()
 }
 
 /// One member for each replica: one of the scenario's in that region, or else a new one.
-fn members(setting: &Setting<'_>, candidate: &Candidate) -> Vec<Member> {
-    let listed = &setting.scenario.system.members;
-    let (mut unused, mut members) = (listed.clone(), Vec::<Member>::new());
-    for &place in &candidate.replicas {
-        let region = &setting.places.names[place];
-        let member = match unused.iter().position(|member| identity(&member.region) == identity(region)) {
-            Some(index) => unused.remove(index),
-            None => new_member(region, members.len(), &[&listed[..], &members[..]].concat()),
+fn choose_members(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<Member> {
+    let scenario_members = &space.scenario.system.members;
+    let (mut unused_members, mut members) = (scenario_members.clone(), Vec::<Member>::new());
+    for &region_index in &candidate.replicas {
+        let region = &space.places.names[region_index];
+        let member = match unused_members.iter().position(|member| canonical_name(&member.region) == canonical_name(region)) {
+            Some(index) => unused_members.remove(index),
+            None => new_member(region, members.len(), &[&scenario_members[..], &members[..]].concat()),
         };
         members.push(Member { region: region.clone(), weight: 1, ..member });
     }
     members
 }
 
-/// A member on this machine whose name and ports none of `taken` has.
-fn new_member(region: &str, first_index: usize, taken: &[Member]) -> Member {
+/// A member on this machine whose name and ports differ from those of all `existing_members`.
+fn new_member(region: &str, first_index: usize, existing_members: &[Member]) -> Member {
     let region: String = region.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
-    let numbered = |index: usize| {
+    let numbered_member = |index: usize| {
         // 2379, 12379 and 22379, then the ports above them: higher ones may be in use as the source ports of connections.
         let port = 2379 + index % 3 * 10_000 + index / 3 * 2;
         let name = format!("n{}-{}", index + 1, region.trim_matches('-'));
@@ -112,21 +118,21 @@ fn new_member(region: &str, first_index: usize, taken: &[Member]) -> Member {
             || [&new.peer, &new.client].iter().any(|address| old.peer.ends_with(*address) || old.client.ends_with(*address))
     };
     let mut index = first_index;
-    while taken.iter().any(|old| clashes(&numbered(index), old)) {
+    while existing_members.iter().any(|old| clashes(&numbered_member(index), old)) {
         index += 1;
     }
-    numbered(index)
+    numbered_member(index)
 }
 
 /// The preferred regions of leaders: that of each namespace in turn, then their successors, the fastest first.
-fn lead(groups: &[(&Setting<'_>, &Candidate)]) -> Vec<String> {
+fn preferred_leader_regions(groups: &[(&SearchSpace<'_>, &Candidate)]) -> Vec<String> {
     let mut regions: Vec<usize> = groups.iter().filter_map(|(_, candidate)| candidate.leader_region()).collect();
-    for (setting, candidate) in groups.iter().filter(|(_, candidate)| candidate.leader.is_some()) {
-        let latency_ms = |leader: usize| setting.mean_ms(&Candidate { leader: Some(leader), ..(*candidate).clone() }, &[]);
+    for (space, candidate) in groups.iter().filter(|(_, candidate)| candidate.leader.is_some()) {
+        let latency_ms = |leader: usize| space.mean_ms(&Candidate { leader: Some(leader), ..(*candidate).clone() }, &[]);
         let mut successors: Vec<usize> = (0..candidate.replicas.len()).collect();
         successors.sort_by(|a, b| latency_ms(*a).total_cmp(&latency_ms(*b)));
         regions.extend(successors.into_iter().map(|replica| candidate.replicas[replica]));
     }
-    let firsts = regions.iter().enumerate().filter(|(index, region)| !regions[..*index].contains(region));
-    firsts.map(|(_, region)| groups[0].0.places.names[*region].clone()).collect()
+    let distinct_regions = regions.iter().enumerate().filter(|(index, region)| !regions[..*index].contains(region));
+    distinct_regions.map(|(_, region)| groups[0].0.places.names[*region].clone()).collect()
 }

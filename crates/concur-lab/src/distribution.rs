@@ -1,8 +1,8 @@
 //! Latencies weighted by the clients' shares.
 //!
-//! In a closed loop, near clients send more operations than far ones, so quantiles of the raw answers would hide the far clients.
+//! In a closed loop, near clients send more operations than far ones, so quantiles of the raw samples would hide the far clients.
 
-/// One answered operation.
+/// One completed operation.
 #[derive(Debug, Clone, Copy, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Sample {
@@ -10,7 +10,7 @@ pub struct Sample {
     pub latency_ms: f64,
     /// Its weight. The weights of a region's samples add up to that region's share of the clients.
     pub weight: f64,
-    /// The client's region, as its number among the [places](crate::Places).
+    /// The client's region, as its index in the [`RegionTable`](crate::RegionTable).
     pub place: usize,
     /// Whether it is a read.
     pub is_read: bool,
@@ -28,7 +28,7 @@ impl Distribution {
     pub(crate) fn new<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Self {
         let mut cumulative: Vec<(f64, f64)> = samples.into_iter().map(|sample| (sample.latency_ms, sample.weight)).collect();
         cumulative.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let weighted_sum_ms = cumulative.iter().map(|(ms, weight)| ms * weight).sum();
+        let weighted_sum_ms = cumulative.iter().map(|(latency_ms, weight)| latency_ms * weight).sum();
         let mut total = 0.0;
         for (_, weight) in &mut cumulative {
             total += *weight;
@@ -51,7 +51,7 @@ impl Distribution {
         const ROUNDING: f64 = 1e-9;
         let Some(&(slowest_ms, total)) = self.cumulative.last() else { return f64::INFINITY };
         let index = self.cumulative.partition_point(|(_, weight)| *weight <= total * (share + ROUNDING));
-        self.cumulative.get(index).map_or(slowest_ms, |(ms, _)| *ms)
+        self.cumulative.get(index).map_or(slowest_ms, |(latency_ms, _)| *latency_ms)
     }
 }
 
@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn quantiles_follow_weights_and_not_counts() {
         let sample = |latency_ms, weight| Sample { latency_ms, weight, place: 0, is_read: false };
-        let near = [sample(2.0, 0.005); 100];
-        let distribution = Distribution::new(near.iter().chain(&[sample(200.0, 0.25), sample(210.0, 0.25)]));
+        let near_samples = [sample(2.0, 0.005); 100];
+        let distribution = Distribution::new(near_samples.iter().chain(&[sample(200.0, 0.25), sample(210.0, 0.25)]));
         assert_eq!([0.0, 0.49, 0.5, 0.99, 1.0].map(|share| distribution.quantile_ms(share)), [2.0, 2.0, 200.0, 210.0, 210.0]);
         assert!((distribution.mean_ms() - 103.5).abs() < 1e-9);
     }

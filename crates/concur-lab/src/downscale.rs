@@ -1,11 +1,11 @@
-//! Shrinks a workload to a size that simulates quickly, at the same utilisation.
+//! Scales a workload down to a size that simulates quickly, at the same utilisation.
 //!
-//! A run has about [`CONCURRENCY_MAX`] operations in flight at most, with values of at most [`VALUE_BYTES_MAX`]. Beyond that, one
-//! simulated operation stands for a batch of real ones: it takes their processor time, disk time and bandwidth, and it conflicts if
-//! any of them would. Time and memory then do not grow with the workload.
+//! A run has about [`CONCURRENCY_MAX`] operations in flight at most, with values of at most [`VALUE_BYTES_MAX`]. Beyond that, one simulated
+//! operation stands for a batch of real ones: it takes their CPU time, disk time and bandwidth, and it conflicts if any of them would. Time
+//! and memory then do not grow with the workload.
 
 use crate::candidate::Candidate;
-use crate::setting::Setting;
+use crate::search_space::SearchSpace;
 use concur_sim::load::Cost;
 use std::sync::LazyLock;
 
@@ -19,24 +19,24 @@ const OVERHEAD_BYTES: f64 = 32.0;
 /// In a closed loop, the most operations that any client sends while the slowest completes one: under a light load, and under a load that
 /// queues. Pacing understates a latency by less than a sixteenth of the slowest region's.
 const PACE_RATIO_MAX: (f64, f64) = (4.0, 16.0);
-/// A lower rate is simulated at this one, so that a run has enough answers.
+/// A lower rate is simulated at this one, so that a run has enough samples.
 const RATE_MIN: f64 = 10.0;
-/// The smallest share of the rate that a region gets, so that it has answers.
+/// The smallest share of the rate that a region gets, so that it has samples.
 const RATE_SHARE_MIN: f64 = 0.01;
 
-static MACHINE: LazyLock<Cost> = LazyLock::new(Cost::machine);
+static MACHINE_COST: LazyLock<Cost> = LazyLock::new(Cost::machine);
 
 /// A workload as it is simulated.
 #[derive(Debug)]
-pub(crate) struct Downscale {
+pub(crate) struct ScaledWorkload {
     /// How many real operations a simulated one stands for.
-    pub(crate) factor: f64,
+    pub(crate) operation_factor: f64,
     /// How many real bytes a simulated byte of one operation stands for.
     pub(crate) value_factor: f64,
     pub(crate) value_bytes: usize,
-    /// Each place with its number of clients and, in an open loop, its rate.
+    /// Each region with its number of clients and, in an open loop, its rate.
     pub(crate) clients: Vec<(usize, usize, Option<f64>)>,
-    /// How many operations of one place may be unanswered in an open loop.
+    /// How many operations of one region may await a reply in an open loop.
     pub(crate) outstanding_max: usize,
     /// The shortest time between two operations of a client in a closed loop.
     pub(crate) cycle_min_s: f64,
@@ -48,89 +48,94 @@ pub(crate) struct Downscale {
     pub(crate) expected_rate: f64,
 }
 
-impl Downscale {
-    /// Shrinks `load` times the setting's workload, without the clients of the `lost` regions.
-    pub(crate) fn new(setting: &Setting<'_>, candidate: &Candidate, load: f64, reads: f64, lost: &[usize]) -> Self {
-        let (workload, replicas) = (&setting.workload, candidate.replicas.len() as f64);
-        let service_s = service_s(setting, candidate, reads);
-        let present: Vec<(usize, f64)> = setting.clients.iter().copied().filter(|(place, _)| !lost.contains(place)).collect();
-        let idle_s = |place: usize| {
-            let write_ms = if reads < 1.0 { setting.write_ms(candidate, place, lost) } else { 0.0 };
-            let read_ms = if reads > 0.0 { setting.read_ms(candidate, place, lost) } else { 0.0 };
-            Some(write_ms.max(read_ms) / 1e3).filter(|seconds| seconds.is_finite()).unwrap_or(1.0) + MACHINE.sync as f64 / 1e9
+impl ScaledWorkload {
+    /// Scales down `load_factor` times the namespace's workload, without the clients of `lost_regions`.
+    pub(crate) fn new(space: &SearchSpace<'_>, candidate: &Candidate, load_factor: f64, read_share: f64, lost_regions: &[usize]) -> Self {
+        let (workload, replicas) = (&space.workload, candidate.replicas.len() as f64);
+        let service_s = service_time_s(space, candidate, read_share);
+        let surviving_clients: Vec<(usize, f64)> =
+            space.clients.iter().copied().filter(|(region, _)| !lost_regions.contains(region)).collect();
+        let idle_s = |region: usize| {
+            let write_ms = if read_share < 1.0 { space.write_ms(candidate, region, lost_regions) } else { 0.0 };
+            let read_ms = if read_share > 0.0 { space.read_ms(candidate, region, lost_regions) } else { 0.0 };
+            Some(write_ms.max(read_ms) / 1e3).filter(|seconds| seconds.is_finite()).unwrap_or(1.0) + MACHINE_COST.sync as f64 / 1e9
         };
-        let slowest_idle_s = present.iter().map(|(place, _)| idle_s(*place)).fold(1e-3, f64::max);
+        let slowest_idle_s = surviving_clients.iter().map(|(region, _)| idle_s(*region)).fold(1e-3, f64::max);
 
-        let clients = workload.clients as f64 * if workload.rate.is_some() { 1.0 } else { load };
-        let replicas_max = setting.counts.iter().copied().max().unwrap_or(3).max(3) as f64;
+        let clients = workload.clients as f64 * if workload.rate.is_some() { 1.0 } else { load_factor };
+        let replicas_max = space.counts.iter().copied().max().unwrap_or(3).max(3) as f64;
         let concurrency = (CONCURRENCY_MAX * 3.0 / replicas_max).max(CONCURRENCY_MIN);
-        let count = |share: f64| (share * clients.min(concurrency)).round().max(1.0);
+        let client_count = |share: f64| (share * clients.min(concurrency)).round().max(1.0);
         // Far beyond capacity, a higher rate only fills the queues sooner.
-        let rate = workload.rate.map(|rate| (rate * load).max(RATE_MIN.min(0.1 / service_s)).min(2.0 * replicas / service_s));
-        let factor = (rate.map_or(clients, |rate| rate * slowest_idle_s) / concurrency).max(1.0);
-        let outstanding_max = (setting.scenario.system.limits.pending_commands_max as f64 / factor).clamp(8.0, 4.0 * concurrency);
-        let queued = match rate {
-            Some(rate) if rate * service_s > 0.5 => outstanding_max * factor * replicas.min(present.len() as f64),
-            Some(_) => factor,
+        let rate = workload.rate.map(|rate| (rate * load_factor).max(RATE_MIN.min(0.1 / service_s)).min(2.0 * replicas / service_s));
+        let operation_factor = (rate.map_or(clients, |rate| rate * slowest_idle_s) / concurrency).max(1.0);
+        let outstanding_max = (space.scenario.system.limits.pending_commands_max as f64 / operation_factor).clamp(8.0, 4.0 * concurrency);
+        let queued_operations = match rate {
+            Some(rate) if rate * service_s > 0.5 => outstanding_max * operation_factor * replicas.min(surviving_clients.len() as f64),
+            Some(_) => operation_factor,
             None => clients.max(1.0),
         };
-        let queueing_s = queued * service_s;
+        let queueing_s = queued_operations * service_s;
         let is_light = queueing_s < slowest_idle_s / PACE_RATIO_MAX.1;
         let cycle_min_s = slowest_idle_s / if is_light { PACE_RATIO_MAX.0 } else { PACE_RATIO_MAX.1 };
-        let closed_rate = |&(place, share): &(usize, f64)| count(share) / idle_s(place).max(cycle_min_s).max(queueing_s / replicas);
-        let rate_shares: f64 = setting.clients.iter().map(|(_, share)| share.max(RATE_SHARE_MIN)).sum();
-        let rate_of = |share: f64| rate.map(|rate| rate / factor * share.max(RATE_SHARE_MIN) / rate_shares);
+        let closed_loop_rate =
+            |&(region, share): &(usize, f64)| client_count(share) / idle_s(region).max(cycle_min_s).max(queueing_s / replicas);
+        let rate_shares: f64 = space.clients.iter().map(|(_, share)| share.max(RATE_SHARE_MIN)).sum();
+        let rate_of = |share: f64| rate.map(|rate| rate / operation_factor * share.max(RATE_SHARE_MIN) / rate_shares);
         Self {
-            factor,
+            operation_factor,
             value_factor: (workload.value_bytes as f64 / VALUE_BYTES_MAX as f64).max(1.0),
             value_bytes: workload.value_bytes.min(VALUE_BYTES_MAX),
-            clients: present.iter().map(|&(place, share)| (place, count(share) as usize, rate_of(share))).collect(),
+            clients: surviving_clients.iter().map(|&(region, share)| (region, client_count(share) as usize, rate_of(share))).collect(),
             outstanding_max: outstanding_max as usize,
             cycle_min_s,
             queueing_s,
             slowest_s: slowest_idle_s + queueing_s,
-            expected_rate: rate.map_or_else(|| present.iter().map(closed_rate).sum(), |rate| rate.min(1.0 / service_s) / factor),
+            expected_rate: rate
+                .map_or_else(|| surviving_clients.iter().map(closed_loop_rate).sum(), |rate| rate.min(1.0 / service_s) / operation_factor),
         }
     }
 
     /// The cost of simulated work.
     pub(crate) fn cost(&self) -> Cost {
-        let (operations, bytes) =
-            (|ns: u64| (ns as f64 * self.factor) as u64, |ns: u64| (ns as f64 * self.factor * self.value_factor) as u64);
-        let Cost { request, apply, kib, sync_kib, card_kib, .. } = *MACHINE;
+        let (operations, bytes) = (
+            |ns: u64| (ns as f64 * self.operation_factor) as u64,
+            |ns: u64| (ns as f64 * self.operation_factor * self.value_factor) as u64,
+        );
+        let Cost { request, apply, kib, sync_kib, card_kib, .. } = *MACHINE_COST;
         Cost {
             request: operations(request),
             apply: operations(apply),
             kib: bytes(kib),
             sync_kib: bytes(sync_kib),
             card_kib: bytes(card_kib),
-            ..*MACHINE
+            ..*MACHINE_COST
         }
     }
 
     /// Converts a link's real bits per second to simulated bytes per second; 0 stays unlimited.
     pub(crate) fn bandwidth(&self, bits_per_second: u64) -> u64 {
-        (bits_per_second as f64 / 8.0 / self.factor / self.value_factor).ceil() as u64
+        (bits_per_second as f64 / 8.0 / self.operation_factor / self.value_factor).ceil() as u64
     }
 
     /// The share of simulated operations on the hot key.
-    pub(crate) fn conflicts(&self, share: f64) -> f64 {
-        1.0 - (1.0 - share.clamp(0.0, 1.0)).powf(self.factor)
+    pub(crate) fn conflict_rate(&self, share: f64) -> f64 {
+        1.0 - (1.0 - share.clamp(0.0, 1.0)).powf(self.operation_factor)
     }
 }
 
-/// The time for which one operation occupies the scarcest resource, if one replica or one link carries them all. The capacity is between
-/// its inverse and that times the number of replicas.
-pub(crate) fn service_s(setting: &Setting<'_>, candidate: &Candidate, reads: f64) -> f64 {
-    let bytes = setting.workload.value_bytes as f64 + OVERHEAD_BYTES;
-    let transfer_s = |from: usize, to: usize| match setting.bandwidths[from][to] {
+/// The time for which one operation occupies the scarcest resource, if one replica or one link serves all operations. The capacity is
+/// between its inverse and that times the number of replicas.
+pub(crate) fn service_time_s(space: &SearchSpace<'_>, candidate: &Candidate, read_share: f64) -> f64 {
+    let bytes = space.workload.value_bytes as f64 + OVERHEAD_BYTES;
+    let transfer_s = |from: usize, to: usize| match space.bandwidth_table[from][to] {
         0 => 0.0,
         bits_per_second => bytes * 8.0 / bits_per_second as f64,
     };
     let replicas = &candidate.replicas;
-    let replication = replicas.iter().flat_map(|&from| replicas.iter().map(move |&to| transfer_s(from, to) * (1.0 - reads)));
+    let replication = replicas.iter().flat_map(|&from| replicas.iter().map(move |&to| transfer_s(from, to) * (1.0 - read_share)));
     let access =
-        setting.clients.iter().map(|&(place, share)| share * transfer_s(place, replicas[setting.nearest_replica(replicas, &[], place).1]));
-    let copies_ns = bytes / 1024.0 * replicas.len() as f64 * (MACHINE.kib + MACHINE.sync_kib + MACHINE.card_kib) as f64;
-    replication.chain(access).fold(((MACHINE.request + MACHINE.apply) as f64 + copies_ns) / 1e9, f64::max)
+        space.clients.iter().map(|&(region, share)| share * transfer_s(region, replicas[space.nearest_replica(replicas, &[], region).1]));
+    let copies_ns = bytes / 1024.0 * replicas.len() as f64 * (MACHINE_COST.kib + MACHINE_COST.sync_kib + MACHINE_COST.card_kib) as f64;
+    replication.chain(access).fold(((MACHINE_COST.request + MACHINE_COST.apply) as f64 + copies_ns) / 1e9, f64::max)
 }

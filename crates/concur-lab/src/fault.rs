@@ -1,13 +1,13 @@
 //! A failure scenario as the simulator injects it.
 
-use crate::places::Places;
+use crate::region_table::RegionTable;
 use concur_sim::load::LoadFault;
 use std::time::Duration;
 
 /// The slowdown of slow machines and disks.
 const SLOWDOWN: u32 = 10;
 
-/// A fault. Regions are indexes into [`Places`](crate::Places).
+/// A fault. Regions are indexes into the [`RegionTable`](crate::RegionTable).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
@@ -22,28 +22,30 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The load simulator's faults for replicas in these regions, starting at `from` and lasting for `lasts`.
-    pub fn troubles(&self, replicas: &[usize], from: Duration, lasts: Duration) -> Vec<LoadFault> {
-        let within =
+    /// The load simulator's faults for replicas in these regions, starting at `from` and lasting for `duration`.
+    pub fn load_faults(&self, replicas: &[usize], from: Duration, duration: Duration) -> Vec<LoadFault> {
+        let replicas_in =
             |regions: &[usize]| -> Vec<usize> { (0..replicas.len()).filter(|number| regions.contains(&replicas[*number])).collect() };
         match self {
             Self::Lost(regions) => {
-                let replicas = within(regions);
-                if replicas.is_empty() { Vec::new() } else { vec![LoadFault::Down { replicas, from, lasts }] }
+                let replicas = replicas_in(regions);
+                if replicas.is_empty() { Vec::new() } else { vec![LoadFault::Down { replicas, from, lasts: duration }] }
             }
-            Self::Slow(region) => {
-                within(&[*region]).into_iter().map(|replica| LoadFault::SlowProcessor { replica, factor: SLOWDOWN, from, lasts }).collect()
-            }
-            Self::SlowDisk(region) => {
-                within(&[*region]).into_iter().map(|replica| LoadFault::SlowDisk { replica, factor: SLOWDOWN, from, lasts }).collect()
-            }
-            Self::Cut(a, b) => vec![LoadFault::Cut { places: (*a, *b), from, lasts }],
+            Self::Slow(region) => replicas_in(&[*region])
+                .into_iter()
+                .map(|replica| LoadFault::SlowProcessor { replica, factor: SLOWDOWN, from, lasts: duration })
+                .collect(),
+            Self::SlowDisk(region) => replicas_in(&[*region])
+                .into_iter()
+                .map(|replica| LoadFault::SlowDisk { replica, factor: SLOWDOWN, from, lasts: duration })
+                .collect(),
+            Self::Cut(a, b) => vec![LoadFault::Cut { places: (*a, *b), from, lasts: duration }],
         }
     }
 
     /// Describes the fault in a few words.
-    pub fn says(&self, places: &Places) -> String {
-        let name = |region: &usize| places.names[*region].as_str();
+    pub fn describe(&self, region_table: &RegionTable) -> String {
+        let name = |region: &usize| region_table.names[*region].as_str();
         match self {
             Self::Lost(regions) => format!("{} is lost", regions.iter().map(name).collect::<Vec<_>>().join(" and ")),
             Self::Slow(region) => format!("{}'s nodes are slow", name(region)),

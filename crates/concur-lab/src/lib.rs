@@ -1,4 +1,5 @@
-//! Finds the consensus protocol, placement, quorums and leader that serve a workload best, and the crossovers at which the answer changes.
+//! Finds the consensus protocol, placement, quorums and leader that serve a workload best, and the crossovers at which the recommendation
+//! changes.
 //!
 //! ```no_run
 //! use concur::Scenario;
@@ -11,20 +12,22 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A [`Search`] returns a [`Comparison`] with every run and the pictures; its [`SearchResult`] is owned and implements `Serialize`.
+//! A [`Search`] returns a [`Comparison`] with every run and the figures; its [`SearchResult`] is owned and implements `Serialize`.
 //!
-//! 1. **Closed forms** ([`ranked`]) evaluate every placement, strategy, quorum and leader as if only distance took time.
-//! 2. **The simulator** runs the real protocols for the best candidates of each kind: healthy, and under their worst configured fault.
-//!    The better half continues with more seeds. Each other namespace then gets a strategy and voters among the chosen members.
+//! 1. **Closed forms** ([`rank_candidates`]) evaluate every placement, strategy, quorum and leader from network latency alone.
+//! 2. **The simulator** runs the real protocols for the best candidates of each protocol family: healthy, and under their worst configured
+//!    fault. In successive halving, the top half is rerun with more seeds. Each other namespace then gets a strategy and voters among the
+//!    chosen members.
 //! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`] is reported only if runs at half and at twice its value confirm it.
 //!
-//! Candidates are ranked by their [`score()`]. Within a standard error, the least complex is recommended: fewer replicas, the strategy's
-//! own quorums, a leader. The same seed gives the same results.
+//! Candidates are ranked by their [`score()`]. Among candidates within one standard error, the lab prefers fewer replicas, then default
+//! quorums, then a leader-based strategy. The same seed gives the same results.
 //!
-//! Not here: drawing ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
+//! Out of scope: rendering ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
 
 mod aliases;
 mod candidate;
+mod candidate_result;
 mod closed_forms;
 mod comparison;
 mod curve;
@@ -35,12 +38,11 @@ mod fault;
 mod namespaces;
 mod parallel;
 mod placements;
-mod places;
+mod region_table;
 mod report;
 mod result;
 mod search;
-mod setting;
-mod standing;
+mod search_space;
 mod successive_halving;
 mod text;
 mod trial;
@@ -49,20 +51,20 @@ mod warnings;
 
 pub use aliases::*;
 pub use candidate::Candidate;
+pub use candidate_result::CandidateResult;
 pub use comparison::Comparison;
-pub use curve::{Axis, Crossover, Curve, Measure};
+pub use curve::{Axis, Crossover, Curve, Metric};
 pub use distribution::Sample;
 pub use fault::Fault;
 pub use parallel::Progress;
-pub use placements::{Ranked, ranked};
-pub use places::{Places, REGIONS_MAX, add_topology};
+pub use placements::{RankedCandidate, rank_candidates};
+pub use region_table::{REGIONS_MAX, RegionTable, add_topology};
 pub use report::{FIGURES, PICTURES};
 pub use result::{LatencySummary, Recommendation, RegionLatency, ResultRow, SearchResult};
 pub use search::Search;
-pub use setting::{Setting, score};
-pub use standing::Standing;
+pub use search_space::{SearchSpace, score};
 pub use successive_halving::SearchError;
-pub use trial::{Conditions, Trial, load, trial};
+pub use trial::{Conditions, Trial, build_load, run_trial};
 
-/// A scenario to begin with: five regions, and the loss of the largest.
+/// An example scenario: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

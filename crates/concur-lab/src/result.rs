@@ -1,12 +1,12 @@
 //! The owned, serialisable summary of a search, and its table of candidates.
 
 use crate::candidate::Candidate;
+use crate::candidate_result::{CandidateResult, mean_of};
 use crate::comparison::Comparison;
 use crate::curve::Crossover;
 use crate::distribution::Distribution;
 use crate::namespaces::jurisdiction_cost_ms;
-use crate::setting::{DEFAULT_NAMESPACE, Setting};
-use crate::standing::{Standing, mean_of};
+use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::Order;
 use serde::Serialize;
 
@@ -14,13 +14,13 @@ use serde::Serialize;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SearchResult {
-    /// The answer in sentences.
+    /// The verdict in sentences.
     pub verdict: Vec<String>,
     /// The recommendation for each namespace, the default one first.
     pub recommendations: Vec<Recommendation>,
     /// The confirmed crossovers of the default namespace.
     pub crossovers: Vec<Crossover>,
-    /// Its simulated candidates.
+    /// The simulated candidates of the default namespace.
     pub rows: Vec<ResultRow>,
     /// How many candidates the closed forms evaluated.
     pub candidates: usize,
@@ -58,7 +58,7 @@ pub struct Recommendation {
     pub writes: Option<LatencySummary>,
     /// The latency of reads, if the workload has any.
     pub reads: Option<LatencySummary>,
-    /// The same for each region with clients.
+    /// The latencies of each region with clients.
     pub by_region: Vec<RegionLatency>,
 }
 
@@ -109,11 +109,11 @@ pub struct ResultRow {
     pub param_order: &'static str,
     /// The healthy mean latency by the closed forms, in ms.
     pub predicted_mean_ms: f64,
-    /// The same after the worst loss.
+    /// The mean latency by the closed forms after the worst loss, in ms.
     pub predicted_after_ms: f64,
     /// The simulated healthy mean latency.
     pub mean_ms: f64,
-    /// The same under the worst fault.
+    /// The simulated mean latency under the worst fault.
     pub after_ms: f64,
     /// The healthy median latency.
     pub p50_ms: f64,
@@ -137,55 +137,57 @@ impl Comparison<'_> {
     pub fn recommendations(&self) -> Vec<Recommendation> {
         let etcd_namespace = Some(self.system().etcd_namespace).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_NAMESPACE.into());
         let others = self.assignments.iter().map(|assignment| Recommendation {
-            jurisdiction_cost_ms: jurisdiction_cost_ms(&self.unconstrained, assignment),
-            ..Recommendation::new(&assignment.setting, &assignment.standing, &etcd_namespace)
+            jurisdiction_cost_ms: jurisdiction_cost_ms(&self.unconstrained_space, assignment),
+            ..Recommendation::new(&assignment.space, &assignment.result, &etcd_namespace)
         });
-        std::iter::once(Recommendation::new(&self.setting, self.best(), &etcd_namespace)).chain(others).collect()
+        std::iter::once(Recommendation::new(&self.space, self.best(), &etcd_namespace)).chain(others).collect()
     }
 
     /// One row for each simulated candidate of the default namespace.
     pub fn rows(&self) -> Vec<ResultRow> {
-        self.standings.iter().enumerate().map(|(index, standing)| ResultRow::new(&self.setting, index + 1, standing)).collect()
+        self.standings.iter().enumerate().map(|(index, result)| ResultRow::new(&self.space, index + 1, result)).collect()
     }
 
     /// A table for notebooks and spreadsheets: the simulated candidates, then those that only the closed forms ranked, with empty cells.
     pub fn csv(&self) -> String {
-        let is_simulated = |candidate: &Candidate| self.standings.iter().any(|standing| standing.ranked.candidate == *candidate);
-        let others = self.candidates.iter().filter(|ranked| !is_simulated(&ranked.candidate)).zip(self.standings.len() + 1..);
-        let others = others.map(|(ranked, rank)| ResultRow::new(&self.setting, rank, &Standing::new(ranked.clone())));
-        std::iter::once(CSV_HEADER.into()).chain(self.rows().into_iter().chain(others).map(|row| row.csv())).collect()
+        let is_simulated = |candidate: &Candidate| self.standings.iter().any(|result| result.ranked.candidate == *candidate);
+        let unsimulated_rows = self.candidates.iter().filter(|ranked| !is_simulated(&ranked.candidate)).zip(self.standings.len() + 1..);
+        let unsimulated_rows =
+            unsimulated_rows.map(|(ranked, rank)| ResultRow::new(&self.space, rank, &CandidateResult::new(ranked.clone())));
+        std::iter::once(CSV_HEADER.into()).chain(self.rows().into_iter().chain(unsimulated_rows).map(|row| row.csv())).collect()
     }
 }
 
 impl Recommendation {
-    pub(crate) fn new(setting: &Setting<'_>, standing: &Standing, etcd_namespace: &str) -> Self {
-        let (candidate, name) = (&standing.ranked.candidate, |place: usize| setting.places.names[place].clone());
-        let summary = |is_read: bool, place: Option<usize>| {
-            LatencySummary::of(
-                &standing.distribution(|sample| sample.is_read == is_read && place.is_none_or(|place| sample.place == place)),
-            )
-        };
-        let region = |&(place, share): &(usize, f64)| RegionLatency {
-            region: name(place),
+    pub(crate) fn new(space: &SearchSpace<'_>, result: &CandidateResult, etcd_namespace: &str) -> Self {
+        let (candidate, name) = (&result.ranked.candidate, |region_index: usize| space.places.names[region_index].clone());
+        let summary =
+            |is_read: bool, region_index: Option<usize>| {
+                LatencySummary::of(&result.distribution(|sample| {
+                    sample.is_read == is_read && region_index.is_none_or(|region_index| sample.place == region_index)
+                }))
+            };
+        let region = |&(region_index, share): &(usize, f64)| RegionLatency {
+            region: name(region_index),
             share,
-            nearest_replica: name(candidate.replicas[setting.nearest_replica(&candidate.replicas, &[], place).1]),
-            writes: summary(false, Some(place)),
-            reads: summary(true, Some(place)),
+            nearest_replica: name(candidate.replicas[space.nearest_replica(&candidate.replicas, &[], region_index).1]),
+            writes: summary(false, Some(region_index)),
+            reads: summary(true, Some(region_index)),
         };
         Self {
-            namespace: setting.namespace.clone(),
+            namespace: space.namespace.clone(),
             strategy: candidate.name(),
             regions: candidate.replicas.iter().copied().map(name).collect(),
             leader: candidate.leader_region().map(name),
             quorums: candidate.quorums,
             order: order_name(candidate.order),
-            serves_etcd_api: setting.namespace == etcd_namespace,
+            serves_etcd_api: space.namespace == etcd_namespace,
             critical_regions: candidate.critical_regions().into_iter().map(name).collect(),
-            jurisdiction: Some(setting.jurisdiction.clone()).filter(|jurisdiction| !jurisdiction.is_empty()),
+            jurisdiction: Some(space.jurisdiction.clone()).filter(|jurisdiction| !jurisdiction.is_empty()),
             jurisdiction_cost_ms: None,
             writes: summary(false, None),
             reads: summary(true, None),
-            by_region: setting.clients.iter().map(region).collect(),
+            by_region: space.clients.iter().map(region).collect(),
         }
     }
 }
@@ -198,8 +200,8 @@ impl LatencySummary {
 }
 
 impl ResultRow {
-    fn new(setting: &Setting<'_>, rank: usize, standing: &Standing) -> Self {
-        let (candidate, name) = (&standing.ranked.candidate, |place: usize| setting.places.names[place].clone());
+    fn new(space: &SearchSpace<'_>, rank: usize, result: &CandidateResult) -> Self {
+        let (candidate, name) = (&result.ranked.candidate, |region_index: usize| space.places.names[region_index].clone());
         Self {
             rank,
             param_strategy: candidate.name(),
@@ -208,16 +210,16 @@ impl ResultRow {
             param_leader: candidate.leader_region().map(name),
             param_quorums: candidate.quorums,
             param_order: order_name(candidate.order),
-            predicted_mean_ms: standing.ranked.now_ms,
-            predicted_after_ms: standing.ranked.after_ms,
-            mean_ms: standing.mean_ms(),
-            after_ms: standing.after_ms(),
-            p50_ms: standing.quantile_ms(0.5),
-            p99_ms: standing.quantile_ms(0.99),
-            far_bytes: mean_of(&standing.now, |trial| trial.far_bytes),
-            score: standing.score(),
-            error: standing.error(),
-            seeds: standing.now.len(),
+            predicted_mean_ms: result.ranked.now_ms,
+            predicted_after_ms: result.ranked.after_ms,
+            mean_ms: result.mean_ms(),
+            after_ms: result.mean_under_fault_ms(),
+            p50_ms: result.quantile_ms(0.5),
+            p99_ms: result.quantile_ms(0.99),
+            far_bytes: mean_of(&result.now, |trial| trial.far_bytes),
+            score: result.score(),
+            error: result.standard_error(),
+            seeds: result.now.len(),
         }
     }
 
@@ -234,8 +236,10 @@ impl ResultRow {
             number(self.predicted_mean_ms),
             number(self.predicted_after_ms),
         ];
-        let simulated = [self.mean_ms, self.after_ms, self.p50_ms, self.p99_ms, self.far_bytes, self.score, self.error].map(number);
-        cells.extend(simulated.into_iter().chain([self.seeds.to_string()]).map(|cell| if self.seeds == 0 { String::new() } else { cell }));
+        let simulated_cells = [self.mean_ms, self.after_ms, self.p50_ms, self.p99_ms, self.far_bytes, self.score, self.error].map(number);
+        cells.extend(
+            simulated_cells.into_iter().chain([self.seeds.to_string()]).map(|cell| if self.seeds == 0 { String::new() } else { cell }),
+        );
         cells.join(",") + "\n"
     }
 }
@@ -244,10 +248,10 @@ fn order_name(order: Order) -> &'static str {
     if order == Order::Total { "total" } else { "per-key" }
 }
 
-/// A cell that a spreadsheet reads as one text. An apostrophe keeps it from being a formula, also where `;` separates the columns.
+/// A CSV cell that a spreadsheet reads as text. An apostrophe keeps it from being a formula, also where `;` separates the columns.
 fn text_cell(text: &str) -> String {
-    let guard =
+    let escape_formula =
         |part: &str| if part.trim_start_matches([' ', '"']).starts_with(['=', '+', '-', '@']) { format!("'{part}") } else { part.into() };
-    let text = text.split(';').map(guard).collect::<Vec<_>>().join(";");
+    let text = text.split(';').map(escape_formula).collect::<Vec<_>>().join(";");
     if text.contains([',', ';', '"']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
 }

@@ -2,22 +2,22 @@
 
 use crate::comparison::Comparison;
 use crate::curve::{AXES, Curve, RUNS_PER_STRATEGY, contenders_within_budget};
-use crate::namespaces::{assign, constrained, reserve};
+use crate::namespaces::{assign_namespaces, constrained_namespaces, reserve_regions};
 use crate::parallel::Progress;
-use crate::placements::{PLACEMENTS_MAX, Ranked, explain_infeasible, placement_count, ranked};
-use crate::setting::Setting;
+use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
+use crate::search_space::SearchSpace;
 use crate::successive_halving::{Runner, SearchError};
-use crate::text::{approximate, over_limit};
+use crate::text::{format_approximate, limit_error};
 use concur::{Scenario, ValidationError};
 use std::sync::OnceLock;
 
 /// About how many runs a search takes, for progress reports: for the default namespace, and for each other one.
-const RUNS: (usize, usize) = (60, 12);
+const ESTIMATED_RUNS: (usize, usize) = (60, 12);
 
 /// Searches for the system that serves a scenario best.
 #[derive(Debug)]
 pub struct Search<'s> {
-    setting: Setting<'s>,
+    space: SearchSpace<'s>,
     runner: Runner<'s>,
     crossovers: bool,
     ranking: OnceLock<Result<Ranking<'s>, ValidationError>>,
@@ -26,25 +26,26 @@ pub struct Search<'s> {
 /// The result of the closed forms for the default namespace.
 #[derive(Debug, Clone)]
 struct Ranking<'s> {
-    setting: Setting<'s>,
-    /// Not empty.
-    candidates: Vec<Ranked>,
-    evaluated: usize,
+    space: SearchSpace<'s>,
+    /// The ranked candidates; never empty.
+    candidates: Vec<RankedCandidate>,
+    evaluated_count: usize,
 }
 
 impl<'s> Search<'s> {
     /// Prepares a search on every core.
     ///
     /// # Errors
-    /// As [`Setting::new`].
+    ///
+    /// Fails like [`SearchSpace::new`].
     pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
-        Ok(Self { setting: Setting::new(scenario)?, runner: Runner::new(), crossovers: true, ranking: OnceLock::new() })
+        Ok(Self { space: SearchSpace::new(scenario)?, runner: Runner::new(), crossovers: true, ranking: OnceLock::new() })
     }
 
     /// Sets the allowed numbers of replicas.
     #[must_use]
     pub fn replicas(mut self, counts: impl IntoIterator<Item = usize>) -> Self {
-        self.setting.counts = counts.into_iter().collect();
+        self.space.counts = counts.into_iter().collect();
         self.ranking = OnceLock::new();
         self
     }
@@ -52,14 +53,14 @@ impl<'s> Search<'s> {
     /// Sets the number of seeds for the last two candidates, up to 100.
     #[must_use]
     pub fn seeds(mut self, count: u64) -> Self {
-        self.runner.seeds = count.max(1);
+        self.runner.seed_count = count.max(1);
         self
     }
 
     /// Sets the first seed. The same one gives the same result.
     #[must_use]
     pub fn first_seed(mut self, seed: u64) -> Self {
-        self.runner.seed = seed;
+        self.runner.first_seed = seed;
         self
     }
 
@@ -85,22 +86,23 @@ impl<'s> Search<'s> {
     }
 
     /// The search space of the default namespace.
-    pub fn setting(&self) -> &Setting<'s> {
-        &self.setting
+    pub fn space(&self) -> &SearchSpace<'s> {
+        &self.space
     }
 
     /// The best candidate by the closed forms alone, and how many were evaluated.
     ///
     /// # Errors
-    /// C082 if no candidate meets the constraints, with the best reachable figure; C083 if there are too many placements.
-    pub fn provisional(&self) -> Result<(Ranked, usize), ValidationError> {
-        self.ranking().map(|ranking| (ranking.candidates[0].clone(), ranking.evaluated))
+    ///
+    /// C082 if no candidate meets the constraints, with the best reachable value; C083 if there are too many placements.
+    pub fn provisional(&self) -> Result<(RankedCandidate, usize), ValidationError> {
+        self.ranking().map(|ranking| (ranking.candidates[0].clone(), ranking.evaluated_count))
     }
 
     /// Simulates the best candidates of each namespace, and finds the crossovers of the default one.
     ///
     /// # Errors
-    /// As [`provisional`](Self::provisional), and C083 if no candidate carries the workload.
+    /// As [`provisional`](Self::provisional), and C083 if no candidate sustains the workload.
     ///
     /// # Examples
     ///
@@ -111,24 +113,37 @@ impl<'s> Search<'s> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn run(self) -> Result<Comparison<'s>, SearchError> {
-        let Ranking { setting, candidates, evaluated } = self.ranking()?.clone();
-        let Self { setting: unconstrained, runner, crossovers, .. } = self;
+        let Ranking { space, candidates, evaluated_count } = self.ranking()?.clone();
+        let Self { space: unconstrained_space, runner, crossovers, .. } = self;
         let curve_runs = if crossovers { RUNS_PER_STRATEGY } else { 0 };
-        runner.expect(RUNS.0 + RUNS.1 * setting.scenario.system.namespaces.len() + curve_runs * setting.strategies.len());
-        let standings = runner.race(&setting, &candidates)?;
-        let assignments =
-            assign(&unconstrained, &standings[0].ranked.candidate, |setting, ranked| Ok(runner.race(setting, ranked)?.swap_remove(0)))?;
-        let close = standings[1..].iter().any(|other| other.is_as_good_as(&standings[0]));
-        let (curves, flips) = Default::default();
-        let mut comparison =
-            Comparison { standings, seen: evaluated, close, curves, flips, setting, unconstrained, runner, candidates, assignments };
+        runner.expect_runs(
+            ESTIMATED_RUNS.0 + ESTIMATED_RUNS.1 * space.scenario.system.namespaces.len() + curve_runs * space.strategies.len(),
+        );
+        let results = runner.run_successive_halving(&space, &candidates)?;
+        let assignments = assign_namespaces(&unconstrained_space, &results[0].ranked.candidate, |space, ranked| {
+            Ok(runner.run_successive_halving(space, ranked)?.swap_remove(0))
+        })?;
+        let is_tie = results[1..].iter().any(|other| other.is_as_good_as(&results[0]));
+        let (curves, confirmed_crossovers) = Default::default();
+        let mut comparison = Comparison {
+            standings: results,
+            seen: evaluated_count,
+            close: is_tie,
+            curves,
+            flips: confirmed_crossovers,
+            space,
+            unconstrained_space,
+            runner,
+            candidates,
+            assignments,
+        };
         let contenders = contenders_within_budget(&comparison.standings, comparison.contenders());
-        comparison.runner.expect(curve_runs * contenders.len());
-        for (axis, measures) in AXES.into_iter().filter(|_| crossovers) {
-            let (runner, setting, standings) = (&comparison.runner, &comparison.setting, &comparison.standings);
-            let curve = Curve::measure(runner, setting, standings, &contenders, axis)?;
-            for &measure in measures {
-                comparison.flips.extend(curve.crossover(runner, setting, standings, measure)?);
+        comparison.runner.expect_runs(curve_runs * contenders.len());
+        for (axis, metrics) in AXES.into_iter().filter(|_| crossovers) {
+            let (runner, space, results) = (&comparison.runner, &comparison.space, &comparison.standings);
+            let curve = Curve::simulate(runner, space, results, &contenders, axis)?;
+            for &metric in metrics {
+                comparison.flips.extend(curve.find_crossover(runner, space, results, metric)?);
             }
             comparison.curves.push(curve);
         }
@@ -138,15 +153,18 @@ impl<'s> Search<'s> {
     fn ranking(&self) -> Result<&Ranking<'s>, ValidationError> {
         let rank = || {
             // A constrained namespace is ranked with and without its constraint.
-            let placements = placement_count(&self.setting) * (1 + 2 * constrained(self.setting.scenario).len()) as f64;
+            let placements = placement_count(&self.space) * (1 + 2 * constrained_namespaces(self.space.scenario).len()) as f64;
             if placements > PLACEMENTS_MAX {
-                let what =
-                    format!("there are about {} placements, and the limit is {}", approximate(placements), approximate(PLACEMENTS_MAX));
-                return Err(over_limit("candidates", what, "name fewer `regions` or `replicas` under `[candidates]`"));
+                let problem = format!(
+                    "there are about {} placements, and the limit is {}",
+                    format_approximate(placements),
+                    format_approximate(PLACEMENTS_MAX)
+                );
+                return Err(limit_error("candidates", problem, "name fewer `regions` or `replicas` under `[candidates]`"));
             }
-            let setting = reserve(&self.setting)?;
-            let (candidates, evaluated) = ranked(&setting);
-            if candidates.is_empty() { Err(explain_infeasible(&setting)) } else { Ok(Ranking { setting, candidates, evaluated }) }
+            let space = reserve_regions(&self.space)?;
+            let (candidates, evaluated_count) = rank_candidates(&space);
+            if candidates.is_empty() { Err(explain_infeasible(&space)) } else { Ok(Ranking { space, candidates, evaluated_count }) }
         };
         self.ranking.get_or_init(rank).as_ref().map_err(Clone::clone)
     }

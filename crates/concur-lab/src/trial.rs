@@ -2,11 +2,11 @@
 
 use crate::candidate::Candidate;
 use crate::distribution::{Distribution, Sample};
-use crate::downscale::Downscale;
+use crate::downscale::ScaledWorkload;
 use crate::fault::Fault;
-use crate::setting::Setting;
-use crate::text::ms;
-use concur::{Freshness, Level, Limits, Network, Order, Volume};
+use crate::search_space::SearchSpace;
+use crate::text::to_ms;
+use concur::{Fanout, Freshness, Level, Limits, Network, Order};
 use concur_kv::Ordering;
 use concur_sim::load::{Clients, Keys, Load, LoadError, LoadFault, LoadResult};
 use std::time::Duration;
@@ -36,8 +36,8 @@ pub struct Conditions {
 
 impl Conditions {
     /// The scenario's own conditions.
-    pub fn of(setting: &Setting<'_>) -> Self {
-        let workload = &setting.workload;
+    pub fn of(space: &SearchSpace<'_>) -> Self {
+        let workload = &space.workload;
         Self {
             conflicts: workload.conflict_rate(),
             reads: workload.reads,
@@ -55,7 +55,7 @@ impl Conditions {
     pub fn under(&self, fault: &Fault, candidate: &Candidate) -> Self {
         match fault {
             Fault::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
-            _ => Self { troubles: fault.troubles(&candidate.replicas, Duration::ZERO, FOREVER), ..self.clone() },
+            _ => Self { troubles: fault.load_faults(&candidate.replicas, Duration::ZERO, FOREVER), ..self.clone() },
         }
     }
 }
@@ -65,7 +65,7 @@ impl Conditions {
 pub struct Trial {
     /// The mean latency in ms, with each region counted by its share of clients.
     pub mean_ms: f64,
-    /// The mean latency of each region's clients, in the order of [`Setting::clients`]; NaN where nothing was answered.
+    /// The mean latency of each region's clients, in the order of [`SearchSpace::clients`]; NaN where no operation completed.
     pub by_region_ms: Vec<f64>,
     /// Every latency in ms, ascending and unweighted.
     pub latencies_ms: Vec<f64>,
@@ -75,7 +75,7 @@ pub struct Trial {
     pub far_bytes: f64,
     /// The number of operations still pending at the end.
     pub unanswered: usize,
-    /// Every answer with its weight. A client without any answer has one sample, as long as the run.
+    /// Every completed operation with its weight. A client without any has one sample, as long as the run.
     pub samples: Vec<Sample>,
     /// The number of simulated events, which measures the cost of the run.
     pub events: u64,
@@ -100,60 +100,62 @@ const WARM_UP_MIN: Duration = Duration::from_millis(100);
 /// The most operations of a warm-up, unless the slowest region needs longer.
 const WARM_UP_OPERATIONS_MAX: f64 = 150.0;
 /// A longer election timeout of the file is simulated as this one.
-const ELECTION_MAX: Duration = Duration::from_secs(60);
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// A run ends after this many events, whatever the protocol does.
 const EVENTS_MAX: u64 = 250_000;
 
 /// Simulates a candidate and summarises the measurements.
 ///
 /// # Errors
-/// If the simulator refuses the candidate or the conditions.
-pub fn trial(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Result<Trial, LoadError> {
-    let (load, scale) = (load(setting, candidate, conditions, seed), downscale(setting, candidate, conditions));
-    let measured = concur_sim::load::run(&load)?;
-    let samples = samples(setting, &load, &measured);
-    let region_mean_ms = |&(place, _): &(usize, f64)| {
-        let region = Distribution::new(samples.iter().filter(|sample| sample.place == place));
+///
+/// Fails if the simulator rejects the candidate or the conditions.
+pub fn run_trial(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Result<Trial, LoadError> {
+    let (load, scale) = (build_load(space, candidate, conditions, seed), scale_workload(space, candidate, conditions));
+    let load_result = concur_sim::load::run(&load)?;
+    let samples = weighted_samples(space, &load, &load_result);
+    let region_mean_ms = |&(client_region, _): &(usize, f64)| {
+        let region = Distribution::new(samples.iter().filter(|sample| sample.place == client_region));
         if region.is_empty() { f64::NAN } else { region.mean_ms() }
     };
-    let mut latencies_ms: Vec<f64> = measured.answers.iter().map(|answer| ms(answer.took)).collect();
+    let mut latencies_ms: Vec<f64> = load_result.answers.iter().map(|answer| to_ms(answer.took)).collect();
     latencies_ms.sort_by(f64::total_cmp);
-    let far = measured.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
-    let answered = (measured.throughput * measured.lasted.as_secs_f64()).max(1.0);
+    let inter_region_bytes =
+        load_result.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
+    let completed_count = (load_result.throughput * load_result.lasted.as_secs_f64()).max(1.0);
     Ok(Trial {
         // If every client is in a lost region, there is no latency to measure.
         mean_ms: if load.clients.is_empty() { 0.0 } else { Distribution::new(&samples).mean_ms() },
-        by_region_ms: setting.clients.iter().map(region_mean_ms).collect(),
-        far_bytes: far.map(|(_, bytes)| *bytes as f64).sum::<f64>() * scale.value_factor / answered,
+        by_region_ms: space.clients.iter().map(region_mean_ms).collect(),
+        far_bytes: inter_region_bytes.map(|(_, bytes)| *bytes as f64).sum::<f64>() * scale.value_factor / completed_count,
         latencies_ms,
-        throughput: measured.throughput * scale.factor,
-        unanswered: (measured.unanswered as f64 * scale.factor) as usize,
+        throughput: load_result.throughput * scale.operation_factor,
+        unanswered: (load_result.unanswered as f64 * scale.operation_factor) as usize,
         samples,
-        events: measured.events,
+        events: load_result.events,
     })
 }
 
 /// The simulator's input for a candidate under these conditions. A large workload is scaled down at the same utilisation.
-pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Load {
-    let (workload, system, scale) = (&setting.workload, &setting.scenario.system, downscale(setting, candidate, conditions));
+pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Load {
+    let (workload, system, scale) = (&space.workload, &space.scenario.system, scale_workload(space, candidate, conditions));
     let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(FOREVER).min(FOREVER * 100);
-    let diameter = setting.diameter(candidate);
-    let lost: Vec<usize> =
+    let diameter = space.diameter(candidate);
+    let lost_replicas: Vec<usize> =
         (0..candidate.replicas.len()).filter(|&replica| conditions.lost.contains(&candidate.replicas[replica])).collect();
-    let is_cut = conditions.troubles.iter().any(|trouble| matches!(trouble, LoadFault::Cut { from: Duration::ZERO, .. }));
-    let is_healthy = lost.is_empty() && !is_cut;
+    let is_cut = conditions.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { from: Duration::ZERO, .. }));
+    let is_healthy = lost_replicas.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
-    let election = if is_healthy { setting.election_timeout(candidate).min(ELECTION_MAX) } else { WARM_UP_MIN };
-    let election = election.max(diameter * if is_healthy { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
+    let election_timeout = if is_healthy { space.election_timeout(candidate).min(ELECTION_TIMEOUT_MAX) } else { WARM_UP_MIN };
+    let election_timeout = election_timeout.max(diameter * if is_healthy { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
     let warm_up = conditions.warm_up.min((diameter * 10).max(WARM_UP_MIN)).min(seconds(WARM_UP_OPERATIONS_MAX / scale.expected_rate));
     let warm_up = if conditions.warm_up.is_zero() { warm_up } else { warm_up.max(seconds(2.0 * scale.slowest_s)) };
-    let lasts_min =
+    let duration_min_s =
         if conditions.answers_max == usize::MAX { 0.0 } else { (10.0 * scale.slowest_s).max(300.0 / scale.expected_rate.max(1e-3)) };
     let leader = match candidate.leader {
-        Some(leader) if lost.contains(&leader) => Some(setting.leader_without(candidate, &conditions.lost)),
+        Some(leader) if lost_replicas.contains(&leader) => Some(space.leader_after_loss(candidate, &conditions.lost)),
         leader => leader,
     };
-    let down = (!lost.is_empty()).then_some(LoadFault::Down { replicas: lost, from: Duration::ZERO, lasts: FOREVER });
+    let outage = (!lost_replicas.is_empty()).then_some(LoadFault::Down { replicas: lost_replicas, from: Duration::ZERO, lasts: FOREVER });
     // A client stays with its replica, so a token never makes it wait.
     let (level, staleness_bound) = match workload.read_level() {
         Freshness::Strong => (Level::Strong, None),
@@ -165,61 +167,69 @@ pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Condition
     } else {
         (conditions.conflicts, 0.0)
     };
-    let clients =
-        |&(place, count, rate): &(usize, usize, Option<f64>)| Clients { rate, reads: conditions.reads, level, ..Clients::at(place, count) };
+    let clients = |&(region, count, rate): &(usize, usize, Option<f64>)| Clients {
+        rate,
+        reads: conditions.reads,
+        level,
+        ..Clients::at(region, count)
+    };
     Load {
         replicas: candidate.replicas.clone(),
         quorums: candidate.quorums,
         leader,
         ordering: if candidate.order == Order::Total { Ordering::Total } else { Ordering::PerKey },
-        thrifty: matches!(system.network, Network::Stream { volume: Volume::Thrifty, .. }),
+        thrifty: matches!(system.network, Network::Stream { volume: Fanout::Thrifty, .. }),
         clients: scale.clients.iter().map(clients).collect(),
-        keys: Keys { hot_per_million: (scale.conflicts(conflicts) * 1e6).round() as u32, ..Keys::default() },
+        keys: Keys { hot_per_million: (scale.conflict_rate(conflicts) * 1e6).round() as u32, ..Keys::default() },
         conflicting_clients,
         staleness_bound,
         value_bytes: scale.value_bytes,
         cost: scale.cost(),
-        bandwidths: setting.bandwidths.iter().map(|row| row.iter().map(|bits| scale.bandwidth(*bits)).collect()).collect(),
-        troubles: conditions.troubles.iter().cloned().chain(down).collect(),
-        warm_up: if is_healthy { warm_up } else { warm_up + election * 2 },
-        lasts: conditions.lasts.max(seconds(lasts_min)),
+        bandwidths: space.bandwidth_table.iter().map(|row| row.iter().map(|bits| scale.bandwidth(*bits)).collect()).collect(),
+        troubles: conditions.troubles.iter().cloned().chain(outage).collect(),
+        warm_up: if is_healthy { warm_up } else { warm_up + election_timeout * 2 },
+        lasts: conditions.lasts.max(seconds(duration_min_s)),
         answers_max: conditions.answers_max.max((4.0 * scale.slowest_s * scale.expected_rate) as usize),
         cycle_min: seconds(scale.cycle_min_s),
         outstanding_max: scale.outstanding_max,
         events_max: EVENTS_MAX,
         batches_in_flight_max: Some(system.limits.batches_in_flight_max)
-            .filter(|stated| *stated != Limits::default().batches_in_flight_max),
-        election,
-        heartbeat: setting.heartbeat(candidate, election).max(election / 50),
+            .filter(|configured| *configured != Limits::default().batches_in_flight_max),
+        election: election_timeout,
+        heartbeat: space.heartbeat_interval(candidate, election_timeout).max(election_timeout / 50),
         jitter: (diameter / 20).min(Duration::from_millis(1)),
         seed,
         record: conditions.record,
-        ..Load::new(candidate.strategy.0, setting.places.round_trips.clone())
+        ..Load::new(candidate.strategy.0, space.places.round_trips.clone())
     }
 }
 
-fn downscale(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions) -> Downscale {
-    Downscale::new(setting, candidate, conditions.load, conditions.reads, &conditions.lost)
+fn scale_workload(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions) -> ScaledWorkload {
+    ScaledWorkload::new(space, candidate, conditions.load, conditions.reads, &conditions.lost)
 }
 
-/// Weights the answers so that each region counts by its share and, in a closed loop, each of its clients equally.
-fn samples(setting: &Setting<'_>, load: &Load, measured: &LoadResult) -> Vec<Sample> {
-    // A unit is a client in a closed loop and a region in an open one: its place, its weight, and its number of answers.
+/// Weights the samples so that each region counts by its share and, in a closed loop, each of its clients equally.
+fn weighted_samples(space: &SearchSpace<'_>, load: &Load, load_result: &LoadResult) -> Vec<Sample> {
+    // A unit is a client in a closed loop and a region in an open one: its region, its weight, and its number of replies.
     let (mut units, mut unit_of): (Vec<(usize, f64, usize)>, Vec<usize>) = Default::default();
     for clients in &load.clients {
-        let share = setting.clients.iter().find(|(place, _)| *place == clients.place).map_or(0.0, |(_, share)| *share);
+        let share = space.clients.iter().find(|(region, _)| *region == clients.place).map_or(0.0, |(_, share)| *share);
         let count = if clients.rate.is_some() { 1 } else { clients.count };
         unit_of.extend((0..clients.count).map(|client| units.len() + client % count));
         units.extend(std::iter::repeat_n((clients.place, share / count as f64, 0), count));
     }
-    measured.answers.iter().for_each(|answer| units[unit_of[answer.client]].2 += 1);
-    let Some(slowest) = measured.answers.iter().map(|answer| answer.took).max() else { return Vec::new() };
-    let answered = measured.answers.iter().map(|answer| {
-        let (place, weight, answers) = units[unit_of[answer.client]];
-        Sample { latency_ms: ms(answer.took), weight: weight / answers as f64, place, is_read: answer.read }
+    load_result.answers.iter().for_each(|answer| units[unit_of[answer.client]].2 += 1);
+    let Some(slowest_latency) = load_result.answers.iter().map(|answer| answer.took).max() else { return Vec::new() };
+    let completed_samples = load_result.answers.iter().map(|answer| {
+        let (region, weight, reply_count) = units[unit_of[answer.client]];
+        Sample { latency_ms: to_ms(answer.took), weight: weight / reply_count as f64, place: region, is_read: answer.read }
     });
-    let (latency_ms, is_read) = (ms(measured.lasted.max(slowest)), load.clients.iter().all(|clients| clients.reads >= 1.0));
-    let starved =
-        units.iter().filter(|(.., answers)| *answers == 0).map(|&(place, weight, _)| Sample { latency_ms, weight, place, is_read });
-    answered.chain(starved).collect()
+    let (latency_ms, is_read) = (to_ms(load_result.lasted.max(slowest_latency)), load.clients.iter().all(|clients| clients.reads >= 1.0));
+    let starved_samples = units.iter().filter(|(.., reply_count)| *reply_count == 0).map(|&(region, weight, _)| Sample {
+        latency_ms,
+        weight,
+        place: region,
+        is_read,
+    });
+    completed_samples.chain(starved_samples).collect()
 }

@@ -1,6 +1,6 @@
 //! Authentication and authorisation for the native API.
 //!
-//! A store checks its calls once its auth is enabled. Other state machines accept all callers. A request cannot specify its own user: it
+//! A store checks its calls once its auth is enabled. Other state machines accept all clients. A request cannot specify its own user: it
 //! runs as the user that its token identifies.
 
 use std::time::Instant;
@@ -11,7 +11,7 @@ use concur_kv::{Account, Command, KvError};
 use tonic::{Request, Status};
 
 use super::NativeFrontend;
-use concur_kv_grpc::{auth_status, kv_error, refusal_status};
+use concur_kv_grpc::{auth_status, kv_error_status, rejection_status};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::full_read_footprint;
@@ -41,7 +41,7 @@ pub(super) fn is_auth_enabled(group: &GroupEntry) -> bool {
 }
 
 impl NativeFrontend {
-    /// Identifies the caller in a namespace.
+    /// Identifies the client's user in a namespace.
     pub(super) async fn identify(&self, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
         match self.store_with_auth(group).await {
             Some(store) => self.shared.authenticator.identify(store, credentials, self.auth_deadline()).await.map_err(auth_status),
@@ -51,12 +51,12 @@ impl NativeFrontend {
 
     /// Checks the permission for a call that the store does not check itself.
     pub(super) async fn authorize(&self, group: &GroupEntry, credentials: &Credentials, requirement: Requirement) -> Result<(), Status> {
-        let guarded = match requirement {
+        let protected_store = match requirement {
             // Do not wait for startup: a starting node still reports its status.
             Requirement::User => store_of(group).filter(|store| store.serving_state().auth().is_enabled()),
             Requirement::Root => self.store_with_auth(group).await,
         };
-        let Some(store) = guarded else { return Ok(()) };
+        let Some(store) = protected_store else { return Ok(()) };
         let account = self.shared.authenticator.identify(store, credentials, self.auth_deadline()).await.map_err(auth_status)?;
         check_requirement(store, account, requirement, self.auth_deadline()).await
     }
@@ -72,7 +72,7 @@ impl NativeFrontend {
         }
     }
 
-    /// Attaches the caller's identity to a client's command.
+    /// Attaches the user's identity to a client's command.
     pub(super) async fn authenticated_command(
         &self,
         group: &GroupEntry,
@@ -89,7 +89,7 @@ impl NativeFrontend {
         concur_kv::command_with_account(&self.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
     }
 
-    /// Attaches the caller's identity to a client's query.
+    /// Attaches the user's identity to a client's query.
     pub(super) async fn authenticated_query(&self, group: &GroupEntry, credentials: &Credentials, query: Bytes) -> Result<Bytes, Status> {
         if store_of(group).is_none() {
             return Ok(query);
@@ -101,12 +101,12 @@ impl NativeFrontend {
     /// command that enabled auth.
     async fn store_with_auth<'g>(&self, group: &'g GroupEntry) -> Option<&'g StoreHandle> {
         let store = store_of(group)?;
-        let _ = tokio::time::timeout(self.shared.request_time_max, store.serving_state().wait_until_serving()).await;
+        let _ = tokio::time::timeout(self.shared.request_timeout, store.serving_state().wait_until_serving()).await;
         store.serving_state().auth().is_enabled().then_some(store)
     }
 
     fn auth_deadline(&self) -> Instant {
-        Instant::now() + self.shared.request_time_max
+        Instant::now() + self.shared.request_timeout
     }
 }
 
@@ -115,8 +115,9 @@ async fn check_requirement(store: &StoreHandle, account: Account, requirement: R
         Requirement::User => kv.auth().check_user(&account),
         Requirement::Root => kv.auth().check_root(&account),
     };
-    let result: Result<(), KvError> = store.read(Level::Eventual, full_read_footprint(), deadline, check).await.map_err(refusal_status)?;
-    result.map_err(kv_error)
+    let result: Result<(), KvError> =
+        store.read(Level::Eventual, full_read_footprint(), deadline, check).await.map_err(rejection_status)?;
+    result.map_err(kv_error_status)
 }
 
 fn embedded_user_error() -> Status {

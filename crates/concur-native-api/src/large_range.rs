@@ -1,10 +1,10 @@
-//! Streams a range that exceeds the response size limit in slices, as a single message.
+//! Streams a range that exceeds the response size limit in chunks, as a single message.
 
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::{Answer, KeyValue, LazyRange, Oversized, Query, RangeAnswer, Reply};
 use concur_kv_grpc::RangeReader;
-use concur_kv_grpc::sliced_body::{Encoding, SlicedBody, grpc_prefix, ok_trailers};
+use concur_kv_grpc::chunked_body::{ChunkedBody, Encoding, grpc_prefix, ok_trailers};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
 use concur_proto::concur::v1 as pb;
@@ -29,16 +29,16 @@ pub(super) async fn reread_oversized_range(
     answer: &Bytes,
     timeout: Duration,
 ) -> Result<Option<LazyRange>, Status> {
-    let Some(store) = store.filter(|_| Oversized::in_reply(answer).is_some()) else { return Ok(None) };
+    let Some(store) = store.filter(|_| Oversized::from_reply(answer).is_some()) else { return Ok(None) };
     let Ok(query) = Query::from_bytes(query) else { return Ok(None) };
-    let (asker, Query::Range(range)) = query.split_account() else { return Ok(None) };
-    RangeReader { store, asker, deadline: Instant::now() + timeout }.read(range.clone(), Level::Eventual).await.map(Some)
+    let (account, Query::Range(range)) = query.split_account() else { return Ok(None) };
+    RangeReader { store, account, deadline: Instant::now() + timeout }.read(range.clone(), Level::Eventual).await.map(Some)
 }
 
 /// Replaces a response's body if its extensions hold a [`StreamedRange`].
 pub(crate) fn stream_range(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(StreamedRange { range, reply }) = response.extensions_mut().remove() else { return response };
-    match sliced_reply(range, &reply.encode_to_vec()) {
+    match chunked_reply(range, &reply.encode_to_vec()) {
         Ok(body) => response.map(|_| body),
         Err(status) => status.into_http(),
     }
@@ -46,17 +46,18 @@ pub(crate) fn stream_range(mut response: http::Response<Body>) -> http::Response
 
 /// Encodes the range as a `ReadReply`, including the frame prefix and the trailers. `stamp` holds the other fields,
 /// encoded.
-fn sliced_reply(range: LazyRange, stamp: &[u8]) -> Result<Body, Status> {
+fn chunked_reply(range: LazyRange, stamp: &[u8]) -> Result<Body, Status> {
     const ANSWER: u8 = 1 << 3 | 2;
     let RangeAnswer { revision, ref kvs, more, count } = range.answer;
     // The keys replace the empty list, which is one byte before the last two fields.
-    let empty = Reply::Read(Answer::Range(RangeAnswer { revision, kvs: Vec::new(), more, count })).to_bytes();
+    let empty_reply = Reply::Read(Answer::Range(RangeAnswer { revision, kvs: Vec::new(), more, count })).to_bytes();
     let tail = (more, count).to_bytes();
-    let mut head = empty[..empty.len() - tail.len() - 1].to_vec();
+    let mut head = empty_reply[..empty_reply.len() - tail.len() - 1].to_vec();
     (kvs.len() as u64).put(&mut head);
-    let (mut stored, mut scratch) = (range.stored.iter().peekable(), Vec::new());
+    let (mut stored_values, mut scratch) = (range.stored.iter().peekable(), Vec::new());
     let kv_bytes = |(index, kv): (usize, &KeyValue)| {
-        let value_bytes = stored.next_if(|(stored_index, _)| *stored_index == index).map_or(kv.value.len(), |(_, value)| value.bytes());
+        let value_bytes =
+            stored_values.next_if(|(stored_index, _)| *stored_index == index).map_or(kv.value.len(), |(_, value)| value.bytes());
         scratch.clear();
         NativeEncoding::write_key_and_length(kv, value_bytes, &mut scratch);
         NativeEncoding::write_suffix(kv, &mut scratch);
@@ -67,7 +68,7 @@ fn sliced_reply(range: LazyRange, stamp: &[u8]) -> Result<Body, Status> {
     prefix.push(ANSWER);
     encode_varint(answer_bytes as u64, &mut prefix);
     prefix.extend(head);
-    Ok(Body::new(SlicedBody::new::<NativeEncoding>(prefix, range, [&tail[..], stamp].concat(), Some(ok_trailers()))))
+    Ok(Body::new(ChunkedBody::new::<NativeEncoding>(prefix, range, [&tail[..], stamp].concat(), Some(ok_trailers()))))
 }
 
 /// The store's own encoding.
@@ -85,8 +86,8 @@ impl Encoding for NativeEncoding {
         Self::write_key_and_length(kv, kv.value.len(), out);
     }
 
-    fn write_value(part: &[u8], out: &mut Vec<u8>) {
-        out.extend_from_slice(part);
+    fn write_value(chunk: &[u8], out: &mut Vec<u8>) {
+        out.extend_from_slice(chunk);
     }
 
     fn write_suffix(kv: &KeyValue, out: &mut Vec<u8>) {

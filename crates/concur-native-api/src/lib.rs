@@ -36,7 +36,7 @@ use access::{Requirement, is_auth_enabled, store_of};
 
 use concur_kv_service::auth::Authenticator;
 
-use concur_kv_grpc::token_refusal_status;
+use concur_kv_grpc::token_rejection_status;
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
@@ -57,7 +57,7 @@ use tonic::{Request, Response, Status, Streaming};
 const LEVEL_HEADER: &str = "concur-level";
 
 /// How long a node tries to catch up before it sends a snapshot of its current state.
-const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The native API of one node.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ pub struct NativeContext {
     /// The member's region, or empty.
     pub region: String,
     /// The request timeout, unless the client's deadline is shorter.
-    pub request_time_max: Duration,
+    pub request_timeout: Duration,
     /// The largest command.
     pub request_bytes_max: usize,
     /// The groups on this node.
@@ -85,14 +85,14 @@ pub struct NativeContext {
     /// The default read level, by namespace. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that any member may host.
-    pub unrestricted: BTreeSet<String>,
+    pub unrestricted_namespaces: BTreeSet<String>,
     /// The voters of each configured namespace, for redirecting clients if it is not on this node.
     pub voter_names: BTreeMap<String, String>,
 }
 
 struct Shared {
     context: NativeContext,
-    /// Authenticates callers.
+    /// Authenticates clients.
     authenticator: Arc<Authenticator>,
     /// Allows one snapshot at a time, because each is a copy of the state.
     snapshot_permits: Arc<Semaphore>,
@@ -118,7 +118,7 @@ impl NativeFrontend {
     }
 
     #[allow(clippy::result_large_err)]
-    fn namespace(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
+    fn find_group(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
         let name = if name.is_empty() { "default" } else { name };
         match self.shared.groups.get(name) {
             Some(group) => Ok(group),
@@ -138,8 +138,8 @@ impl NativeFrontend {
     }
 
     fn timeout(&self, deadline_ms: u32) -> Duration {
-        let requested = Duration::from_millis(u64::from(deadline_ms));
-        if requested.is_zero() { self.shared.request_time_max } else { requested.min(self.shared.request_time_max) }
+        let requested_timeout = Duration::from_millis(u64::from(deadline_ms));
+        if requested_timeout.is_zero() { self.shared.request_timeout } else { requested_timeout.min(self.shared.request_timeout) }
     }
 
     fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Freshness, token: &ReadToken) -> Option<pb::Stamp> {
@@ -179,11 +179,11 @@ impl Concur for NativeFrontend {
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
-        let group = self.namespace(&request.namespace)?;
-        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        let group = self.find_group(&request.namespace)?;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         self.authorize_admin(&group, &credentials).await?;
         let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
-        let reply = namespace.change(change, self.timeout(request.deadline_ms)).await.map_err(refusal_status)?;
+        let reply = handle.change(change, self.timeout(request.deadline_ms)).await.map_err(rejection_status)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
             _ => reply.body,
@@ -194,18 +194,18 @@ impl Concur for NativeFrontend {
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
-        let group = self.namespace(&request.namespace)?;
-        let namespace = group.any_handle();
+        let group = self.find_group(&request.namespace)?;
+        let handle = group.any_handle();
         // A namespace with its own auth controls who may snapshot it.
         match is_auth_enabled(&group) {
             true => self.authorize(&group, &credentials, Requirement::Root).await?,
             false => self.authorize_admin(&group, &credentials).await?,
         }
-        let status = namespace.status().await.map_err(refusal_status)?;
-        let busy =
+        let status = handle.status().await.map_err(rejection_status)?;
+        let busy_status =
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
-        let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy())?;
-        let source = namespace.snapshot_source(CATCH_UP_MAX).await.map_err(refusal_status)?;
+        let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
+        let source = handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
         let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
         Ok(Response::new(snapshot::stream(origin, source, permit)))
     }
@@ -213,22 +213,22 @@ impl Concur for NativeFrontend {
     async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
-        let group = self.namespace(&request.namespace)?;
-        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        let group = self.find_group(&request.namespace)?;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         self.authorize(&group, &credentials, Requirement::User).await?;
         if request.session == 0 {
             return Err(Status::invalid_argument("the session id must not be 0"));
         }
         let timeout = self.timeout(request.deadline_ms);
-        let reply = namespace.open_session(SessionId(request.session), timeout).await.map_err(refusal_status)?;
+        let reply = handle.open_session(SessionId(request.session), timeout).await.map_err(rejection_status)?;
         Ok(Response::new(pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
-        let group = self.namespace(&request.namespace)?;
-        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        let group = self.find_group(&request.namespace)?;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         if request.command.len() > self.shared.request_bytes_max {
             return Err(Status::invalid_argument(format!(
                 "the command is too large: the limit is {} bytes",
@@ -243,17 +243,17 @@ impl Concur for NativeFrontend {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
         let session = SessionId(request.session);
-        let in_session = (request.session != 0).then_some(SessionPosition { session, number, received_below });
+        let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
         let command = self.authenticated_command(&group, &credentials, request.command).await?;
-        let operation = TokenRequest::Write { session: in_session, body: command };
-        let answer = namespace.with_token(parse_token(&request.token)?, operation, self.timeout(request.deadline_ms)).await;
-        let is_full = store_of(&group).is_some_and(|store| store.serving_state().is_full());
-        let (reply, token) = answer.map_err(|reason| {
-            token_refusal_status(reason, |reason| match reason {
+        let operation = TokenRequest::Write { session: session_position, body: command };
+        let result = handle.with_token(parse_token(&request.token)?, operation, self.timeout(request.deadline_ms)).await;
+        let is_full = store_of(&group).is_some_and(|store| store.serving_state().is_disk_full());
+        let (reply, token) = result.map_err(|reason| {
+            token_rejection_status(reason, |reason| match reason {
                 Refused::Busy if is_full => {
                     Status::resource_exhausted("this member's disk is full or too slow: it rejects writes that need space")
                 }
-                reason => refusal_status(reason),
+                reason => rejection_status(reason),
             })
         })?;
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp: self.stamp(name, reply.stamp, Freshness::Strong, &token) }))
@@ -264,8 +264,8 @@ impl Concur for NativeFrontend {
             && request.metadata().get(LEVEL_HEADER).is_some_and(|level| level == "namespace");
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
-        let group = self.namespace(&request.namespace)?;
-        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        let group = self.find_group(&request.namespace)?;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         let level = match pb::Level::try_from(request.level) {
             Ok(pb::Level::Strong) => Freshness::Strong,
             Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
@@ -278,20 +278,20 @@ impl Concur for NativeFrontend {
         let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let timeout = self.timeout(request.deadline_ms);
         let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
-        let default = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
-        let (served, answer) = namespace.read(client_token, options, default, body.clone(), timeout).await;
-        let (reply, token) = answer.map_err(|reason| token_refusal_status(reason, refusal_status))?;
+        let default_level = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
+        let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
+        let (reply, token) = result.map_err(|reason| token_rejection_status(reason, rejection_status))?;
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
-            None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) },
+            None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },
             Some(range) => {
-                let covered = namespace.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
-                let (reply, token) = covered.map_err(|reason| token_refusal_status(reason, refusal_status))?;
-                let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served, &token) };
+                let refresh_result = handle.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
+                let (reply, token) = refresh_result.map_err(|reason| token_rejection_status(reason, rejection_status))?;
+                let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served_level, &token) };
                 response.extensions_mut().insert(large_range::StreamedRange { range, reply });
             }
         }
-        if uses_default_level && let Ok(text) = served.to_string().replace('µ', "u").parse() {
+        if uses_default_level && let Ok(text) = served_level.to_string().replace('µ', "u").parse() {
             response.metadata_mut().insert(LEVEL_HEADER, text);
         }
         Ok(response)
@@ -305,8 +305,8 @@ impl Concur for NativeFrontend {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let credentials = access::credentials_of(&request);
         // While the primary store has auth enabled, its users may see the status of every namespace.
-        let (entries, guarded_primary) = (self.shared.groups.all(), self.primary_store().filter(|group| is_auth_enabled(group)));
-        for group in guarded_primary.as_ref().map_or(&entries[..], std::slice::from_ref) {
+        let (entries, protected_primary) = (self.shared.groups.all(), self.primary_store().filter(|group| is_auth_enabled(group)));
+        for group in protected_primary.as_ref().map_or(&entries[..], std::slice::from_ref) {
             self.authorize(group, &credentials, Requirement::User).await?;
         }
         let mut groups = Vec::new();
@@ -315,11 +315,11 @@ impl Concur for NativeFrontend {
                 Ok(status) => groups.push(status),
                 // The group was stopped since it was listed.
                 Err(_) if !self.shared.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
-                Err(refused) => return Err(refusal_status(refused)),
+                Err(rejection) => return Err(rejection_status(rejection)),
             }
         }
         unify_member_ids(&mut groups, self.shared.primary_store.as_deref());
-        let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted)).collect();
+        let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted_namespaces)).collect();
         Ok(Response::new(pb::StatusReply {
             cluster: self.identity().cluster,
             node: self.identity().member,
@@ -333,22 +333,22 @@ impl Concur for NativeFrontend {
 /// A node that was added to several namespaces has an id in each. Reports the id from the primary namespace, or else from the first namespace
 /// that has the node.
 fn unify_member_ids(groups: &mut [GroupStatus], primary_namespace: Option<&str>) {
-    let mut by_name = BTreeMap::new();
+    let mut ids_by_name = BTreeMap::new();
     for group in groups.iter().filter(|group| Some(group.namespace.as_str()) == primary_namespace).chain(groups.iter()) {
         for status in &group.members {
-            by_name.entry(status.member.name.clone()).or_insert(status.node);
+            ids_by_name.entry(status.member.name.clone()).or_insert(status.node);
         }
     }
     for group in groups {
-        let unified: BTreeMap<u64, u64> = group.members.iter().map(|status| (status.node, by_name[&status.member.name])).collect();
+        let unified_ids: BTreeMap<u64, u64> = group.members.iter().map(|status| (status.node, ids_by_name[&status.member.name])).collect();
         let members = group.members.iter_mut().map(|status| &mut status.node);
         for id in members.chain(&mut group.voters).chain([&mut group.leader, &mut group.follows, &mut group.node]) {
-            *id = unified.get(id).copied().unwrap_or(*id);
+            *id = unified_ids.get(id).copied().unwrap_or(*id);
         }
     }
 }
 
-fn group_to_proto(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupStatus {
+fn group_to_proto(group: GroupStatus, unrestricted_namespaces: &BTreeSet<String>) -> pb::GroupStatus {
     // Clients refer to members by their displayed names.
     let mut configuration = group.configuration.for_clients();
     for member in &mut configuration.members {
@@ -357,7 +357,7 @@ fn group_to_proto(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::Gr
         }
     }
     pb::GroupStatus {
-        unrestricted: unrestricted.contains(&group.namespace),
+        unrestricted: unrestricted_namespaces.contains(&group.namespace),
         alarms: group.alarms.into_iter().map(String::from).collect(),
         namespace: group.namespace,
         strategy: group.strategy.into(),
@@ -370,12 +370,12 @@ fn group_to_proto(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::Gr
         voters: group.voters,
         observers: group.members.iter().filter(|member| !member.member.role.votes()).map(|member| member.node).collect(),
         feature_level: group.configuration.level,
-        removed: group.configuration.removed.iter().map(|(name, _)| name.clone()).collect(),
+        removed: group.configuration.removed_members.iter().map(|(name, _)| name.clone()).collect(),
         configuration: configuration.to_bytes(),
         role: group.seat.into(),
         change: group.change.unwrap_or_default(),
         lead_waits: group.lead_waits.unwrap_or_default(),
-        passage_us: group.passage.map_or(0, |passage| u64::try_from(passage.as_micros()).unwrap_or(u64::MAX)),
+        passage_us: group.passage.map_or(0, |duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
         follows: group.follows,
         members: group.members.into_iter().map(member_to_proto).collect(),
     }
@@ -408,9 +408,9 @@ fn parse_token(bytes: &Bytes) -> Result<ReadToken, Status> {
 }
 
 /// The status for a request that the replica rejected.
-fn refusal_status(refused: Refused) -> Status {
-    let reason = refused.to_string();
-    match refused {
+fn rejection_status(rejection: Refused) -> Status {
+    let reason = rejection.to_string();
+    match rejection {
         Refused::Busy => Status::resource_exhausted(reason),
         Refused::Expired | Refused::Stopping => Status::unavailable(reason),
         Refused::Unknown => Status::deadline_exceeded(reason),

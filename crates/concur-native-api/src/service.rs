@@ -1,4 +1,4 @@
-//! `NativeService` answers the HTTP requests of the native API.
+//! `NativeService` serves the HTTP requests of the native API.
 
 use crate::large_range::stream_range;
 use crate::{NativeContext, NativeFrontend};

@@ -1,14 +1,14 @@
 //! Watches of the native API. One stream multiplexes watches on any namespaces that keep a history.
 //!
-//! Each watch is a stream of its namespace's [hub](crate::watch), with a task that converts events to replies. A slow client blocks those
-//! tasks and fills the hub's queues. The hub then serves it from the history.
+//! Each watch is a stream of its namespace's [watch hub](concur_kv_service::watch), with a task that converts events to replies. A slow
+//! client blocks those tasks and fills the hub's queues. The hub then serves it from the history.
 
 use super::NativeFrontend;
 use super::access::store_of;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_proto::concur::v1 as pb;
-use pb::watch_request::Request as Asked;
+use pb::watch_request::Request as RequestKind;
 use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,18 +24,18 @@ type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 
 /// Serves one watch stream.
 pub(super) fn serve(
-    native: NativeFrontend,
+    frontend: NativeFrontend,
     credentials: Credentials,
     requests: Streaming<pb::WatchRequest>,
 ) -> ReceiverStream<Result<pb::WatchReply, Status>> {
     let (replies, stream) = mpsc::channel(REPLIES_MAX);
-    let session = WatchSession { native, credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
+    let session = WatchSession { frontend, credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
     tokio::spawn(session.run(requests));
     ReceiverStream::new(stream)
 }
 
 struct WatchSession {
-    native: NativeFrontend,
+    frontend: NativeFrontend,
     credentials: Credentials,
     replies: ReplySender,
     /// Aborting these tasks ends the watches.
@@ -65,13 +65,13 @@ impl WatchSession {
 
     async fn handle_request(&mut self, request: pb::WatchRequest) {
         match request.request {
-            Some(Asked::Create(create)) => {
+            Some(RequestKind::Create(create)) => {
                 let id = create.id;
-                if let Err(reason) = self.create(create).await {
+                if let Err(reason) = self.create_watch(create).await {
                     let _ = self.replies.send(Ok(end_reply(id, reason))).await;
                 }
             }
-            Some(Asked::Cancel(cancel)) => {
+            Some(RequestKind::Cancel(cancel)) => {
                 if let Some(watch) = self.watches.remove(&cancel.id) {
                     watch.abort();
                     let _ = self.replies.send(Ok(end_reply(cancel.id, EndReason::Final("cancelled".into())))).await;
@@ -81,27 +81,28 @@ impl WatchSession {
         }
     }
 
-    async fn create(&mut self, create: pb::WatchCreate) -> Result<(), EndReason> {
+    async fn create_watch(&mut self, create: pb::WatchCreate) -> Result<(), EndReason> {
         if self.watches.contains_key(&create.id) {
             return Err(EndReason::Final("the stream already has a watch with this id".into()));
         }
         if self.watches.len() >= WATCHES_MAX {
             return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
-        let group = self.native.namespace(&create.namespace).map_err(|status| match status.code() {
+        let group = self.frontend.find_group(&create.namespace).map_err(|status| match status.code() {
             tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
             _ => EndReason::Final(status.message().to_owned()),
         })?;
         let Some(store) = store_of(&group) else {
             return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
         };
-        let start = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
-        let caller =
-            self.native.identify(&group, &self.credentials).await.map_err(|status| EndReason::Final(status.message().to_owned()))?;
+        let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
+        let account =
+            self.frontend.identify(&group, &self.credentials).await.map_err(|status| EndReason::Final(status.message().to_owned()))?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
-        let request = WatchSpec { key, range_end, start, prev_kv: previous, caller, ..WatchSpec::default() };
-        let events = Subscription::open(store, request, true).await.map_err(|refusal| EndReason::RetryElsewhere(refusal.to_string()))?;
-        self.watches.insert(id, self.tasks.spawn(forward(id, events, self.replies.clone())));
+        let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
+        let subscription =
+            Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
+        self.watches.insert(id, self.tasks.spawn(forward_events(id, subscription, self.replies.clone())));
         Ok(())
     }
 }
@@ -110,28 +111,29 @@ impl WatchSession {
 enum EndReason {
     /// The watch ended for the given reason, and a retry would not help.
     Final(String),
-    /// It ended on this node; another node may serve it.
+    /// The watch ended on this node; another node may serve it.
     RetryElsewhere(String),
 }
 
-fn end_reply(id: u64, why: EndReason) -> pb::WatchReply {
-    let (reason, elsewhere) = match why {
+fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
+    let (reason, can_retry_elsewhere) = match end_reason {
         EndReason::Final(reason) => (reason, false),
         EndReason::RetryElsewhere(reason) => (reason, true),
     };
-    pb::WatchReply { id, ended: reason, elsewhere, ..Default::default() }
+    pb::WatchReply { id, ended: reason, can_retry_elsewhere, ..Default::default() }
 }
 
 /// Converts a watch's events to replies until either side ends.
-async fn forward(id: u64, mut events: Subscription, replies: ReplySender) {
-    while let Some(next_event) = events.next().await {
-        let reply = match next_event {
+async fn forward_events(id: u64, mut subscription: Subscription, replies: ReplySender) {
+    while let Some(update) = subscription.next().await {
+        let reply = match update {
             WatchUpdate::Changes(changes, revision) => {
                 pb::WatchReply { id, revision, events: changes.into_iter().map(event_to_proto).collect(), ..Default::default() }
             }
-            WatchUpdate::Compacted(compacted) => {
-                pb::WatchReply { compacted, ..end_reply(id, EndReason::Final("the history at the start revision is compacted".into())) }
-            }
+            WatchUpdate::Compacted(oldest_revision) => pb::WatchReply {
+                oldest_revision,
+                ..end_reply(id, EndReason::Final("the history at the start revision is compacted".into()))
+            },
             WatchUpdate::Ended(reason) => end_reply(id, EndReason::Final(reason)),
             WatchUpdate::Unavailable(reason) => end_reply(id, EndReason::RetryElsewhere(reason)),
         };

@@ -35,45 +35,46 @@ pub enum Body {
         /// The leader, if the sender knows it.
         leader: Option<concur_core::ReplicaId>,
         /// Whether the sender rejected the batch because of overload.
-        busy: bool,
+        is_busy: bool,
     },
     /// The sender's applied and durable frontiers.
     Progress {
         /// The applied frontier.
-        executed: Frontier,
+        applied_frontier: Frontier,
         /// The applied frontier that is durably stored.
-        stored: Frontier,
+        durable_frontier: Frontier,
         /// The incarnation of its disk.
         incarnation: u64,
     },
-    /// The sender's disk has this incarnation and holds no state yet, or no verified state. Reports from earlier incarnations are invalid.
+    /// The sender's disk has this incarnation (disk id) and holds no state yet, or no verified state. Reports from earlier incarnations are
+    /// invalid.
     NoDurableState {
         /// The incarnation of its disk.
         incarnation: u64,
     },
-    /// Requests the receiver's snapshot, starting at this chunk; `transfer` 0 starts a new transfer.
+    /// Requests the receiver's snapshot, starting at this chunk; a `transfer_id` of 0 starts a new transfer.
     SnapshotRequest {
         /// The transfer id.
-        transfer: u64,
+        transfer_id: u64,
         /// The next chunk.
-        chunk: u64,
+        chunk_index: u64,
     },
     /// A chunk of the sender's snapshot.
     SnapshotChunk(SnapshotChunk),
     /// The sender does not know this transfer, or has closed it: the receiver must restart.
     SnapshotGone {
         /// The transfer id.
-        transfer: u64,
+        transfer_id: u64,
     },
     /// Requests a feed of everything that the receiver applies, for as long as the sender keeps acknowledging it.
     FeedRequest {
         /// The sender's applied frontier; `None` if it has no state.
         frontier: Option<Frontier>,
-        /// Whether this starts a feed at `frontier`. Otherwise it acknowledges the last part.
+        /// Whether this starts a feed at `frontier`. Otherwise it acknowledges the last chunk.
         is_start: bool,
     },
     /// Entries that the sender has applied, in its apply order.
-    Feed(Feed),
+    FeedChunk(FeedChunk),
     /// The sender no longer retains the entries that the receiver lacks: the receiver must install a snapshot.
     FeedGone {},
     /// A non-voter requests a read barrier: a frontier at which it may serve reads with this footprint.
@@ -98,25 +99,25 @@ pub enum Body {
     },
 }
 
-/// One part of a feed: entries that a replica applied, in its apply order.
+/// One chunk of a feed. A *feed* streams the entries that a replica applied, in its apply order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Feed {
+pub struct FeedChunk {
     /// The sender's boot count. Feed numbers count the instances applied since that boot.
     pub boot: BootCount,
-    /// The position that the receiver must have reached before it applies this part.
+    /// The position that the receiver must have reached before it applies this chunk.
     pub after: FeedPosition,
-    /// One more than the number of the last instance in this part.
+    /// One more than the number of the last instance in this chunk.
     pub end: u64,
     /// The applied decisions.
     pub entries: Vec<FeedEntry>,
 }
 
-/// The position that a receiver must have reached before it accepts a part of a feed.
+/// The position that a receiver must have reached before it accepts a chunk of a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedPosition {
     /// The requested frontier. A receiver that has not applied all of it would be left with a gap.
     Frontier(Frontier),
-    /// The previous part, which ends below this number.
+    /// The previous chunk, which ends below this number.
     Number(u64),
 }
 
@@ -126,7 +127,7 @@ pub struct FeedEntry {
     /// The epoch in which it was decided.
     pub epoch: Epoch,
     /// The instances; more than one only for no-ops of the same order.
-    pub run: Run,
+    pub instances: Run,
     /// The decided value.
     pub value: Value,
     /// Its order, encoded.
@@ -137,11 +138,11 @@ pub struct FeedEntry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotChunk {
     /// The transfer id.
-    pub transfer: u64,
+    pub transfer_id: u64,
     /// The chunk index, from 0.
-    pub chunk: u64,
+    pub chunk_index: u64,
     /// Whether this is the last chunk.
-    pub last: bool,
+    pub is_last: bool,
     /// State entries, in key order.
     pub entries: Vec<(Bytes, Bytes)>,
 }
@@ -150,11 +151,11 @@ pub struct SnapshotChunk {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedChunk {
     /// The transfer id.
-    pub transfer: u64,
+    pub transfer_id: u64,
     /// The chunk index, from 0.
-    pub chunk: u64,
+    pub chunk_index: u64,
     /// Whether this is the last chunk.
-    pub last: bool,
+    pub is_last: bool,
     /// State entries, in key order.
     pub entries: EncodedEntries,
 }
@@ -174,14 +175,14 @@ impl EncodedChunk {
     /// Decodes the chunk in an envelope; `None` unless the envelope is well-formed, belongs to `group` and contains a chunk.
     pub fn decode(bytes: &Bytes, group: GroupId) -> Option<Self> {
         let mut r = Reader::new(bytes.clone());
-        let (start, (_, tag)) = <((u8, GroupId), (Epoch, u8))>::get(&mut r).ok()?;
-        (start == (VERSION, group) && tag == Self::TAG).then(|| Self::get(&mut r).ok())?.filter(|_| r.is_empty())
+        let (header, (_, tag)) = <((u8, GroupId), (Epoch, u8))>::get(&mut r).ok()?;
+        (header == (VERSION, group) && tag == Self::TAG).then(|| Self::get(&mut r).ok())?.filter(|_| r.is_empty())
     }
 }
 
 impl From<SnapshotChunk> for EncodedChunk {
-    fn from(SnapshotChunk { transfer, chunk, last, entries }: SnapshotChunk) -> Self {
-        Self { transfer, chunk, last, entries: entries.into_iter().collect() }
+    fn from(SnapshotChunk { transfer_id, chunk_index, is_last, entries }: SnapshotChunk) -> Self {
+        Self { transfer_id, chunk_index, is_last, entries: entries.into_iter().collect() }
     }
 }
 
@@ -222,7 +223,7 @@ impl Body {
             Self::Protocol(message) => message.len(),
             Self::Forward(value) => value.size_bytes(),
             Self::SnapshotChunk(chunk) => chunk.entries.iter().map(|(key, value)| key.len() + value.len() + 8).sum(),
-            Self::Feed(feed) => feed.entries.iter().map(FeedEntry::size_bytes).sum(),
+            Self::FeedChunk(feed) => feed.entries.iter().map(FeedEntry::size_bytes).sum(),
             Self::ForwardRejected { .. }
             | Self::Progress { .. }
             | Self::NoDurableState { .. }
@@ -245,34 +246,34 @@ impl FeedEntry {
 
     /// Merges `next` into this entry if it continues this run of no-ops, and returns whether it did.
     pub fn try_merge(&mut self, next: &FeedEntry) -> bool {
-        let successor = Instance { number: self.run.first.number.saturating_add(self.run.count), ..self.run.first };
+        let successor = Instance { number: self.instances.first.number.saturating_add(self.instances.count), ..self.instances.first };
         let is_same_noop = self.value.is_noop() && next.value.is_noop() && self.epoch == next.epoch && self.order == next.order;
-        let is_contiguous = is_same_noop && next.run.first == successor;
-        self.run.count += if is_contiguous { next.run.count } else { 0 };
+        let is_contiguous = is_same_noop && next.instances.first == successor;
+        self.instances.count += if is_contiguous { next.instances.count } else { 0 };
         is_contiguous
     }
 
     /// Splits the entry into one entry per instance.
     pub fn split(self) -> impl Iterator<Item = FeedEntry> {
-        self.run.instances().map(move |instance| FeedEntry { run: instance.into(), ..self.clone() })
+        self.instances.instances().map(move |instance| FeedEntry { instances: instance.into(), ..self.clone() })
     }
 }
 
-wire_struct!(Feed { boot, after, end, entries });
+wire_struct!(FeedChunk { boot, after, end, entries });
 wire_enum!(FeedPosition { 0 => Frontier(frontier), 1 => Number(number) });
-wire_struct!(FeedEntry { epoch, run, value, order });
-wire_struct!(EncodedChunk { transfer, chunk, last, entries });
-wire_struct!(SnapshotChunk { transfer, chunk, last, entries });
+wire_struct!(FeedEntry { epoch, instances, value, order });
+wire_struct!(EncodedChunk { transfer_id, chunk_index, is_last, entries });
+wire_struct!(SnapshotChunk { transfer_id, chunk_index, is_last, entries });
 wire_enum!(Body {
     0 => Protocol(message),
     1 => Forward(value),
-    2 => ForwardRejected { id, leader, busy },
-    3 => Progress { executed, stored, incarnation },
-    4 => SnapshotRequest { transfer, chunk },
+    2 => ForwardRejected { id, leader, is_busy },
+    3 => Progress { applied_frontier, durable_frontier, incarnation },
+    4 => SnapshotRequest { transfer_id, chunk_index },
     5 => SnapshotChunk(chunk),
-    6 => SnapshotGone { transfer },
+    6 => SnapshotGone { transfer_id },
     7 => FeedRequest { frontier, is_start },
-    8 => Feed(feed),
+    8 => FeedChunk(feed),
     9 => FeedGone {},
     10 => BarrierRequest { id, footprint },
     11 => BarrierResponse { id, frontier },
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn encoded_chunk_matches_snapshot_chunk_on_the_wire() {
-        let chunk = SnapshotChunk { transfer: 9, chunk: 300, last: true, entries: vec![("key".into(), "value".into())] };
+        let chunk = SnapshotChunk { transfer_id: 9, chunk_index: 300, is_last: true, entries: vec![("key".into(), "value".into())] };
         let bytes = Envelope { group: GroupId(1), epoch: Epoch(2), body: Body::SnapshotChunk(chunk.clone()) }.encode();
         assert_eq!(EncodedChunk::from(chunk.clone()).encode(GroupId(1), Epoch(2)), bytes);
         assert_eq!([1, 2].map(|group| EncodedChunk::decode(&bytes, GroupId(group))), [Some(chunk.into()), None]);

@@ -1,4 +1,4 @@
-//! Messaging between replicas: the choice of receivers ([`Volume`]) and the message format ([`Envelope`]).
+//! Messaging between replicas: the choice of receivers ([`Fanout`]) and the message format ([`Envelope`]).
 //!
 //! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
@@ -6,7 +6,7 @@
 //! transport the bytes.
 
 mod envelope;
-mod volume;
+mod fanout;
 
-pub use envelope::{Body, EncodedChunk, Envelope, Feed, FeedEntry, FeedPosition, SnapshotChunk};
-pub use volume::Volume;
+pub use envelope::{Body, EncodedChunk, Envelope, FeedChunk, FeedEntry, FeedPosition, SnapshotChunk};
+pub use fanout::Fanout;

@@ -1,13 +1,13 @@
-//! A node's configuration, and the group settings derived from them.
+//! A node's configuration, and the group settings derived from it.
 
 use super::error::NodeError;
-use super::ids::{hash, member_id};
+use super::ids::{hash_strings, member_id};
 #[cfg(feature = "serve")]
 use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
 use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
-use concur_network::Volume;
+use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::Settings;
 use concur_store::dir::DataDir;
@@ -46,8 +46,8 @@ pub struct GroupOptions {
     pub order: Ordering,
     /// The voters and their quorums.
     pub quorums: QuorumSystem,
-    /// Which voters receive the messages of a quorum phase.
-    pub volume: Volume,
+    /// The fan-out of a quorum phase: which voters receive its messages.
+    pub volume: Fanout,
     /// The log growth after which this group's records are replaced by a checkpoint.
     pub checkpoint_bytes: u64,
 }
@@ -65,22 +65,22 @@ impl GroupOptions {
 pub struct NodeConfig {
     /// Distinguishes clusters that have the same members.
     pub cluster_token: String,
-    /// The founding members, or the members that a joining node may query. A founder's index is its replica id.
+    /// The initial members, or the members that a joining node may query. An initial member's index is its replica id.
     pub members: Vec<NodeMember>,
     /// This node's index in `members`.
     pub me: ReplicaId,
     /// Whether this node joins an existing cluster. A node that has data continues with it either way.
-    pub joins: bool,
+    pub join_existing: bool,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
-    pub described_once: bool,
-    /// Whether members and strategy may change while the system runs.
-    pub dynamic: bool,
+    pub initial_cluster_only_at_bootstrap: bool,
+    /// Whether members and strategy may change while the cluster runs.
+    pub dynamic_membership: bool,
     /// Looks up a strategy by the name that a configuration uses.
-    pub strategies: fn(&str) -> Option<Strategy>,
+    pub find_strategy: fn(&str) -> Option<Strategy>,
     /// The preferred leaders, as regions or members, most preferred first.
-    pub lead: Vec<String>,
+    pub preferred_leaders: Vec<String>,
     /// In a leaderless group, a voter that is absent for longer than this becomes an observer until it returns.
-    pub absence_max: Option<Duration>,
+    pub absence_timeout: Option<Duration>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The groups. The node skips those in which it does not vote.
@@ -88,13 +88,13 @@ pub struct NodeConfig {
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
     /// The heartbeat interval of an idle leader.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// The election timeout.
-    pub election: Duration,
+    pub election_timeout: Duration,
     /// The timeout of a request without a deadline.
-    pub request_time_max: Duration,
+    pub request_timeout: Duration,
     /// The time limit for a graceful shutdown.
-    pub stop_time_max: Duration,
+    pub shutdown_timeout: Duration,
     /// The maximum size of a request.
     pub request_bytes_max: usize,
     /// The maximum size of a batch.
@@ -120,7 +120,7 @@ pub struct NodeConfig {
     pub dialer: Dialer,
     /// Emulated round-trip times to members, by name, for testing multi-region setups on one machine.
     #[cfg(feature = "serve")]
-    pub distances: BTreeMap<String, Duration>,
+    pub emulated_rtts: BTreeMap<String, Duration>,
     /// The maximum total size of the commands that await a response, over all groups.
     pub in_flight_bytes_max: usize,
     /// The maximum number of threads that run groups, including the node's own. A thread has at least one group.
@@ -137,7 +137,7 @@ impl NodeConfig {
         self.groups.iter().map(|group| (group.name.clone(), voters(group))).collect()
     }
 
-    /// The id of the cluster that these members found, derived from the token, the member names and the peer addresses.
+    /// The id of the cluster that these members bootstrap, derived from the token, the member names and the peer addresses.
     pub fn cluster_id(&self) -> u64 {
         self.mix_in_addresses(self.link_cluster_id())
     }
@@ -146,17 +146,18 @@ impl NodeConfig {
     pub fn link_cluster_id(&self) -> u64 {
         let mut names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
-        hash(std::iter::once(self.cluster_token.as_str()).chain(names))
+        hash_strings(std::iter::once(self.cluster_token.as_str()).chain(names))
     }
 
     /// Mixes the members' peer addresses into an id.
     pub fn mix_in_addresses(&self, id: u64) -> u64 {
-        let mut peers: Vec<&str> = self.members.iter().map(|member| member.peer.as_str()).filter(|peer| !peer.is_empty()).collect();
-        peers.sort_unstable();
-        if peers.is_empty() { id } else { hash(std::iter::once(format!("{id:016x}").as_str()).chain(peers)) }
+        let mut peer_addresses: Vec<&str> =
+            self.members.iter().map(|member| member.peer.as_str()).filter(|peer| !peer.is_empty()).collect();
+        peer_addresses.sort_unstable();
+        if peer_addresses.is_empty() { id } else { hash_strings(std::iter::once(format!("{id:016x}").as_str()).chain(peer_addresses)) }
     }
 
-    /// A founding member's id.
+    /// The id of an initial member.
     pub fn member_id(&self, replica: ReplicaId) -> u64 {
         member_id(self.cluster_id(), &self.members[usize::from(replica.0)].name)
     }
@@ -166,158 +167,162 @@ impl NodeConfig {
         &self.members[usize::from(self.me.0)].region
     }
 
-    /// Determines this node's cluster and name: from its data, by querying a member, or from the founding description.
+    /// Determines this node's cluster and name: from its data, by querying a member, or from the initial cluster configuration.
     pub(crate) fn resolve_identity(&self) -> Result<ClusterIdentity, NodeError> {
-        let own = &self.members[usize::from(self.me.0)];
-        if let Some(joined) = JoinRecord::read(&self.data_dir)? {
-            if joined.requested_name != own.name && joined.name != own.name {
-                let JoinRecord { requested_name, .. } = &joined;
+        let own_member = &self.members[usize::from(self.me.0)];
+        if let Some(join_record) = JoinRecord::read(&self.data_dir)? {
+            if join_record.requested_name != own_member.name && join_record.name != own_member.name {
+                let JoinRecord { requested_name, .. } = &join_record;
                 let path = self.data_dir.display();
                 let reason = format!(
                     "the data in {path} belongs to {requested_name}, but this node was started as {}. Use the original name, or another directory",
-                    own.name
+                    own_member.name
                 );
                 return Err(NodeError::Join { why: reason });
             }
-            return Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) });
+            return Ok(ClusterIdentity {
+                link_cluster_id: join_record.link_cluster_id,
+                name: join_record.name.clone(),
+                join_record: Some(join_record),
+            });
         }
         if let Some(identity) = DataDir::peek_identity(&self.data_dir)? {
-            return Ok(ClusterIdentity { cluster: identity.cluster, name: own.name.clone(), join_record: None });
+            return Ok(ClusterIdentity { link_cluster_id: identity.cluster, name: own_member.name.clone(), join_record: None });
         }
-        if !self.joins {
-            return Ok(ClusterIdentity { cluster: self.link_cluster_id(), name: own.name.clone(), join_record: None });
+        if !self.join_existing {
+            return Ok(ClusterIdentity { link_cluster_id: self.link_cluster_id(), name: own_member.name.clone(), join_record: None });
         }
-        let joined = self.ask_to_join()?;
-        Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) })
+        let join_record = self.request_join()?;
+        Ok(ClusterIdentity { link_cluster_id: join_record.link_cluster_id, name: join_record.name.clone(), join_record: Some(join_record) })
     }
 
     #[cfg(feature = "serve")]
-    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
-        let own = &self.members[usize::from(self.me.0)];
-        let members = self.members.iter().map(|member| member.peer.as_str()).collect();
-        JoinRecord::request(&MembershipQuery {
-            name: &own.name,
+    fn request_join(&self) -> Result<JoinRecord, NodeError> {
+        let own_member = &self.members[usize::from(self.me.0)];
+        let member_addresses = self.members.iter().map(|member| member.peer.as_str()).collect();
+        JoinRecord::request_from_members(&MembershipQuery {
+            name: &own_member.name,
             token: &self.cluster_token,
-            own_address: &own.peer,
-            members,
+            own_address: &own_member.peer,
+            member_addresses,
             dialer: &self.dialer,
         })
     }
 
     #[cfg(not(feature = "serve"))]
-    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
+    fn request_join(&self) -> Result<JoinRecord, NodeError> {
         Err(NodeError::Join { why: "this binary was built without the `serve` feature, so it cannot connect to other members".into() })
     }
 
-    /// The groups that this node has joined, and those of `groups` that it is a founder of, with its replica id in each.
+    /// The groups that this node has joined, and those of `groups` in which it is an initial voter, with its replica id in each.
     pub(crate) fn memberships(&self, groups: &[GroupOptions], cluster_identity: &ClusterIdentity) -> Result<Vec<Membership>, NodeError> {
         let added_groups = added_namespaces::read(&self.data_dir)?;
         let mut memberships = match &cluster_identity.join_record {
-            Some(joined) => self.memberships_in(&joined.groups, groups, cluster_identity, true)?,
+            Some(join_record) => self.memberships_of_joined_groups(&join_record.groups, groups, cluster_identity, true)?,
             None => {
                 let is_listed = |id: ReplicaId| usize::from(id.0) < self.members.len();
-                let is_founded = |group: &&GroupOptions| {
+                let is_initial_voter_of = |group: &&GroupOptions| {
                     group.quorums.voters.contains(self.me)
                         && group.quorums.voters.iter().all(is_listed)
-                        && added_groups.iter().all(|later| later.id != group.id)
+                        && added_groups.iter().all(|added_group| added_group.id != group.id)
                 };
                 let membership = |group: &GroupOptions| Membership {
                     me: self.me,
-                    configuration: self.founding_configuration(group),
+                    configuration: self.initial_configuration(group),
                     group: group.clone(),
-                    joins: false,
+                    has_joined: false,
                     is_derived: false,
                 };
-                groups.iter().filter(is_founded).map(membership).collect()
+                groups.iter().filter(is_initial_voter_of).map(membership).collect()
             }
         };
-        memberships.extend(self.memberships_in(&added_groups, groups, cluster_identity, true)?);
+        memberships.extend(self.memberships_of_joined_groups(&added_groups, groups, cluster_identity, true)?);
         Ok(memberships)
     }
 
-    /// This node's memberships in groups that are known from their configurations instead of the description. `groups` supplies
-    /// their kinds.
-    pub(crate) fn memberships_in(
+    /// This node's memberships in groups that it learned from the cluster or its own data, not from the configuration file. `groups`
+    /// supplies their kinds.
+    pub(crate) fn memberships_of_joined_groups(
         &self,
         joined_groups: &[JoinedGroup],
         groups: &[GroupOptions],
         cluster_identity: &ClusterIdentity,
-        joins: bool,
+        has_joined: bool,
     ) -> Result<Vec<Membership>, NodeError> {
         let mut memberships = Vec::new();
         for joined_group in joined_groups {
             let configuration = joined_group.configuration.clone();
-            let unknown = || NodeError::Join {
+            let unknown_strategy_error = || NodeError::Join {
                 why: format!("the cluster uses the strategy `{}`, which this binary does not support", configuration.strategy),
             };
-            let strategy = (self.strategies)(&configuration.strategy).ok_or_else(unknown)?;
+            let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(unknown_strategy_error)?;
             let Some(me) = configuration.member_by_name(&cluster_identity.name).map(|member| member.id) else { continue };
-            let described = groups.iter().find(|group| group.id == joined_group.id);
+            let configured_group = groups.iter().find(|group| group.id == joined_group.id);
             let group = GroupOptions {
                 id: joined_group.id,
                 name: joined_group.namespace.clone(),
-                kind: described.map(|group| group.kind.clone()).unwrap_or_default(),
+                kind: configured_group.map(|group| group.kind.clone()).unwrap_or_default(),
                 strategy,
-                order: if joined_group.per_key { Ordering::Partial } else { Ordering::Total },
+                order: if joined_group.is_per_key { Ordering::Partial } else { Ordering::Total },
                 quorums: configuration.quorums(&strategy),
-                volume: self.groups.first().map_or(Volume::Broadcast, |group| group.volume),
+                volume: self.groups.first().map_or(Fanout::Broadcast, |group| group.volume),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
-            memberships.push(Membership { me, configuration, group, joins, is_derived: true });
+            memberships.push(Membership { me, configuration, group, has_joined, is_derived: true });
         }
         Ok(memberships)
     }
 
     /// The initial configuration of a group.
-    pub fn founding_configuration(&self, group: &GroupOptions) -> Configuration {
+    pub fn initial_configuration(&self, group: &GroupOptions) -> Configuration {
         let voters = group.quorums.voters;
-        let weight = |id: ReplicaId| match &group.quorums.rule {
+        let weight_of = |id: ReplicaId| match &group.quorums.rule {
             QuorumRule::Weighted { weights } => weights.get(usize::from(id.0)).copied().unwrap_or(1),
             QuorumRule::Majority | QuorumRule::Counts { .. } => 1,
         };
         let member = |id: ReplicaId| {
             let NodeMember { name, region, peer, client } = self.members[usize::from(id.0)].clone();
 
-            concur_peers::Member { id, name, role: Role::Voter, weight: weight(id), incarnation: 0, peer, client, region, uid: 0 }
+            concur_peers::Member { id, name, role: Role::Voter, weight: weight_of(id), incarnation: 0, peer, client, region, member_id: 0 }
         };
-        let mut founding = Configuration::genesis(group.strategy.traits.name, voters.iter().map(member).collect());
+        let mut configuration = Configuration::initial(group.strategy.traits.name, voters.iter().map(member).collect());
         // Reserve the replica ids of members that vote only in other groups.
-        founding.last_id = self.members.len().saturating_sub(1) as u64;
+        configuration.last_id = self.members.len().saturating_sub(1) as u64;
         if let QuorumRule::Counts { prepare, accept, fast } = group.quorums.rule
             && group.quorums != (group.strategy.quorums)(voters)
         {
-            founding.counts = Some((prepare as u64, accept as u64, fast as u64));
+            configuration.counts = Some((prepare as u64, accept as u64, fast as u64));
         }
-        founding
+        configuration
     }
 
-    pub(crate) fn settings(&self, membership: &Membership, me: &LocalIdentity, boot: BootCount) -> Settings {
-        let Membership { me: id, configuration, group, joins, .. } = membership;
+    pub(crate) fn replica_settings(&self, membership: &Membership, identity: &LocalIdentity, boot: BootCount) -> Settings {
+        let Membership { me: id, configuration, group, has_joined, .. } = membership;
         let config = Config {
             group: group.id,
             epoch: configuration.epoch,
             me: *id,
             quorums: group.quorums.clone(),
-            heartbeat: self.heartbeat,
-            election: self.election,
+            heartbeat: self.heartbeat_interval,
+            election: self.election_timeout,
             window_max: WINDOW_MAX,
             message_bytes_max: (2 * self.request_bytes_max).clamp(4 << 20, MESSAGE_BYTES_MAX),
             retained_bytes_max: self.retained_bytes_max,
         };
         Settings {
             configuration: Arc::new(configuration.clone()),
-            incarnation: me.start.incarnation,
-            joined_existing: *joins,
-            strategies: self.strategies,
-            preferred_leaders: self.lead.clone(),
-            absence_max: self.absence_max,
+            incarnation: identity.disk.incarnation,
+            has_joined_existing: *has_joined,
+            strategy_lookup: self.find_strategy,
+            preferred_leaders: self.preferred_leaders.clone(),
+            absence_timeout: self.absence_timeout,
             order: group.order,
-            volume: group.volume,
+            fanout: group.volume,
             batch_bytes_max: self.batch_bytes_max,
             batches_in_flight_max: self.batches_in_flight_max,
             pending_commands_max: self.pending_commands_max,
-            transfer_bytes_max: SNAPSHOT_CHUNK_BYTES,
-            flush_bytes_min: WRITE_BATCH_BYTES_MIN,
+            snapshot_chunk_bytes: SNAPSHOT_CHUNK_BYTES,
+            write_batch_bytes_min: WRITE_BATCH_BYTES_MIN,
             ack_before_apply: true,
             bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
 
@@ -328,9 +333,9 @@ impl NodeConfig {
 
 /// The cluster that a node belongs to, and its name there.
 pub(crate) struct ClusterIdentity {
-    pub(crate) cluster: u64,
+    pub(crate) link_cluster_id: u64,
     pub(crate) name: String,
-    /// Present if the node joined the cluster instead of founding it.
+    /// Present if the node joined an existing cluster instead of bootstrapping it.
     pub(crate) join_record: Option<JoinRecord>,
 }
 
@@ -339,8 +344,8 @@ pub(crate) struct Membership {
     pub(crate) me: ReplicaId,
     pub(crate) configuration: Configuration,
     pub(crate) group: GroupOptions,
-    /// Whether this disk joined the group instead of founding it.
-    pub(crate) joins: bool,
+    /// Whether this incarnation of the member joined the group instead of being one of its initial members.
+    pub(crate) has_joined: bool,
     /// Whether `group` was derived from `configuration`, instead of the other way round.
     pub(crate) is_derived: bool,
 }
@@ -353,5 +358,6 @@ const MESSAGE_BYTES_MAX: usize = 48 << 20;
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Smaller batches of changes wait for the next tick, so that collecting them does not delay acknowledgements or replies.
 const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
-/// A member with fewer commands than this in two batches is unlikely to have another batch soon.
+/// A busy leader waits for another member's next batch, so that it shares a log sync with the leader's own (a *bundle*), only if that
+/// member's last two batches had at least this many commands. With fewer, another batch is unlikely to follow soon.
 const BUNDLE_COMMANDS_MIN: usize = 16;

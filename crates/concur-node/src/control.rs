@@ -26,19 +26,19 @@ pub enum GroupError {
     /// No group with this name is running.
     #[error("the group `{0}` is not running on this node")]
     NotRunning(String),
-    /// This node is neither a founding voter of the group, nor has it joined the group.
+    /// This node is not an initial voter of the group, and has not joined it.
     #[error("this node is not a member of the group `{0}`")]
     NotAMember(String),
     /// The primary group stops only with the node.
     #[error("`{0}` is the node's primary group; stop the node instead")]
-    Primary(String),
+    IsPrimaryGroup(String),
     /// The disk is full, or the engine has failed.
     #[error("cannot start a group while the node cannot write to its disk; see the node's status")]
     StorageUnavailable,
     /// The node is shutting down, or has stopped.
     #[error("the node is stopping")]
     NodeStopped,
-    /// The group's kind is unknown, or its data is unreadable or belongs to another description.
+    /// The group's kind is unknown, or its data is unreadable or was written with different group options.
     #[error(transparent)]
     Node(#[from] NodeError),
 }
@@ -66,22 +66,25 @@ impl NodeControl {
     /// Fails if the group is already on the node, this node is not a member, the group differs from its first start, or the node cannot
     /// write to its disk.
     pub async fn start_group(&self, group: GroupOptions) -> Result<Arc<GroupEntry>, GroupError> {
-        self.request(|reply| ControlRequest::Start(Box::new(group), reply)).await
+        self.send_request(|reply| ControlRequest::Start(Box::new(group), reply)).await
     }
 
-    /// Stops a group on this node: it transfers its leadership, answers pending requests and ends its streams. It remains a member, and
+    /// Stops a group on this node: it transfers its leadership, responds to pending requests and ends its streams. It remains a member, and
     /// keeps its data and its votes.
     ///
     /// # Errors
     ///
     /// Fails if the group is not running, or is the node's primary group.
     pub async fn stop_group(&self, namespace: &str) -> Result<(), GroupError> {
-        self.request(|reply| ControlRequest::Stop(namespace.to_owned(), reply)).await
+        self.send_request(|reply| ControlRequest::Stop(namespace.to_owned(), reply)).await
     }
 
-    async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<Result<T, GroupError>>) -> ControlRequest) -> Result<T, GroupError> {
+    async fn send_request<T>(
+        &self,
+        make_request: impl FnOnce(oneshot::Sender<Result<T, GroupError>>) -> ControlRequest,
+    ) -> Result<T, GroupError> {
         let (reply, response) = oneshot::channel();
-        self.0.send(request(reply)).await.map_err(|_| GroupError::NodeStopped)?;
+        self.0.send(make_request(reply)).await.map_err(|_| GroupError::NodeStopped)?;
         response.await.unwrap_or(Err(GroupError::NodeStopped))
     }
 }

@@ -1,4 +1,4 @@
-//! Opening a node's engine, and handling a state machine's failure to read from it.
+//! Opens a node's storage engine, which holds the applied state of its groups, and handles a state machine's failure to read from it.
 
 use super::error::{NodeError, io};
 use concur_core::StateLost;
@@ -10,26 +10,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 const CACHE_BYTES: usize = 8 << 20;
 /// A file up to this size is fully verified before the node starts, which takes a fraction of a second. A larger one is verified in the
 /// background.
-const VERIFIED_BYTES_MAX: u64 = 256 << 20;
+const EAGER_VERIFY_BYTES_MAX: u64 = 256 << 20;
 
 /// Opens the engine. `has_log_records` is true if the log has records of any group.
 pub(super) fn open_engine(dir: &DataDir, has_log_records: bool) -> Result<RedbEngine, NodeError> {
     let path = dir.state_file();
-    // A first start that was killed may have left a file without a header. The system description is written after the engine opens, and a
-    // vote is logged before it counts, so if neither exists, nothing was ever stored.
+    // A first start that was killed may have left a file without a header. The cluster description (the file `system`) is written after the
+    // engine opens, and a vote is logged before it counts, so if neither exists, nothing was ever stored.
     if !has_log_records && !dir.root().join("system").exists() {
-        let discarded = RedbEngine::discard_unfinished(&path).map_err(io(format!("cannot read {}", path.display())))?;
-        if discarded {
+        let was_discarded = RedbEngine::discard_unfinished(&path).map_err(io(format!("cannot read {}", path.display())))?;
+        if was_discarded {
             tracing::warn!("the first start was interrupted while creating {}: recreating it", path.display());
         }
     }
-    Ok(RedbEngine::open_lazily(&path, CACHE_BYTES, VERIFIED_BYTES_MAX)?)
+    Ok(RedbEngine::open_lazily(&path, CACHE_BYTES, EAGER_VERIFY_BYTES_MAX)?)
 }
 
 /// Runs code that calls state machines. If one cannot read its state, returns an error that stops the node.
-pub(super) fn catch_state_lost<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
+pub(super) fn catch_state_read_error<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
-        let StateLost(reason) = *payload.downcast().unwrap_or_else(|other| resume_unwind(other));
+        let StateLost(reason) = *payload.downcast().unwrap_or_else(|other_payload| resume_unwind(other_payload));
         let message = format!("{reason}. Check the disk, then restart this node: the entire state is verified at startup");
         EngineError { operation: "read its file", full: false, message }.into()
     })

@@ -30,7 +30,7 @@ pub enum NodeError {
         /// The inconsistency.
         error: Corrupt,
     },
-    /// The data directory was written with a different system description.
+    /// The data directory was written with different members, strategies or voters.
     #[error(
         "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description are invalid under \
         another. Correct the configuration, or start with an empty data directory",
@@ -39,7 +39,7 @@ pub enum NodeError {
     OtherSystem {
         /// The data directory.
         path: PathBuf,
-        /// The difference between the two descriptions.
+        /// The difference between the stored and the configured cluster description.
         difference: String,
     },
     /// The node cannot listen on an address.
@@ -89,8 +89,8 @@ impl From<concur_http::ListenError> for NodeError {
     }
 }
 
-/// Returns a function that wraps an I/O error of the operation `what`.
-pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> NodeError {
-    let what = what.into();
-    move |source| NodeError::Io { what, source }
+/// Returns a function that wraps an I/O error of `operation`.
+pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> NodeError {
+    let operation = operation.into();
+    move |source| NodeError::Io { what: operation, source }
 }

@@ -36,8 +36,8 @@ pub fn reject_etcd_directory(data_dir: &Path) -> Result<(), NodeError> {
         return Ok(());
     }
     let Some(path) = find_etcd_directory(data_dir) else { return Ok(()) };
-    let what = format!("error[C071]: cannot store a node's data in {}", data_dir.display());
-    Err(NodeError::Io { what, source: Error::new(ErrorKind::AlreadyExists, EtcdDirectory { path }) })
+    let operation = format!("error[C071]: cannot store a node's data in {}", data_dir.display());
+    Err(NodeError::Io { what: operation, source: Error::new(ErrorKind::AlreadyExists, EtcdDirectory { path }) })
 }
 
 impl NodeError {
@@ -49,17 +49,17 @@ impl NodeError {
 
 /// Finds the etcd data directory that a path is, is inside, or contains.
 fn find_etcd_directory(data_dir: &Path) -> Option<PathBuf> {
-    let absolute = std::path::absolute(data_dir).ok()?;
+    let absolute_path = std::path::absolute(data_dir).ok()?;
     // Resolve symlinks in the part of the path that exists.
-    let existing = absolute.ancestors().find_map(|path| path.canonicalize().ok())?;
-    if let Some(found) = existing.ancestors().find(|path| is_etcd(path)) {
-        return Some(found.to_owned());
+    let existing_ancestor = absolute_path.ancestors().find_map(|path| path.canonicalize().ok())?;
+    if let Some(etcd_dir) = existing_ancestor.ancestors().find(|path| is_etcd_data_dir(path)) {
+        return Some(etcd_dir.to_owned());
     }
-    std::fs::read_dir(&absolute).ok()?.filter_map(|entry| Some(entry.ok()?.path())).find(|path| is_etcd(path))
+    std::fs::read_dir(&absolute_path).ok()?.filter_map(|entry| Some(entry.ok()?.path())).find(|path| is_etcd_data_dir(path))
 }
 
 /// Whether a path is the data directory of an etcd.
-pub fn is_etcd(path: &Path) -> bool {
+pub fn is_etcd_data_dir(path: &Path) -> bool {
     path.join(ETCD_DATABASE_PATH).is_file() || path.join(ETCD_WAL_PATH).is_dir()
 }
 
@@ -70,25 +70,25 @@ mod tests {
 
     #[test]
     fn etcd_directory_and_its_parent_and_children_are_rejected() {
-        let scratch = std::env::temp_dir().join(format!("concur-refuse-etcd-{}", std::process::id()));
-        let etcd = scratch.join("all/default.etcd");
+        let temp_dir = std::env::temp_dir().join(format!("concur-refuse-etcd-{}", std::process::id()));
+        let etcd = temp_dir.join("all/default.etcd");
         fs::create_dir_all(etcd.join("member/snap")).unwrap();
         fs::write(etcd.join(ETCD_DATABASE_PATH), "").unwrap();
-        fs::create_dir_all(scratch.join("beside/log")).unwrap();
-        std::os::unix::fs::symlink(etcd.join("member"), scratch.join("link")).unwrap();
-        for related in
+        fs::create_dir_all(temp_dir.join("beside/log")).unwrap();
+        std::os::unix::fs::symlink(etcd.join("member"), temp_dir.join("link")).unwrap();
+        for related_path in
             ["all", "all/default.etcd", "all/default.etcd/member", "all/default.etcd/member/snap", "all/default.etcd/new", "link/new"]
         {
-            let error = reject_etcd_directory(&scratch.join(related)).unwrap_err();
-            assert!(error.is_etcd_directory(), "{related}");
+            let error = reject_etcd_directory(&temp_dir.join(related_path)).unwrap_err();
+            assert!(error.is_etcd_directory(), "{related_path}");
             let import_command = format!("concur import etcd {}", etcd.canonicalize().unwrap().display());
-            assert!(error.to_string().contains(&import_command), "{related}: {error}");
+            assert!(error.to_string().contains(&import_command), "{related_path}: {error}");
         }
-        for unrelated in ["", "new", "all/new", "beside", "beside/log"] {
-            reject_etcd_directory(&scratch.join(unrelated)).unwrap();
+        for unrelated_path in ["", "new", "all/new", "beside", "beside/log"] {
+            reject_etcd_directory(&temp_dir.join(unrelated_path)).unwrap();
         }
         fs::write(etcd.join("identity"), "").unwrap();
         reject_etcd_directory(&etcd).unwrap();
-        fs::remove_dir_all(scratch).unwrap();
+        fs::remove_dir_all(temp_dir).unwrap();
     }
 }

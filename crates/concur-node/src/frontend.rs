@@ -35,5 +35,5 @@ pub struct FrontendContext<'n> {
     /// The listeners' tasks. A graceful shutdown waits for them, within its time limit.
     pub tasks: &'n mut JoinSet<()>,
     /// Becomes true when the listeners must close and finish their in-flight requests.
-    pub closed: watch::Receiver<bool>,
+    pub close_signal: watch::Receiver<bool>,
 }

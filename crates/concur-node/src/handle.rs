@@ -65,7 +65,7 @@ pub enum GroupRequest<M> {
         /// The client's read token.
         token: ReadToken,
         /// The read or write to perform.
-        kind: TokenRequest,
+        request: TokenRequest,
         /// When the caller stops waiting.
         deadline: Instant,
         /// Receives the response.
@@ -154,8 +154,8 @@ impl SnapshotSource {
     ///
     /// Fails if the engine cannot be read or has no state for the group.
     pub fn view(&self) -> Result<StateView, EngineError> {
-        let missing_state = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
-        self.engine.view(self.group)?.ok_or_else(missing_state)
+        let missing_state_error = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
+        self.engine.view(self.group)?.ok_or_else(missing_state_error)
     }
 }
 
@@ -209,12 +209,12 @@ impl<M: StateMachine> Handle<M> {
     /// Enqueues the command immediately, before the returned future is polled.
     #[doc(hidden)]
     pub fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = Answer> {
-        let queued = self
+        let enqueue_result = self
             .budget
             .reserve(body.len())
             .and_then(|reservation| Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, reply })?)));
         async {
-            let (_reservation, response) = queued?;
+            let (_reservation, response) = enqueue_result?;
             response.await.unwrap_or(Err(Refused::Unknown))
         }
     }
@@ -226,7 +226,7 @@ impl<M: StateMachine> Handle<M> {
     /// Fails in the same cases as [`execute`](Self::execute).
     pub async fn open_session(&self, session: SessionId, timeout: Duration) -> Answer {
         let deadline = Instant::now() + timeout;
-        self.request(|reply| GroupRequest::OpenSession { session, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::OpenSession { session, deadline, reply }).await?
     }
 
     /// Runs a query at a [`Level`], or at a more specific [`Consistency`].
@@ -236,10 +236,11 @@ impl<M: StateMachine> Handle<M> {
     /// Returns [`Refused`] if the queue is full, the node is shutting down, or the read cannot be served at that level before the timeout.
     pub async fn query(&self, level: impl Into<Consistency>, body: Bytes, timeout: Duration) -> Answer {
         let (consistency, deadline) = (level.into(), Instant::now() + timeout);
-        self.request(|reply| GroupRequest::Query { consistency, body, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::Query { consistency, body, deadline, reply }).await?
     }
 
-    /// Calls `read` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one key.
+    /// Calls `read_state` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one
+    /// key.
     ///
     /// # Errors
     ///
@@ -250,13 +251,13 @@ impl<M: StateMachine> Handle<M> {
         level: impl Into<Consistency>,
         footprint: Footprint,
         timeout: Duration,
-        read: F,
+        read_state: F,
     ) -> Result<(T, Stamp), Refused>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.read_until(level.into(), footprint, Instant::now() + timeout, read).await
+        self.read_until(level.into(), footprint, Instant::now() + timeout, read_state).await
     }
 
     #[doc(hidden)]
@@ -265,7 +266,7 @@ impl<M: StateMachine> Handle<M> {
         consistency: Consistency,
         footprint: Footprint,
         deadline: Instant,
-        read: F,
+        read_state: F,
     ) -> Result<(T, Stamp), Refused>
     where
         T: Send + 'static,
@@ -278,11 +279,11 @@ impl<M: StateMachine> Handle<M> {
             callback: Box::new(move |state| {
                 // Skip the work if the caller has gone away.
                 if !reply.is_closed() {
-                    let _ = reply.send(state.map(|(machine, stamp)| (read(machine), stamp)));
+                    let _ = reply.send(state.map(|(machine, stamp)| (read_state(machine), stamp)));
                 }
             }),
         };
-        self.request(make_request).await?
+        self.send_request(make_request).await?
     }
 
     /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].
@@ -297,7 +298,7 @@ impl<M: StateMachine> Handle<M> {
 
     #[doc(hidden)]
     pub async fn change_until(&self, change: Change, deadline: Instant) -> Answer {
-        self.request(|reply| GroupRequest::Change { change, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::Change { change, deadline, reply }).await?
     }
 
     /// Changes the membership or the strategy, retrying until the timeout while `is_transient` accepts the rejection. This matches how
@@ -345,7 +346,7 @@ impl<M: StateMachine> Handle<M> {
 
     #[doc(hidden)]
     pub async fn snapshot_source_until(&self, deadline: Instant) -> Result<SnapshotSource, Refused> {
-        self.request(|reply| GroupRequest::Snapshot { deadline, reply }).await
+        self.send_request(|reply| GroupRequest::Snapshot { deadline, reply }).await
     }
 
     /// Returns the group's status.
@@ -354,7 +355,7 @@ impl<M: StateMachine> Handle<M> {
     ///
     /// Returns [`Refused`] if the queue is full or the node has stopped.
     pub async fn status(&self) -> Result<GroupStatus, Refused> {
-        self.request(GroupRequest::Status).await
+        self.send_request(GroupRequest::Status).await
     }
 
     /// Returns the storage engine's unused space to the file system.
@@ -363,7 +364,7 @@ impl<M: StateMachine> Handle<M> {
     ///
     /// Fails if a snapshot is in progress, the disk has too little free space, or the node or its engine has stopped.
     pub async fn defragment(&self) -> Result<(), DefragmentError> {
-        self.request(GroupRequest::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
+        self.send_request(GroupRequest::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
     }
 
     /// Whether the node has stopped accepting requests.
@@ -372,7 +373,7 @@ impl<M: StateMachine> Handle<M> {
         self.requests.is_closed()
     }
 
-    async fn request<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<T, Refused> {
+    async fn send_request<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<T, Refused> {
         // A dropped sender means that the node has stopped. The proposal may still be applied.
         self.enqueue(make_request)?.await.map_err(|_| Refused::Unknown)
     }

@@ -1,7 +1,7 @@
 //! Ids of clusters, members and groups.
 //!
 //! Peer links use ids derived from names, so that a node can find its cluster before it has any data. Clients see the ids stored in the
-//! configuration. A cluster founded below feature level 4 stores none, and shows its link ids instead.
+//! configuration. A cluster that was bootstrapped below feature level 4 stores none, and shows its link ids instead.
 
 use concur_core::GroupId;
 use concur_peers::{Configuration, Member};
@@ -17,31 +17,31 @@ pub struct Identity {
 
 /// The id of a namespace's group. The default namespace has id 0.
 pub fn group_id(namespace: &str) -> GroupId {
-    if namespace == "default" { GroupId(0) } else { GroupId(hash([namespace].into_iter())) }
+    if namespace == "default" { GroupId(0) } else { GroupId(hash_strings([namespace].into_iter())) }
 }
 
 /// The id of a member, derived from its name.
 pub fn member_id(cluster: u64, name: &str) -> u64 {
-    hash([format!("{cluster:016x}").as_str(), name].into_iter())
+    hash_strings([format!("{cluster:016x}").as_str(), name].into_iter())
 }
 
 /// The client-visible cluster id.
-pub(crate) fn public_cluster_id(link_cluster: u64, configuration: &Configuration) -> u64 {
-    if configuration.cluster_id == 0 { link_cluster } else { configuration.cluster_id }
+pub(crate) fn public_cluster_id(link_cluster_id: u64, configuration: &Configuration) -> u64 {
+    if configuration.cluster_id == 0 { link_cluster_id } else { configuration.cluster_id }
 }
 
 /// The client-visible member id.
 pub(crate) fn public_member_id(cluster_id: u64, member: &Member) -> u64 {
-    if member.uid == 0 { member_id(cluster_id, &member.name) } else { member.uid }
+    if member.member_id == 0 { member_id(cluster_id, &member.name) } else { member.member_id }
 }
 
 /// The id of a cluster that is restored from a state with this fingerprint.
 pub fn restored_cluster_id(fingerprint: u64) -> u64 {
-    hash(["restored", &format!("{fingerprint:016x}")].into_iter())
+    hash_strings(["restored", &format!("{fingerprint:016x}")].into_iter())
 }
 
 /// FNV-1a over the strings, each followed by a terminator. Never returns 0.
-pub(crate) fn hash<'t>(texts: impl Iterator<Item = &'t str>) -> u64 {
+pub(crate) fn hash_strings<'t>(texts: impl Iterator<Item = &'t str>) -> u64 {
     let bytes = texts.flat_map(|text| text.bytes().chain([0xff]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)).max(1)
 }

@@ -20,7 +20,7 @@ use std::path::Path;
 /// The cluster's response to a joining node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinRecord {
-    pub(crate) cluster: u64,
+    pub(crate) link_cluster_id: u64,
     /// The name in the node's request.
     pub(crate) requested_name: String,
     /// The node's name in the cluster, which differs if it was added by address only.
@@ -36,12 +36,12 @@ pub struct JoinedGroup {
     pub id: GroupId,
     /// The group's namespace.
     pub namespace: String,
-    pub(crate) per_key: bool,
+    pub(crate) is_per_key: bool,
     pub(crate) configuration: Configuration,
 }
 
-wire_struct!(JoinRecord { cluster, requested_name, name, groups });
-wire_struct!(JoinedGroup { id, namespace, per_key, configuration });
+wire_struct!(JoinRecord { link_cluster_id, requested_name, name, groups });
+wire_struct!(JoinedGroup { id, namespace, is_per_key, configuration });
 
 impl JoinRecord {
     /// Reads the join record from a data directory.
@@ -52,9 +52,9 @@ impl JoinRecord {
             empty one",
             path.display()
         ));
-        let read = read_checksummed(&path).and_then(|stored| {
+        let read = read_checksummed(&path).and_then(|contents| {
             let read = |bytes| Self::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
-            stored.map(read).transpose()
+            contents.map(read).transpose()
         });
         read.map_err(to_error)
     }

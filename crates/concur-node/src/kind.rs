@@ -2,7 +2,7 @@
 
 use crate::config::{GroupOptions, NodeConfig};
 use crate::driver::{Clock, GroupTasks, LocalReplica, ReplicaGroup, StartedGroup, full_state_batch};
-use crate::engine::catch_state_lost;
+use crate::engine::catch_state_read_error;
 use crate::error::{NodeError, io};
 use crate::group_table::GroupEntry;
 use crate::handle::{Handle, InFlightBudget};
@@ -63,7 +63,7 @@ pub struct GroupContext {
     /// The engine's file.
     pub state_file: PathBuf,
     pub(crate) clock: Clock,
-    pub(crate) me: LocalIdentity,
+    pub(crate) local_identity: LocalIdentity,
     pub(crate) budget: Arc<InFlightBudget>,
 }
 
@@ -85,7 +85,7 @@ impl Kinds {
     }
 
     /// The kind of a group, with its name.
-    pub(crate) fn of(&self, group: &GroupOptions) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
+    pub(crate) fn kind_of(&self, group: &GroupOptions) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
         self.0.iter().find(|(name, _)| group.kind.is_empty() || *name == group.kind).cloned().ok_or_else(|| {
             let reason = format!("its kind `{}` is not one of {self:?}", group.kind);
             io(format!("cannot start the group `{}`", group.name))(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason))
@@ -103,8 +103,8 @@ impl fmt::Debug for Kinds {
 pub(crate) struct UnstartedGroup {
     pub(crate) options: GroupOptions,
     pub(crate) settings: Settings,
-    pub(crate) recovered: RecoveredState,
-    pub(crate) stored: RedbStoredState,
+    pub(crate) recovered_state: RecoveredState,
+    pub(crate) stored_state: RedbStoredState,
     pub(crate) context: Arc<GroupContext>,
 }
 
@@ -115,25 +115,35 @@ pub(crate) trait AnyKind: Send + Sync {
 
 impl<K: Kind> AnyKind for K {
     fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError> {
-        let UnstartedGroup { options, settings, recovered, stored, context } = group;
+        let UnstartedGroup { options, settings, recovered_state, stored_state, context } = group;
         let (clock, machine, rng) = (context.clock, self.create_machine(&options), Rng::new(random()));
-        let recovered_bytes = recovered.records.iter().map(|record| record.len() as u64).sum();
-        let is_new_group = recovered.state_entries.is_empty() && !settings.joined_existing;
+        let recovered_bytes = recovered_state.records.iter().map(|record| record.len() as u64).sum();
+        let is_new_group = recovered_state.state_entries.is_empty() && !settings.has_joined_existing;
 
-        let mut out = Output::default();
-        let start =
-            || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
-        let replica = catch_state_lost(start)?.map_err(|error| NodeError::Corrupt { group: options.name.clone(), error })?;
+        let mut output = Output::default();
+        let start_replica = || {
+            Replica::start_from(
+                settings,
+                recovered_state,
+                Some(Arc::new(stored_state)),
+                machine,
+                clock.now(),
+                clock.wall_clock_ms(),
+                rng,
+                &mut output,
+            )
+        };
+        let replica = catch_state_read_error(start_replica)?.map_err(|error| NodeError::Corrupt { group: options.name.clone(), error })?;
         if is_new_group {
             // Store the initial membership, because recovery from this node alone needs it.
-            out.write_batch.get_or_insert_with(|| full_state_batch(&replica));
+            output.write_batch.get_or_insert_with(|| full_state_batch(&replica));
         }
 
-        let mut local = LocalReplica::new(&options, &context.me, context.config.dynamic, replica);
+        let mut local = LocalReplica::new(&options, &context.local_identity, context.config.dynamic_membership, replica);
         let (handle, requests) = Handle::with_budget(context.config.pending_commands_max, context.budget.clone());
-        let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attached| (attached.tasks, attached.service)).unzip();
+        let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
         let entry = Arc::new(GroupEntry::new(options.id, options.name, handle, service));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
-        Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, out, requests)), registration })
+        Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests)), registration })
     }
 }

@@ -4,8 +4,8 @@ use crate::config::{ClusterIdentity, GroupOptions, Membership};
 use crate::control::GroupError;
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
-use crate::files;
 use crate::kind::{GroupContext, Kinds, UnstartedGroup};
+use crate::metadata_files;
 use crate::random::random_run_id;
 use bytes::Bytes;
 use concur_core::BootCount;
@@ -20,7 +20,7 @@ pub(crate) struct GroupLauncher {
     pub(crate) cluster_identity: ClusterIdentity,
     pub(crate) stored_states: StoredStates,
     /// The feature level at which the data directory was created, and at which new groups begin.
-    pub(crate) founding_level: u32,
+    pub(crate) initial_feature_level: u32,
     /// The client-visible cluster id of new groups.
     pub(crate) cluster_id: u64,
 }
@@ -30,86 +30,98 @@ pub(crate) struct RecoveredGroup {
     pub(crate) membership: Membership,
     /// The cluster id of the stored configuration, if there is one.
     pub(crate) stored_cluster_id: Option<u64>,
-    /// Whether the stored membership replaces the described one.
+    /// Whether the stored membership replaces the configured one.
     pub(crate) is_reconfigured: bool,
-    recovered: RecoveredState,
-    stored: RedbStoredState,
+    recovered_state: RecoveredState,
+    stored_state: RedbStoredState,
 }
 
 impl GroupLauncher {
     /// Reads a group's stored configuration. `records` are the group's log records.
-    pub(crate) fn recover(&self, mut membership: Membership, records: Vec<Bytes>) -> Result<RecoveredGroup, NodeError> {
+    pub(crate) fn recover_group(&self, mut membership: Membership, records: Vec<Bytes>) -> Result<RecoveredGroup, NodeError> {
         let config = &self.context.config;
-        if !membership.joins {
-            // A group founded by a release without feature levels keeps its level until its members raise it.
-            membership.configuration.level = self.founding_level;
+        if !membership.has_joined {
+            // A group that was created by a release without feature levels keeps its level until its members raise it.
+            membership.configuration.level = self.initial_feature_level;
         }
-        let stored = self.stored_states.open(membership.group.id, config.value_cache_bytes)?;
+        let stored_state = self.stored_states.open(membership.group.id, config.value_cache_bytes)?;
         let corrupt_error = |error| NodeError::Corrupt { group: membership.group.name.clone(), error };
-        let state_entries = concur_replica::read_replica_entries(&stored).map_err(corrupt_error)?;
+        let state_entries = concur_replica::read_replica_entries(&stored_state).map_err(corrupt_error)?;
         let configuration = concur_replica::configuration_of(&state_entries).map_err(corrupt_error)?;
         let stored_cluster_id = configuration.as_ref().map(|configuration| configuration.cluster_id);
-        let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored(&mut membership, configuration));
-        Ok(RecoveredGroup { membership, stored_cluster_id, is_reconfigured, recovered: RecoveredState { records, state_entries }, stored })
+        let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored_configuration(&mut membership, configuration));
+        Ok(RecoveredGroup {
+            membership,
+            stored_cluster_id,
+            is_reconfigured,
+            recovered_state: RecoveredState { records, state_entries },
+            stored_state,
+        })
     }
 
-    /// Updates a described membership from the stored configuration. Returns whether the stored membership differs.
-    fn adopt_stored(&self, membership: &mut Membership, stored: Configuration) -> bool {
-        (membership.configuration.level, membership.configuration.cluster_id) = (stored.level, stored.cluster_id);
-        let is_founding = stored.is_founding(&membership.configuration);
-        let has_other_founders = self.context.config.described_once && stored.strategy == membership.configuration.strategy && !is_founding;
-        if stored.epoch.0 == 0 && !has_other_founders {
+    /// Updates a configured membership from the stored configuration. Returns whether the stored membership differs.
+    fn adopt_stored_configuration(&self, membership: &mut Membership, stored_configuration: Configuration) -> bool {
+        (membership.configuration.level, membership.configuration.cluster_id) =
+            (stored_configuration.level, stored_configuration.cluster_id);
+        let has_initial_members = stored_configuration.is_initial(&membership.configuration);
+        let has_other_initial_members = self.context.config.initial_cluster_only_at_bootstrap
+            && stored_configuration.strategy == membership.configuration.strategy
+            && !has_initial_members;
+        if stored_configuration.epoch.0 == 0 && !has_other_initial_members {
             return false;
         }
-        if is_founding {
-            // The description supplies the members' addresses as long as no reconfiguration did more than raise the feature level.
-            membership.configuration = stored.with_addresses_of(&membership.configuration);
+        if has_initial_members {
+            // The node's configuration supplies the members' addresses as long as no reconfiguration did more than raise the feature level.
+            membership.configuration = stored_configuration.with_addresses_of(&membership.configuration);
             return false;
         }
-        // The description may differ from the stored membership, and number the members differently.
-        membership.me = stored.member_by_name(&self.cluster_identity.name).map_or_else(|| stored.non_member_id(), |member| member.id);
-        if stored.epoch.0 == 0 {
-            membership.group.quorums = stored.quorums(&membership.group.strategy);
-            membership.configuration = stored;
+        // The node's configuration may differ from the stored membership, and number the members differently.
+        membership.me = stored_configuration
+            .member_by_name(&self.cluster_identity.name)
+            .map_or_else(|| stored_configuration.non_member_id(), |member| member.id);
+        if stored_configuration.epoch.0 == 0 {
+            membership.group.quorums = stored_configuration.quorums(&membership.group.strategy);
+            membership.configuration = stored_configuration;
         }
         true
     }
 
     /// Gives a new group the node's cluster id.
-    pub(crate) fn assign_cluster_id(&self, RecoveredGroup { membership, recovered, .. }: &mut RecoveredGroup) {
-        if recovered.state_entries.is_empty() && !membership.joins {
+    pub(crate) fn assign_cluster_id(&self, RecoveredGroup { membership, recovered_state, .. }: &mut RecoveredGroup) {
+        if recovered_state.state_entries.is_empty() && !membership.has_joined {
             membership.configuration.cluster_id = if membership.configuration.level >= IDENTITY_LEVEL { self.cluster_id } else { 0 };
         }
     }
 
     /// Prepares the start of a replica. `boot` is part of its batch ids, so it must differ for every start, even on a copy of the disk.
-    pub(crate) fn prepare(&self, group: RecoveredGroup, boot: BootCount) -> Result<GroupLaunch, NodeError> {
-        let RecoveredGroup { membership, is_reconfigured, recovered, stored, .. } = group;
-        let (context, (kind_name, kind)) = (self.context.clone(), self.kinds.of(&membership.group)?);
+    pub(crate) fn prepare_launch(&self, group: RecoveredGroup, boot: BootCount) -> Result<GroupLaunch, NodeError> {
+        let RecoveredGroup { membership, is_reconfigured, recovered_state, stored_state, .. } = group;
+        let (context, (kind_name, kind)) = (self.context.clone(), self.kinds.kind_of(&membership.group)?);
         // The options of a group that was joined or found in the data come from its configuration, so there is nothing to compare.
         if !membership.is_derived || !membership.group.kind.is_empty() {
-            files::check_group(&context.config, &membership.group, kind_name, is_reconfigured || membership.is_derived)?;
+            metadata_files::check_group(&context.config, &membership.group, kind_name, is_reconfigured || membership.is_derived)?;
         }
-        let (id, settings) = (membership.group.id, context.config.settings(&membership, &context.me, boot));
-        let group = UnstartedGroup { options: membership.group, settings, recovered, stored: stored.clone(), context };
-        Ok(GroupLaunch { id, stored, start: Box::new(move || kind.start_group(group)) })
+        let (id, settings) = (membership.group.id, context.config.replica_settings(&membership, &context.local_identity, boot));
+        let group = UnstartedGroup { options: membership.group, settings, recovered_state, stored_state: stored_state.clone(), context };
+        Ok(GroupLaunch { id, stored_state, start: Box::new(move || kind.start_group(group)) })
     }
 }
 
 impl LaunchGroup for GroupLauncher {
     fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError> {
         let config = &self.context.config;
-        // The configuration describes its groups for the whole run.
-        if let Some(configured) = config.groups.iter().find(|configured| configured.id == group.id || configured.name == group.name)
-            && !configured.is_same_group(group)
+        // The options of a group in the node's configuration cannot change while the node runs.
+        if let Some(configured_group) =
+            config.groups.iter().find(|configured_group| configured_group.id == group.id || configured_group.name == group.name)
+            && !configured_group.is_same_group(group)
         {
-            let difference = format!("the node's configuration describes the namespace {} differently", configured.name);
+            let difference = format!("the node's configuration describes the namespace {} differently", configured_group.name);
             return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference }.into());
         }
         let memberships = config.memberships(std::slice::from_ref(group), &self.cluster_identity)?;
         let membership = memberships.into_iter().find(|membership| membership.group.id == group.id && membership.group.name == group.name);
-        let mut recovered = self.recover(membership.ok_or_else(|| GroupError::NotAMember(group.name.clone()))?, records)?;
-        self.assign_cluster_id(&mut recovered);
-        Ok(self.prepare(recovered, BootCount(random_run_id()))?)
+        let mut recovered_group = self.recover_group(membership.ok_or_else(|| GroupError::NotAMember(group.name.clone()))?, records)?;
+        self.assign_cluster_id(&mut recovered_group);
+        Ok(self.prepare_launch(recovered_group, BootCount(random_run_id()))?)
     }
 }

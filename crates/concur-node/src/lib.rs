@@ -1,7 +1,7 @@
 //! The node: hosts replicated groups of any kind on one log, one storage engine and one set of peer links.
 //!
-//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It knows no state machine and no
-//! client protocol.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It depends on no particular state
+//! machine or client protocol.
 //!
 //! - A [`Kind`] creates the state machine and the background tasks of a group.
 //! - A [`Node`] opens a data directory and runs groups. A [`NodeControl`] starts and stops groups while it runs.
@@ -20,7 +20,6 @@ mod driver;
 mod engine;
 mod error;
 pub mod etcd_guard;
-pub mod files;
 mod frontend;
 mod group_table;
 pub mod handle;
@@ -29,6 +28,7 @@ pub mod join;
 mod kind;
 mod launcher;
 mod memberships;
+pub mod metadata_files;
 #[cfg(feature = "serve")]
 pub mod metrics;
 #[cfg(feature = "serve")]

@@ -1,27 +1,27 @@
-//! The groups that a node runs: those in its description or join record, and those known only from its data or from other members.
+//! The groups that a node runs: those in its configuration or join record, and those known only from its data or from other members.
 
 use super::config::{ClusterIdentity, Membership, NodeConfig};
 use super::error::NodeError;
-use super::files::stored_namespaces;
 use super::ids::group_id;
 use super::join::JoinedGroup;
+use super::metadata_files::stored_namespaces;
 use concur_peers::Configuration;
 use concur_store::engine::RedbEngine;
 
-/// Returns the groups named by the options and the data directory.
-pub(super) fn load_stored(options: &NodeConfig, identity: &ClusterIdentity, engine: &RedbEngine) -> Result<Vec<Membership>, NodeError> {
-    let mut memberships = options.memberships(&options.groups, identity)?;
-    for (namespace, per_key) in stored_namespaces(&options.data_dir) {
+/// Returns the groups named by the configuration and the data directory.
+pub(super) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engine: &RedbEngine) -> Result<Vec<Membership>, NodeError> {
+    let mut memberships = config.memberships(&config.groups, identity)?;
+    for (namespace, is_per_key) in stored_namespaces(&config.data_dir) {
         let id = group_id(&namespace);
         if memberships.iter().any(|membership| membership.group.id == id) {
             continue;
         }
         let Some(configuration) = stored_configuration(engine, &namespace)? else { continue };
-        if options.described_once {
+        if config.initial_cluster_only_at_bootstrap {
             // etcd's flags cannot describe namespaces.
-            memberships.extend(options.memberships_in(
-                &[JoinedGroup { id, namespace, per_key, configuration }],
-                &options.groups,
+            memberships.extend(config.memberships_of_joined_groups(
+                &[JoinedGroup { id, namespace, is_per_key, configuration }],
+                &config.groups,
                 identity,
                 false,
             )?);
@@ -35,36 +35,44 @@ pub(super) fn load_stored(options: &NodeConfig, identity: &ClusterIdentity, engi
 /// Queries the other members for the groups that this node has been added to since its last start.
 #[cfg(feature = "serve")]
 pub(super) fn discover_added(
-    options: &NodeConfig,
+    config: &NodeConfig,
     identity: &ClusterIdentity,
     engine: &RedbEngine,
-    current: &[Membership],
+    memberships: &[Membership],
 ) -> Result<Vec<Membership>, NodeError> {
-    let is_current = |id| current.iter().any(|membership| membership.group.id == id);
-    // A founding member of every namespace can skip the query.
-    if identity.join_record.is_none() && !options.joins && options.groups.iter().all(|group| is_current(group.id)) {
+    let is_member_of = |id| memberships.iter().any(|membership| membership.group.id == id);
+    // An initial member of every namespace can skip the query.
+    if identity.join_record.is_none() && !config.join_existing && config.groups.iter().all(|group| is_member_of(group.id)) {
         return Ok(Vec::new());
     }
-    let mut known = std::collections::BTreeMap::new();
-    for Membership { group, configuration, joins, .. } in current {
+    let mut known_configurations = std::collections::BTreeMap::new();
+    for Membership { group, configuration, has_joined, .. } in memberships {
         let stored = stored_configuration(engine, &group.name)?;
-        known.extend(stored.or_else(|| joins.then(|| configuration.clone())).map(|configuration| (group.id, configuration)));
+        known_configurations
+            .extend(stored.or_else(|| has_joined.then(|| configuration.clone())).map(|configuration| (group.id, configuration)));
     }
-    let (own, others): (Vec<_>, Vec<_>) = known.values().flat_map(|known| &known.members).partition(|member| member.name == identity.name);
-    let members: std::collections::BTreeSet<&str> = others.iter().map(|member| member.peer.as_str()).collect();
+    let (own_entries, other_members): (Vec<_>, Vec<_>) = known_configurations
+        .values()
+        .flat_map(|known_configurations| &known_configurations.members)
+        .partition(|member| member.name == identity.name);
+    let member_addresses: std::collections::BTreeSet<&str> = other_members.iter().map(|member| member.peer.as_str()).collect();
     let query = super::join::MembershipQuery {
         name: &identity.name,
-        token: &options.cluster_token,
-        own_address: own.first().map_or("", |member| &member.peer),
-        members: members.into_iter().collect(),
-        dialer: &options.dialer,
+        token: &config.cluster_token,
+        own_address: own_entries.first().map_or("", |member| &member.peer),
+        member_addresses: member_addresses.into_iter().collect(),
+        dialer: &config.dialer,
     };
-    let is_ours = |group: &JoinedGroup| known.get(&group.id).is_none_or(|known| known.cluster_id == group.configuration.cluster_id);
-    let mut listing = query.query_groups(identity.cluster, is_ours)?;
-    listing.retain(|group| !is_current(group.id));
-    options.memberships_in(
-        &super::join::added_namespaces::add(&options.data_dir, &identity.name, listing)?,
-        &options.groups,
+    let is_own_cluster = |group: &JoinedGroup| {
+        known_configurations
+            .get(&group.id)
+            .is_none_or(|known_configurations| known_configurations.cluster_id == group.configuration.cluster_id)
+    };
+    let mut listed_groups = query.query_groups(identity.link_cluster_id, is_own_cluster)?;
+    listed_groups.retain(|group| !is_member_of(group.id));
+    config.memberships_of_joined_groups(
+        &super::join::added_namespaces::store_joinable(&config.data_dir, &identity.name, listed_groups)?,
+        &config.groups,
         identity,
         true,
     )

@@ -46,7 +46,7 @@ pub(crate) struct NodeMetrics {
 
 impl Default for NodeMetrics {
     fn default() -> Self {
-        let buckets = DurationBuckets { first: 0.001 / 16.0, count: 18 };
+        let buckets = DurationBuckets { first_bound_s: 0.001 / 16.0, bucket_count: 18 };
         let (wal_sync_seconds, engine_sync_seconds) = (buckets.new_metric(), buckets.new_metric());
         let (mut registry, peers, process) = (Registry::default(), PeerMetrics::default(), ProcessMetrics::default());
         let in_flight_bytes = Gauge::default();
@@ -67,27 +67,28 @@ impl NodeMetrics {
         }
     }
 
-    /// Appends the metrics to an OpenMetrics page, and ends the page.
-    pub(crate) fn encode(&self, page: &mut String, groups: &[GroupStatus], region: &str, in_flight_bytes: usize) -> fmt::Result {
+    /// Appends the metrics to an OpenMetrics exposition, followed by its end marker.
+    pub(crate) fn encode(&self, text_buffer: &mut String, groups: &[GroupStatus], region: &str, in_flight_bytes: usize) -> fmt::Result {
         self.process.refresh();
         self.in_flight_bytes.set(in_flight_bytes as u64);
-        text::encode_registry(page, &self.registry)?;
-        text::encode(page, &self.group_registry(groups, region))
+        text::encode_registry(text_buffer, &self.registry)?;
+        text::encode(text_buffer, &self.group_registry(groups, region))
     }
 
     /// Builds the metrics of the running groups, so that a stopped group leaves no series behind.
     fn group_registry(&self, groups: &[GroupStatus], region: &str) -> Registry {
         let (build_info, has_leader) = (GaugeFamily::default(), GaugeFamily::default());
-        let (decided, executed) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
+        let (committed_total, applied_total) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
         let mut gauges: BTreeMap<&str, GaugeFamily> = BTreeMap::new();
         let mut epoch_totals = self.epoch_totals.lock().unwrap_or_else(PoisonError::into_inner);
         for group in groups {
             let labels = vec![("namespace", group.namespace.clone()), ("strategy", group.strategy.into()), ("region", region.into())];
             build_info.get_or_create(&[&labels[..], &[("version", env!("CARGO_PKG_VERSION").into())]].concat()).set(1);
             has_leader.get_or_create(&labels).set(u64::from(group.leader != 0));
-            let totals = epoch_totals.entry(group.group).or_default().totals(group.epoch, group.executed + group.behind, group.executed);
-            decided.get_or_create(&labels).inc_by(totals.0);
-            executed.get_or_create(&labels).inc_by(totals.1);
+            let totals =
+                epoch_totals.entry(group.group).or_default().record_sample(group.epoch, group.executed + group.behind, group.executed);
+            committed_total.get_or_create(&labels).inc_by(totals.0);
+            applied_total.get_or_create(&labels).inc_by(totals.1);
             for (&name, &value) in &group.gauges {
                 gauges.entry(name).or_default().get_or_create(&labels).set(value);
             }
@@ -95,8 +96,8 @@ impl NodeMetrics {
         let mut registry = Registry::with_prefix("concur");
         registry.register("build_info", "Build information", build_info);
         registry.register("has_leader", "Whether a leader is known", has_leader);
-        registry.register("decided", "Total number of committed proposals", decided);
-        registry.register("executed", "Total number of applied proposals", executed);
+        registry.register("decided", "Total number of committed proposals", committed_total);
+        registry.register("executed", "Total number of applied proposals", applied_total);
         gauges.into_iter().for_each(|(name, family)| registry.register(name, format!("The state machine's current {name}"), family));
         registry
     }

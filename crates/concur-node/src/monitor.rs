@@ -29,7 +29,7 @@ pub struct Monitor {
     metrics: Arc<NodeMetrics>,
     budget: Arc<InFlightBudget>,
     region: Arc<str>,
-    check_time_max: Duration,
+    check_timeout: Duration,
 }
 
 /// The conditions that an endpoint checks. Each includes the ones before it.
@@ -42,12 +42,12 @@ enum Probe {
 
 impl Monitor {
     pub(crate) fn new(groups: Groups, config: &NodeConfig, budget: Arc<InFlightBudget>) -> Self {
-        Self { groups, metrics: Arc::default(), budget, region: config.region().into(), check_time_max: config.request_time_max }
+        Self { groups, metrics: Arc::default(), budget, region: config.region().into(), check_timeout: config.request_timeout }
     }
 
     /// Monitors groups that no node runs, for testing a frontend.
-    pub fn for_groups(groups: Groups, check_time_max: Duration) -> Self {
-        Self { groups, metrics: Arc::default(), budget: Arc::default(), region: "".into(), check_time_max }
+    pub fn for_groups(groups: Groups, check_timeout: Duration) -> Self {
+        Self { groups, metrics: Arc::default(), budget: Arc::default(), region: "".into(), check_timeout }
     }
 
     /// The monitored groups.
@@ -82,18 +82,18 @@ impl Monitor {
         })
     }
 
-    /// Responds with a frontend's metrics followed by the node's. `page` is OpenMetrics text without its end marker, and `headers` are
-    /// the request's.
-    pub async fn metrics_response(&self, mut page: String, headers: &HeaderMap) -> Response<Body> {
+    /// Responds with a frontend's metrics followed by the node's. `frontend_metrics` is OpenMetrics text without its end marker, and
+    /// `headers` are the request's.
+    pub async fn metrics_response(&self, mut frontend_metrics: String, headers: &HeaderMap) -> Response<Body> {
         let groups = self.groups.all();
-        let statuses: Vec<_> = join_all(groups.iter().map(|group| self.status(group))).await.into_iter().flatten().collect();
-        if self.metrics.encode(&mut page, &statuses, &self.region, self.budget.used_bytes()).is_err() {
+        let statuses: Vec<_> = join_all(groups.iter().map(|group| self.group_status(group))).await.into_iter().flatten().collect();
+        if self.metrics.encode(&mut frontend_metrics, &statuses, &self.region, self.budget.used_bytes()).is_err() {
             return text_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, "cannot encode the metrics\n");
         }
         if headers.get(ACCEPT).is_some_and(|accept| accept.to_str().is_ok_and(|accept| accept.contains("openmetrics-text"))) {
-            text_response(StatusCode::OK, OPEN_METRICS_CONTENT_TYPE, page)
+            text_response(StatusCode::OK, OPEN_METRICS_CONTENT_TYPE, frontend_metrics)
         } else {
-            text_response(StatusCode::OK, PROMETHEUS_CONTENT_TYPE, from_open_metrics(&page))
+            text_response(StatusCode::OK, PROMETHEUS_CONTENT_TYPE, from_open_metrics(&frontend_metrics))
         }
     }
 
@@ -103,8 +103,9 @@ impl Monitor {
             Some(Some(group)) => vec![group],
             Some(None) => return text_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "the namespace is not on this node\n"),
         };
-        let check = async |group: &GroupEntry| (group.name.clone().into(), self.check(group, probe, query).await);
-        let checks: Vec<CheckResult> = join_all(groups.iter().filter(|group| !query.excludes(&group.name)).map(|group| check(group))).await;
+        let run_check = async |group: &GroupEntry| (group.name.clone().into(), self.check_group(group, probe, query).await);
+        let checks: Vec<CheckResult> =
+            join_all(groups.iter().filter(|group| !query.excludes(&group.name)).map(|group| run_check(group))).await;
         if probe != Probe::Health {
             return probe::checks_response(&checks, query);
         }
@@ -112,8 +113,8 @@ impl Monitor {
         probe::health_response(failure.is_none(), &failure.unwrap_or_default())
     }
 
-    async fn check(&self, group: &GroupEntry, probe: Probe, query: &HealthQuery) -> Result<(), String> {
-        let status = self.status(group).await?;
+    async fn check_group(&self, group: &GroupEntry, probe: Probe, query: &HealthQuery) -> Result<(), String> {
+        let status = self.group_status(group).await?;
         if probe == Probe::Liveness {
             return Ok(());
         }
@@ -133,15 +134,15 @@ impl Monitor {
             return Err("no leader is known".into());
         }
         let barrier = TokenRequest::Wait { level: Freshness::Strong };
-        match group.any_handle().with_token(ReadToken::default(), barrier, self.check_time_max).await {
+        match group.any_handle().with_token(ReadToken::default(), barrier, self.check_timeout).await {
             // A group that is ordered per key has no barrier over all keys. Its acting leader shows that a quorum is connected.
             Ok(_) | Err(TokenRefused::Refused(Refused::NeedsQuery)) => Ok(()),
             Err(error) => Err(format!("a linearizable read failed: {error}")),
         }
     }
 
-    async fn status(&self, group: &GroupEntry) -> Result<GroupStatus, String> {
-        let status = tokio::time::timeout(self.check_time_max, group.any_handle().status()).await;
+    async fn group_status(&self, group: &GroupEntry) -> Result<GroupStatus, String> {
+        let status = tokio::time::timeout(self.check_timeout, group.any_handle().status()).await;
         status.map_err(|_| "the group's thread did not respond in time".to_owned())?.map_err(|error| error.to_string())
     }
 }

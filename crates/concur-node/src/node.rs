@@ -1,10 +1,10 @@
 //! A node opens its data directory, starts a replica for each of its groups, listens for connections and runs the driver.
 //!
 //! By default a node is one thread with a current-thread runtime, which runs the frontends, consensus, the peer links and the state
-//! machines. The engine writes on its own thread. [`NodeConfig::threads_max`] spreads the groups over several threads.
-//! [`Node::open`] performs every startup step that can fail, and [`Node::run`] runs until shutdown.
+//! machines. The engine writes on its own thread. [`NodeConfig::threads_max`] spreads the groups over several threads. [`Node::open`]
+//! performs every startup step that can fail, and [`Node::run`] runs until shutdown.
 //!
-//! The data directory records the system that it belongs to: the member names, and each group's strategy, order and voters. The node does
+//! The data directory records a description of its cluster: the member names, and each group's strategy, order and voters. The node does
 //! not start with a different description, because votes cast in one quorum system are invalid in another. After a reconfiguration the
 //! stored state overrides the description, and the node only logs the difference.
 //!
@@ -37,14 +37,14 @@ use tokio::task::JoinSet;
 
 /// A node that is ready to run. It is not `Send`: open it on the thread that runs it.
 pub struct Node {
-    me: LocalIdentity,
+    local_identity: LocalIdentity,
     /// The client-visible ids at startup.
-    identity: Identity,
+    public_identity: Identity,
     placement: GroupPlacement,
     log: Log<FileDisk>,
     write_behind: SharedWriteBehind,
     /// Declared after its users, because dropping it releases the directory lock.
-    dir: DataDir,
+    data_dir: DataDir,
     engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     launcher: GroupLauncher,
     stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
@@ -52,7 +52,7 @@ pub struct Node {
     control: (NodeControl, mpsc::Receiver<ControlRequest>),
     transport: PeerTransport,
     frontends: Vec<Box<dyn Frontend>>,
-    ready: watch::Sender<bool>,
+    ready_sender: watch::Sender<bool>,
 }
 
 impl Node {
@@ -60,22 +60,23 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if the data is locked, damaged or belongs to another system, if a group's kind is unknown, or if the node cannot join.
+    /// Fails if the data is locked, damaged or belongs to another cluster, if a group's kind is unknown, or if the node cannot join.
     pub fn open(config: NodeConfig, kinds: Kinds, transport: PeerTransport) -> Result<Self, NodeError> {
-        let OpenedStorage { dir, log, engine, launcher, launches, stopped_groups, identity } = open_storage(config, kinds, &transport)?;
+        let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, identity: public_identity } =
+            open_storage(config, kinds, &transport)?;
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
-        launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored));
+        launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored_state));
         let (write_behind, context) = (SharedWriteBehind::new(write_behind), &launcher.context);
         let placement = start_on_threads(launches, context.config.threads_max, &write_behind, context.clock)?;
         let groups = Groups::default();
         placement.registrations.iter().for_each(|(_, registration)| groups.insert(registration.entry.clone()));
         Ok(Self {
-            me: context.me.clone(),
-            identity,
+            local_identity: context.local_identity.clone(),
+            public_identity,
             placement,
             log,
             write_behind,
-            dir,
+            data_dir,
             engine_events,
             launcher,
             stopped_groups,
@@ -83,7 +84,7 @@ impl Node {
             control: NodeControl::new(),
             transport,
             frontends: Vec::new(),
-            ready: watch::Sender::new(false),
+            ready_sender: watch::Sender::new(false),
         })
     }
 
@@ -108,7 +109,7 @@ impl Node {
     #[must_use]
     pub fn with_advertised_clients(mut self, addresses: &[String]) -> Self {
         if !addresses.is_empty() {
-            self.me.client_urls = addresses.iter().map(|address| concur_tls::url(address)).collect();
+            self.local_identity.client_urls = addresses.iter().map(|address| concur_tls::url(address)).collect();
         }
         self
     }
@@ -116,15 +117,15 @@ impl Node {
     /// Sets the name that member lists show for this node, if the configuration has only its address.
     #[must_use]
     pub fn with_display_name(mut self, name: Option<&str>) -> Self {
-        if let Some(name) = name.filter(|name| *name != self.me.name) {
-            name.clone_into(&mut self.me.started_as);
+        if let Some(name) = name.filter(|name| *name != self.local_identity.name) {
+            name.clone_into(&mut self.local_identity.display_name);
         }
         self
     }
 
-    /// Returns a receiver that becomes true once every group on this node knows its proposer.
-    pub fn ready(&self) -> watch::Receiver<bool> {
-        self.ready.subscribe()
+    /// Returns a receiver that becomes true once every group on this node knows its leader or acting leader.
+    pub fn ready_sender(&self) -> watch::Receiver<bool> {
+        self.ready_sender.subscribe()
     }
 
     /// Runs until `stop` becomes true. Must be called on a dedicated current-thread runtime.
@@ -143,11 +144,11 @@ impl Node {
     ///
     /// The same as for [`run`](Self::run).
     pub fn run_until(self, ready: Box<dyn FnOnce()>, stop: Pin<Box<dyn Future<Output = ()>>>) -> Result<(), NodeError> {
-        let ((stop_sender, stop_receiver), mut is_ready) = (watch::channel(false), self.ready());
+        let ((stop_sender, stop_receiver), mut ready_receiver) = (watch::channel(false), self.ready_sender());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default());
         let runtime = runtime.map_err(io("cannot start a runtime"))?;
         runtime.spawn_local(async move {
-            if is_ready.wait_for(|ready| *ready).await.is_ok() {
+            if ready_receiver.wait_for(|ready| *ready).await.is_ok() {
                 ready();
             }
         });
@@ -168,20 +169,21 @@ impl Node {
     }
 
     async fn serve(self, mut stop: watch::Receiver<bool>) -> Result<(), NodeError> {
-        let (close, mut listener_tasks, context) = (watch::Sender::new(false), JoinSet::new(), self.launcher.context.clone());
+        let (close_sender, mut listener_tasks, context) = (watch::Sender::new(false), JoinSet::new(), self.launcher.context.clone());
         let (config, clock) = (&context.config, context.clock);
         #[cfg(feature = "serve")]
         let monitor = Monitor::new(self.groups.clone(), config, context.budget.clone());
-        tracing::info!(directory = %self.dir.root().display(), "opened the data directory");
+        tracing::info!(directory = %self.data_dir.root().display(), "opened the data directory");
         let peers = match self.transport {
-            PeerTransport::InProcess(local) => Peers::local(self.me.clone(), local),
+            PeerTransport::InProcess(transport) => Peers::in_process(self.local_identity.clone(), transport),
             #[cfg(feature = "serve")]
             PeerTransport::Streams(listeners) => {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for peers");
-                let (peers, acceptor) = Peers::streams(self.me.clone(), self.dir.root(), config, monitor.peer_metrics());
-                let (listeners, limits) = (listeners.with_interceptor(acceptor.divert()), crate::peers::listener_limits());
+                let (peers, acceptor) =
+                    Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, monitor.peer_metrics());
+                let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
                 listeners
-                    .serve(&mut listener_tasks, acceptor, limits, &Default::default(), close.subscribe())
+                    .serve(&mut listener_tasks, acceptor, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;
                 peers
             }
@@ -189,13 +191,13 @@ impl Node {
         for frontend in self.frontends {
             frontend.start(FrontendContext {
                 config,
-                identity: self.identity,
-                name: &self.me.name,
+                identity: self.public_identity,
+                name: &self.local_identity.name,
                 groups: &self.groups,
                 #[cfg(feature = "serve")]
                 monitor: &monitor,
                 tasks: &mut listener_tasks,
-                closed: close.subscribe(),
+                close_signal: close_sender.subscribe(),
             })?;
         }
 
@@ -203,15 +205,15 @@ impl Node {
         let resources = HostResources {
             threads,
             threads_max: config.threads_max,
-            spawn_thread: Box::new(move |number| spawn_idle_driver(number, &write_behind, clock)),
+            spawn_thread: Box::new(move |thread_index| spawn_idle_driver(thread_index, &write_behind, clock)),
             log: self.log,
             write_behind: self.write_behind.clone(),
-            dir: self.dir,
+            data_dir: self.data_dir,
             engine_events: self.engine_events,
             peers,
             launcher: Box::new(self.launcher),
-            table: self.groups,
-            control: self.control.1,
+            group_table: self.groups,
+            control_requests: self.control.1,
             #[cfg(feature = "serve")]
             sync_observer: monitor.sync_observer(),
             #[cfg(not(feature = "serve"))]
@@ -219,11 +221,11 @@ impl Node {
             primary_group: config.primary_group,
             checkpoint_bytes: config.checkpoint_bytes,
             reserve_bytes: config.reserve_bytes,
-            stop_time_max: config.stop_time_max,
-            ready: self.ready,
-            stop: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
-            drained: Box::pin(async move {
-                close.send_replace(true);
+            shutdown_timeout: config.shutdown_timeout,
+            ready_sender: self.ready_sender,
+            shutdown_signal: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
+            drain_listeners: Box::pin(async move {
+                close_sender.send_replace(true);
                 while listener_tasks.join_next().await.is_some() {}
             }),
         };

@@ -48,7 +48,7 @@ pub(crate) trait Links: Debug {
     fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64>;
 
     /// Queues an envelope for a peer.
-    fn send(&mut self, to: u64, urgent: bool, bytes: Bytes);
+    fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes);
 
     /// Queues an envelope that may be delayed briefly and coalesced with the next.
     fn send_deferred(&mut self, to: u64, bytes: Bytes) {
@@ -59,7 +59,7 @@ pub(crate) trait Links: Debug {
     fn flush(&mut self) -> bool;
 
     /// Reports the durable log position to the peers.
-    fn report_durable(&mut self, log_durable: u64);
+    fn report_durable(&mut self, durable_position: u64);
 
     /// Requests the configurations of a node in this cluster. The response is [`PeerEvent::MembershipReport`]. Must be called on the
     /// runtime.
@@ -72,10 +72,10 @@ pub(crate) trait Links: Debug {
 /// The sending side of all links, and the single queue of incoming messages.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    me: LocalIdentity,
+    local_identity: LocalIdentity,
     links: Box<dyn Links>,
     inbox: mpsc::Receiver<PeerEvent>,
-    connected: BTreeSet<u64>,
+    connected_nodes: BTreeSet<u64>,
     /// The durable log position last reported to peers, and when it was reported.
     last_report: (u64, Option<Instant>),
     peer_verdicts: Arc<Mutex<PeerVerdicts>>,
@@ -84,37 +84,42 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    fn new(me: LocalIdentity, links: Box<dyn Links>, inbox: mpsc::Receiver<PeerEvent>, peer_verdicts: Arc<Mutex<PeerVerdicts>>) -> Self {
-        Self { me, links, inbox, connected: BTreeSet::new(), last_report: (0, None), peer_verdicts, is_isolated: false }
+    fn new(
+        local_identity: LocalIdentity,
+        links: Box<dyn Links>,
+        inbox: mpsc::Receiver<PeerEvent>,
+        peer_verdicts: Arc<Mutex<PeerVerdicts>>,
+    ) -> Self {
+        Self { local_identity, links, inbox, connected_nodes: BTreeSet::new(), last_report: (0, None), peer_verdicts, is_isolated: false }
     }
 
     /// The reason why peers reject this node's disk, if they do.
     pub(crate) fn disk_rejection(&self) -> Option<String> {
         let peer_verdicts = lock(&self.peer_verdicts);
-        peer_verdicts.stale_disk.as_ref().or_else(|| peer_verdicts.rejections.values().next()).cloned()
+        peer_verdicts.stale_disk_reason.as_ref().or_else(|| peer_verdicts.disk_rejections.values().next()).cloned()
     }
 
     /// Whether a peer has reported that this node was removed from all its groups.
     pub(crate) fn is_removed(&self) -> bool {
-        lock(&self.peer_verdicts).removed
+        lock(&self.peer_verdicts).is_removed
     }
 
     /// Reports the durable log position to the peers, at most once per `DURABLE_REPORT_INTERVAL`.
-    pub(crate) fn report_durable(&mut self, log_durable: u64) {
-        let (reported, reported_at) = self.last_report;
-        if log_durable > reported && reported_at.is_none_or(|reported_at| reported_at.elapsed() >= DURABLE_REPORT_INTERVAL) {
-            self.last_report = (log_durable, Some(Instant::now()));
-            self.links.report_durable(log_durable);
+    pub(crate) fn report_durable(&mut self, durable_position: u64) {
+        let (reported_position, reported_at) = self.last_report;
+        if durable_position > reported_position && reported_at.is_none_or(|reported_at| reported_at.elapsed() >= DURABLE_REPORT_INTERVAL) {
+            self.last_report = (durable_position, Some(Instant::now()));
+            self.links.report_durable(durable_position);
         }
     }
 
-    pub(crate) fn me(&self) -> &LocalIdentity {
-        &self.me
+    pub(crate) fn local_identity(&self) -> &LocalIdentity {
+        &self.local_identity
     }
 
     /// The cluster that this node belongs to.
-    pub(crate) fn cluster(&self) -> u64 {
-        self.me.cluster
+    pub(crate) fn link_cluster_id(&self) -> u64 {
+        self.local_identity.link_cluster_id
     }
 
     /// Sets the peers to connect to; see [`Links::set_peers`].
@@ -122,11 +127,11 @@ impl Peers {
         if lock(&self.peer_verdicts).must_isolate() {
             return;
         }
-        let others = peers.into_iter().filter(|peer| peer.node != self.me.node);
-        let by_node: BTreeMap<u64, Peer> = others.map(|peer| (peer.node, peer)).collect();
-        self.connected.retain(|node| by_node.contains_key(node));
-        for closed in self.links.set_peers(by_node, groups) {
-            self.connected.remove(&closed);
+        let other_peers = peers.into_iter().filter(|peer| peer.node_id != self.local_identity.node_id);
+        let by_node: BTreeMap<u64, Peer> = other_peers.map(|peer| (peer.node_id, peer)).collect();
+        self.connected_nodes.retain(|node| by_node.contains_key(node));
+        for closed_node in self.links.set_peers(by_node, groups) {
+            self.connected_nodes.remove(&closed_node);
         }
     }
 
@@ -136,8 +141,8 @@ impl Peers {
     }
 
     /// See [`Links::send`].
-    pub(crate) fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
-        self.links.send(to, urgent, bytes);
+    pub(crate) fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes) {
+        self.links.send(to, is_urgent, bytes);
     }
 
     /// See [`Links::send_deferred`].
@@ -156,28 +161,28 @@ impl Peers {
         if is_new {
             self.is_isolated = true;
             self.links.close();
-            self.connected.clear();
+            self.connected_nodes.clear();
         }
         is_new
     }
 
-    /// Appends the received messages to `into`, without blocking.
-    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<PeerEvent>) -> bool {
-        let before = into.len();
-        let _ = self.inbox.poll_recv_many(cx, into, INBOX_MAX);
-        for event in &into[before..] {
+    /// Appends the received messages to `events`, without blocking. Returns whether there were any.
+    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, events: &mut Vec<PeerEvent>) -> bool {
+        let len_before = events.len();
+        let _ = self.inbox.poll_recv_many(cx, events, INBOX_MAX);
+        for event in &events[len_before..] {
             match event {
-                PeerEvent::Health(id, Health::Up) => self.connected.insert(*id),
-                PeerEvent::Health(id, Health::Down) => self.connected.remove(id),
+                PeerEvent::Health(id, Health::Up) => self.connected_nodes.insert(*id),
+                PeerEvent::Health(id, Health::Down) => self.connected_nodes.remove(id),
                 _ => true,
             };
         }
-        into.len() > before
+        events.len() > len_before
     }
 
     /// The connected peers.
-    pub(crate) fn connected(&self) -> &BTreeSet<u64> {
-        &self.connected
+    pub(crate) fn connected_nodes(&self) -> &BTreeSet<u64> {
+        &self.connected_nodes
     }
 }
 

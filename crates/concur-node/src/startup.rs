@@ -10,7 +10,7 @@ use crate::kind::{GroupContext, Kinds};
 use crate::launcher::GroupLauncher;
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_run_id};
-use crate::{engine, files, memberships};
+use crate::{engine, memberships, metadata_files};
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
@@ -25,7 +25,7 @@ pub(crate) struct OpenedStorage {
     pub(crate) log: Log<FileDisk>,
     pub(crate) engine: RedbEngine,
     /// Declared after its users, because dropping it releases the directory lock.
-    pub(crate) dir: DataDir,
+    pub(crate) data_dir: DataDir,
     pub(crate) launcher: GroupLauncher,
     pub(crate) launches: Vec<GroupLaunch>,
     /// The log records of the groups that do not start with the node.
@@ -35,18 +35,18 @@ pub(crate) struct OpenedStorage {
 
 pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTransport) -> Result<OpenedStorage, NodeError> {
     reject_etcd_directory(&config.data_dir)?;
-    files::check_restored(&config.data_dir)?;
+    metadata_files::check_restore_finished(&config.data_dir)?;
     let clock = Clock::start();
-    let last_alive_ms = files::last_alive_ms(&config.data_dir).unwrap_or_else(|| clock.wall_ms());
+    let last_alive_ms = metadata_files::last_alive_ms(&config.data_dir).unwrap_or_else(|| clock.wall_clock_ms());
     let is_restart = DataDir::peek_identity(&config.data_dir)?.is_some();
     let cluster_identity = config.resolve_identity()?;
-    let mut dir = open_data_dir(&config, &cluster_identity, clock)?;
+    let mut data_dir = open_data_dir(&config, &cluster_identity, clock)?;
     // Record this first: opening the log modifies it, and leases must count from the earlier time.
-    files::record_last_alive(&dir, last_alive_ms)?;
-    let (log, mut recovered) = open_log(&config, &mut dir)?;
-    dir.ensure_reserve(config.reserve_bytes)?;
-    let engine = engine::open_engine(&dir, recovered.groups.values().any(|records| !records.is_empty()))?;
-    let me = local_identity(&config, &cluster_identity, &dir, recovered.end.0);
+    metadata_files::record_last_alive(&data_dir, last_alive_ms)?;
+    let (log, mut recovered_log) = open_log(&config, &mut data_dir)?;
+    data_dir.ensure_reserve(config.reserve_bytes)?;
+    let engine = engine::open_engine(&data_dir, recovered_log.groups.values().any(|records| !records.is_empty()))?;
+    let local_identity = build_local_identity(&config, &cluster_identity, &data_dir, recovered_log.end.0);
 
     let mut memberships = memberships::load_stored(&config, &cluster_identity, &engine)?;
     if is_restart && !matches!(transport, PeerTransport::InProcess(_)) {
@@ -54,45 +54,49 @@ pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTra
         memberships.extend(memberships::discover_added(&config, &cluster_identity, &engine, &memberships)?);
     }
     let (cluster_id, budget) =
-        (config.mix_in_addresses(cluster_identity.cluster), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
-    let context = Arc::new(GroupContext { config, last_alive_ms, state_file: dir.state_file(), clock, me, budget });
-    let (stored_states, founding_level) = (engine.stored_states(), dir.identity().feature_level);
-    let mut launcher = GroupLauncher { context: context.clone(), kinds, cluster_identity, stored_states, founding_level, cluster_id };
+        (config.mix_in_addresses(cluster_identity.link_cluster_id), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
+    let context = Arc::new(GroupContext { config, last_alive_ms, state_file: data_dir.state_file(), clock, local_identity, budget });
+    let (stored_states, initial_feature_level) = (engine.stored_states(), data_dir.identity().feature_level);
+    let mut launcher =
+        GroupLauncher { context: context.clone(), kinds, cluster_identity, stored_states, initial_feature_level, cluster_id };
 
     let mut groups = Vec::new();
     for membership in memberships.drain(..) {
-        let records = recovered.groups.remove(&membership.group.id).unwrap_or_default();
-        groups.push(launcher.recover(membership, records)?);
+        let records = recovered_log.groups.remove(&membership.group.id).unwrap_or_default();
+        groups.push(launcher.recover_group(membership, records)?);
     }
-    // Check before starting any group: another system's data would look like corruption.
+    // Check before starting any group: another cluster's data would look like corruption.
     if launcher.cluster_identity.join_record.is_none() {
-        files::check_system(&mut dir, &context.config, groups.iter().any(|group| group.is_reconfigured))?;
+        metadata_files::check_cluster_description(&mut data_dir, &context.config, groups.iter().any(|group| group.is_reconfigured))?;
     }
-    // A new group takes the stored cluster id, even if the description has changed since.
+    // A new group takes the stored cluster id, even if the node's configuration has changed since.
     launcher.cluster_id = groups.iter().find_map(|group| group.stored_cluster_id).unwrap_or(cluster_id);
     groups.iter_mut().for_each(|group| launcher.assign_cluster_id(group));
 
-    let me = &context.me;
+    let local_identity = &context.local_identity;
     let primary = groups.iter().map(|group| &group.membership).min_by_key(|membership| membership.group.id != context.config.primary_group);
-    let identity = primary.map_or(Identity { cluster: me.cluster, member: me.node }, |primary| public_identity(me, &primary.configuration));
-    let launches = groups.into_iter().map(|group| launcher.prepare(group, BootCount(me.start.nonce))).collect::<Result<_, _>>()?;
-    Ok(OpenedStorage { log, engine, dir, launcher, launches, stopped_groups: recovered.groups, identity })
+    let identity = primary.map_or(Identity { cluster: local_identity.link_cluster_id, member: local_identity.node_id }, |primary| {
+        public_identity(local_identity, &primary.configuration)
+    });
+    let launches =
+        groups.into_iter().map(|group| launcher.prepare_launch(group, BootCount(local_identity.disk.nonce))).collect::<Result<_, _>>()?;
+    Ok(OpenedStorage { log, engine, data_dir, launcher, launches, stopped_groups: recovered_log.groups, identity })
 }
 
 fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock: Clock) -> Result<DataDir, NodeError> {
-    let ClusterIdentity { cluster, name, join_record } = cluster_identity;
+    let ClusterIdentity { link_cluster_id, name, join_record } = cluster_identity;
     let owner = Owner {
-        cluster: *cluster,
-        node: member_id(*cluster, name),
+        cluster: *link_cluster_id,
+        node: member_id(*link_cluster_id, name),
         name: name.clone(),
-        incarnation: clock.wall_ms(),
+        incarnation: clock.wall_clock_ms(),
         salt: random(),
         feature_level: FEATURE_LEVEL,
     };
     // Record the join before the disk gets its identity. Otherwise it could be mistaken for a founder's disk and vote.
-    let write_join_record = |root: &std::path::Path| join_record.as_ref().map_or(Ok(()), |joined| joined.write(root));
+    let write_join_record = |root: &std::path::Path| join_record.as_ref().map_or(Ok(()), |record| record.write(root));
     let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_join_record)?;
-    files::check_joined(&mut dir, join_record.is_some())?;
+    metadata_files::check_join_record(&mut dir, join_record.is_some())?;
     Ok(dir)
 }
 
@@ -100,41 +104,42 @@ fn open_log(config: &NodeConfig, dir: &mut DataDir) -> Result<(Log<FileDisk>, co
     let log_options = LogOptions { segment_bytes: config.segment_bytes, ..dir.log_options() };
     let disk = dir.log_disk()?;
     let disk = if config.log_dsync { disk.with_dsync().map_err(io("cannot open the log"))? } else { disk };
-    let (log, recovered) = Log::open(disk, log_options)?;
+    let (log, recovered_log) = Log::open(disk, log_options)?;
     dir.mark_log_created()?;
     if let Some(path) = dir.find_exposed_file() {
         tracing::warn!(file = %path.display(), "other users can read the data: run `chmod -R go-rwx {}`", dir.root().display());
     }
-    if let Some(torn) = &recovered.torn_tail {
+    if let Some(torn_tail) = &recovered_log.torn_tail {
         tracing::warn!(
-            segment = torn.segment,
-            offset = torn.offset,
+            segment = torn_tail.segment,
+            offset = torn_tail.offset,
             "removed an incomplete record that a crash left at the end of the log; no acknowledged write was lost"
         );
     }
-    files::check_state(dir, recovered.truncated)?;
-    Ok((log, recovered))
+    metadata_files::check_state_file(dir, recovered_log.is_truncated)?;
+    Ok((log, recovered_log))
 }
 
-fn local_identity(config: &NodeConfig, cluster_identity: &ClusterIdentity, dir: &DataDir, log_end: u64) -> LocalIdentity {
-    let (ClusterIdentity { cluster, name, .. }, own) = (cluster_identity, &config.members[usize::from(config.me.0)]);
-    let (incarnation, boot) = (dir.identity().incarnation, dir.identity().boot_count);
+fn build_local_identity(config: &NodeConfig, cluster_identity: &ClusterIdentity, dir: &DataDir, log_end: u64) -> LocalIdentity {
+    let (ClusterIdentity { link_cluster_id, name, .. }, own_member) = (cluster_identity, &config.members[usize::from(config.me.0)]);
+    let (incarnation, boot_count) = (dir.identity().incarnation, dir.identity().boot_count);
     LocalIdentity {
-        cluster: *cluster,
+        link_cluster_id: *link_cluster_id,
         token: config.cluster_token.clone(),
         name: name.clone(),
-        node: member_id(*cluster, name),
-        start: DiskReport { incarnation, boot, nonce: random_run_id(), log_end: Some(log_end) },
-        client_urls: (!own.client.is_empty()).then(|| concur_tls::url(&own.client)).into_iter().collect(),
-        peer: own.peer.clone(),
-        level: FEATURE_LEVEL,
-        started_as: if own.name == *name { String::new() } else { own.name.clone() },
+        node_id: member_id(*link_cluster_id, name),
+        disk: DiskReport { incarnation, boot_count, nonce: random_run_id(), log_end: Some(log_end) },
+        client_urls: (!own_member.client.is_empty()).then(|| concur_tls::url(&own_member.client)).into_iter().collect(),
+        peer_address: own_member.peer.clone(),
+        feature_level: FEATURE_LEVEL,
+        display_name: if own_member.name == *name { String::new() } else { own_member.name.clone() },
     }
 }
 
-fn public_identity(me: &LocalIdentity, configuration: &Configuration) -> Identity {
-    let cluster = public_cluster_id(me.cluster, configuration);
-    let member =
-        configuration.member_by_name(&me.name).map_or_else(|| member_id(cluster, &me.name), |member| public_member_id(cluster, member));
+fn public_identity(local_identity: &LocalIdentity, configuration: &Configuration) -> Identity {
+    let cluster = public_cluster_id(local_identity.link_cluster_id, configuration);
+    let member = configuration
+        .member_by_name(&local_identity.name)
+        .map_or_else(|| member_id(cluster, &local_identity.name), |member| public_member_id(cluster, member));
     Identity { cluster, member }
 }

@@ -32,7 +32,7 @@ impl Configuration {
     }
 
     pub fn everyone(&self) -> ReplicaSet {
-        self.member_ids()
+        self.replica_ids()
     }
 }
 
@@ -40,5 +40,16 @@ impl Configuration {
 impl Role {
     pub fn word(self) -> &'static str {
         self.name()
+    }
+}
+
+#[doc(hidden)]
+impl Configuration {
+    pub fn genesis(strategy: &str, members: Vec<crate::Member>) -> Self {
+        Self::initial(strategy, members)
+    }
+
+    pub fn is_founding(&self, initial: &Self) -> bool {
+        self.is_initial(initial)
     }
 }

@@ -70,8 +70,8 @@ pub enum Change {
         /// The level.
         level: u32,
     },
-    /// Adopts the proposer's configuration for the next epoch. Founding members propose this automatically if their member lists spell the
-    /// addresses differently, so that all report the same cluster id.
+    /// Adopts the proposer's configuration for the next epoch. The initial members propose this automatically if their member lists spell
+    /// the addresses differently, so that all report the same cluster id.
     Confirm,
 }
 
@@ -126,7 +126,7 @@ pub enum ChangeError {
         /// The only voter.
         name: String,
     },
-    /// The change would change nothing.
+    /// The change would have no effect.
     #[error("nothing would change: {what}")]
     Same {
         /// The condition that already holds.
@@ -318,11 +318,11 @@ impl Configuration {
         next.validate(change, strategy)
     }
 
-    /// Marks this successor of `before` as initiated by the members rather than by an operator.
+    /// Marks this successor of `previous` as initiated by the members rather than by an operator.
     #[must_use]
-    pub fn into_automatic(mut self, before: &Self) -> Self {
-        if before.level >= OPERATOR_CHANGE_LEVEL {
-            self.asked = before.asked;
+    pub fn into_automatic(mut self, previous: &Self) -> Self {
+        if previous.level >= OPERATOR_CHANGE_LEVEL {
+            self.asked = previous.asked;
         }
         self.chosen = false;
         self
@@ -330,8 +330,8 @@ impl Configuration {
 
     /// Checks the invariants of every configuration, regardless of the change.
     fn validate(mut self, change: &Change, strategy: impl Fn(&str) -> Option<Strategy>) -> Result<Configuration, ChangeError> {
-        let missing = || ChangeError::NoStrategy { strategy: self.strategy.clone() };
-        let strategy = strategy(&self.strategy).ok_or_else(missing)?;
+        let unknown_strategy = || ChangeError::NoStrategy { strategy: self.strategy.clone() };
+        let strategy = strategy(&self.strategy).ok_or_else(unknown_strategy)?;
         let traits = strategy.traits;
         self.check_strategy(&strategy)?;
         if matches!(change, Change::Lead { .. }) && !traits.has_leader {
@@ -368,15 +368,15 @@ impl Configuration {
     fn check_quorum_sizes(&self, strategy: &Strategy) -> Result<(), ChangeError> {
         let Some((prepare, accept, fast)) = self.counts else { return Ok(()) };
         let (quorums, voters) = (self.quorums(strategy), self.voters().len());
-        let too_large = [Phase::Prepare, Phase::Accept].into_iter().any(|phase| quorums.size(phase) > voters);
-        // `System::validate` reports the same as C020.
-        let others: &[Phase] = if strategy.prepares_meet { &[Phase::Prepare, Phase::Accept] } else { &[Phase::Accept] };
-        let disjoint = others.iter().find_map(|&phase| quorums.disjoint(Phase::Prepare, phase));
+        let is_too_large = [Phase::Prepare, Phase::Accept].into_iter().any(|phase| quorums.size(phase) > voters);
+        // `System::validate` reports the same problem as finding C020.
+        let intersecting_phases: &[Phase] = if strategy.prepares_meet { &[Phase::Prepare, Phase::Accept] } else { &[Phase::Accept] };
+        let disjoint_quorums = intersecting_phases.iter().find_map(|&phase| quorums.find_disjoint_quorums(Phase::Prepare, phase));
         let default_rule = (strategy.quorums)(self.voters()).rule;
-        let why = match (disjoint, default_rule) {
+        let why = match (disjoint_quorums, default_rule) {
             _ if self.will_be_weighted() => "they count every vote as one, but the members' weights differ".into(),
             (Some((a, b)), _) => format!("the quorums {a:?} and {b:?} do not intersect"),
-            _ if too_large => "a quorum would exceed the number of voters".into(),
+            _ if is_too_large => "a quorum would exceed the number of voters".into(),
             (_, QuorumRule::Counts { prepare: p, accept: a, fast: f }) if [p, a, f].map(|size| size as u64) != [prepare, accept, fast] => {
                 format!("{} is proven only for sizes {p}, {a} and {f}", strategy.traits.title)
             }
@@ -387,26 +387,26 @@ impl Configuration {
 
     /// This configuration after all pending promotions.
     fn with_pending_promotions(&self) -> Self {
-        let mut promoted = self.clone();
-        for id in self.member_ids().iter() {
-            let promised = promoted.member(id).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
-            if promised {
+        let mut configuration = self.clone();
+        for id in self.replica_ids().iter() {
+            let is_learner = configuration.member(id).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
+            if is_learner {
                 // The member's real incarnation is known only when it is promoted; any value serves here.
-                let _ = promoted.promote(id, 1);
+                let _ = configuration.promote(id, 1);
             }
         }
-        promoted
+        configuration
     }
 
-    /// The error to report if the reachable, caught-up members in `close` do not form a quorum of this configuration.
-    pub fn quorum_error(&self, strategy: &Strategy, close: ReplicaSet) -> Option<ChangeError> {
-        let (quorums, close) = (self.quorums(strategy), close.intersection(self.voters()));
-        let has_quorum = quorums.is_quorum(Phase::Prepare, close) && quorums.is_quorum(Phase::Accept, close);
+    /// The error to report if the reachable, caught-up members in `available_members` do not form a quorum of this configuration.
+    pub fn quorum_error(&self, strategy: &Strategy, available_members: ReplicaSet) -> Option<ChangeError> {
+        let (quorums, available_members) = (self.quorums(strategy), available_members.intersection(self.voters()));
+        let has_quorum = quorums.is_quorum(Phase::Prepare, available_members) && quorums.is_quorum(Phase::Accept, available_members);
         let names = |set: ReplicaSet| {
             let names: Vec<&str> = self.members.iter().filter(|m| set.contains(m.id)).map(|m| m.name.as_str()).collect();
             if names.is_empty() { "none".into() } else { names.join(", ") }
         };
-        (!has_quorum).then(|| ChangeError::NoQuorum { voters: names(quorums.voters), close: names(close) })
+        (!has_quorum).then(|| ChangeError::NoQuorum { voters: names(quorums.voters), close: names(available_members) })
     }
 
     fn require_member(&self, id: ReplicaId) -> Result<&Member, ChangeError> {
@@ -419,9 +419,9 @@ impl Configuration {
 
     /// The unused replica ids, least recently used first.
     fn free_ids(&self) -> impl DoubleEndedIterator<Item = ReplicaId> {
-        let (taken, last) = (self.member_ids(), self.last_id);
-        let numbers = (1..=REPLICAS_MAX as u64).map(move |step| ReplicaId((last.wrapping_add(step) % REPLICAS_MAX as u64) as u8));
-        numbers.filter(move |id| !taken.contains(*id))
+        let (used_ids, last_id) = (self.replica_ids(), self.last_id);
+        let candidate_ids = (1..=REPLICAS_MAX as u64).map(move |step| ReplicaId((last_id.wrapping_add(step) % REPLICAS_MAX as u64) as u8));
+        candidate_ids.filter(move |id| !used_ids.contains(*id))
     }
 
     /// A replica id for a node that is not a member. It is the last id that a new member would get.
@@ -443,8 +443,8 @@ impl Configuration {
         self.check_address(&peer, None)?;
         let id = self.free_ids().next().ok_or(ChangeError::Full)?;
         self.last_id = u64::from(id.0);
-        let uid = self.new_uid(&name);
-        self.members.push(Member { id, name, role, weight: 1, incarnation: 0, peer, client, region, uid });
+        let member_id = self.new_member_id(&name);
+        self.members.push(Member { id, name, role, weight: 1, incarnation: 0, peer, client, region, member_id });
         self.members.sort_by_key(|member| member.id);
         Ok(())
     }
@@ -460,9 +460,9 @@ impl Configuration {
             return Err(ChangeError::NotSeen { name: member.name.clone() });
         }
         (member.role, member.incarnation) = (Role::Voter, incarnation);
-        if let Some(old) = replaces {
-            self.members.retain(|member| member.id != old);
-            self.cancel_replacement(old);
+        if let Some(replaced_id) = replaces {
+            self.members.retain(|member| member.id != replaced_id);
+            self.cancel_replacement(replaced_id);
         }
         Ok(())
     }
@@ -477,8 +477,8 @@ impl Configuration {
     }
 
     fn check_address(&self, peer: &str, except: Option<ReplicaId>) -> Result<(), ChangeError> {
-        let taken = self.members.iter().find(|member| Some(member.id) != except && member.peer == peer);
-        match taken {
+        let owner = self.members.iter().find(|member| Some(member.id) != except && member.peer == peer);
+        match owner {
             Some(member) => Err(ChangeError::AddressTaken { address: peer.into(), name: member.name.clone() }),
             None => Ok(()),
         }
@@ -504,8 +504,8 @@ impl std::fmt::Display for Change {
     }
 }
 
-fn check_text(what: &str, text: &str) -> Result<(), ChangeError> {
-    if text.is_empty() || text.len() > TEXT_BYTES_MAX { Err(ChangeError::BadText { what: what.into() }) } else { Ok(()) }
+fn check_text(field_name: &str, text: &str) -> Result<(), ChangeError> {
+    if text.is_empty() || text.len() > TEXT_BYTES_MAX { Err(ChangeError::BadText { what: field_name.into() }) } else { Ok(()) }
 }
 
 wire_struct!(Newcomer { name, peer, client, region });
@@ -538,7 +538,7 @@ wire_enum!(ChangeError {
     11 => BadWeight { weight },
     12 => NoLeader { strategy },
     13 => Sizes { voters, why },
-    14 => NoQuorum { voters, close },
+    14 => NoQuorum { voters, close: available_members },
     15 => Behind { name, lag },
     16 => UnderWay { what },
     17 => Superseded { epoch },

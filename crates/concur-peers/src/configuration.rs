@@ -26,7 +26,7 @@ const REMOVED_MAX: usize = 32;
 /// | 1 | group time, which only committed entries advance; leases and sessions expire by it |
 /// | 2 | batches that name their predecessors; configurations that record operator changes and the start of the history |
 /// | 3 | engines that pack their entries into blocks, and stored indexes |
-/// | 4 | stored ids of the cluster and of added members; shared terms; ticks that adapt to the latency; short replies in sessions |
+/// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions |
 pub const FEATURE_LEVEL: u32 = 4;
 /// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
 pub const IDENTITY_LEVEL: u32 = 4;
@@ -66,10 +66,11 @@ pub struct Configuration {
     /// The epoch in which the group's current history began: 0, or later if the state was restored or force-recovered after quorum loss.
     /// Recorded from [`OPERATOR_CHANGE_LEVEL`] on.
     pub history: Epoch,
-    /// The cluster id that clients see. 0 in a cluster founded below [`IDENTITY_LEVEL`], whose id is derived from its members' names.
+    /// The cluster id that clients see. 0 in a cluster bootstrapped below [`IDENTITY_LEVEL`], whose id is derived from its members' names.
     pub cluster_id: u64,
-    /// The name and [`uid`](Member::uid) of the most recently removed members, oldest first. Recorded from [`IDENTITY_LEVEL`] on.
-    pub removed: Vec<(String, u64)>,
+    /// The name and [id](Member::member_id) of the most recently removed members, oldest first. Recorded from [`IDENTITY_LEVEL`] on.
+    #[cfg_attr(feature = "serde", serde(rename = "removed"))]
+    pub removed_members: Vec<(String, u64)>,
 }
 
 /// One member.
@@ -84,7 +85,7 @@ pub struct Member {
     pub role: Role,
     /// The weight of its vote.
     pub weight: u64,
-    /// The disk incarnation with which it may vote; 0 allows any. A lost or restored disk gets a new incarnation and may not vote.
+    /// The incarnation (disk id) with which it may vote; 0 allows any. A lost or restored disk gets a new incarnation and may not vote.
     pub incarnation: u64,
     /// The address for peers.
     pub peer: String,
@@ -92,9 +93,10 @@ pub struct Member {
     pub client: String,
     /// Its region, or empty.
     pub region: String,
-    /// The member id that clients see; each addition gets a new one. 0 for a founding member, and for a member added below
+    /// The member id that clients see; each addition gets a new one. 0 for an initial member, and for a member added below
     /// [`IDENTITY_LEVEL`]: their ids are derived from the cluster id and their names.
-    pub uid: u64,
+    #[cfg_attr(feature = "serde", serde(rename = "uid"))]
+    pub member_id: u64,
 }
 
 /// The role of a member.
@@ -105,7 +107,7 @@ pub enum Role {
     Voter,
     /// Follows, serves reads and forwards writes; does not vote.
     Observer,
-    /// An observer that the group promotes to a voter once it has caught up. It may replace another member.
+    /// A learner: an observer that the group promotes to a voter once it has caught up. It may replace another member.
     Promised {
         /// The member that the promotion removes.
         replaces: Option<ReplicaId>,
@@ -138,7 +140,7 @@ impl serde::Serialize for Role {
 
 impl Configuration {
     /// The initial configuration of a group with these members.
-    pub fn genesis(strategy: &str, members: Vec<Member>) -> Self {
+    pub fn initial(strategy: &str, members: Vec<Member>) -> Self {
         let last_id = members.iter().map(|member| u64::from(member.id.0)).max().unwrap_or(0);
         Self { strategy: strategy.into(), members, last_id, level: FEATURE_LEVEL, ..Self::default() }
     }
@@ -146,12 +148,12 @@ impl Configuration {
     /// A minimal configuration that contains only these voters.
     pub fn of_voters(epoch: Epoch, strategy: &str, voters: ReplicaSet) -> Self {
         let member = |id: ReplicaId| Member { id, name: format!("n{}", id.0 + 1), weight: 1, ..Member::default() };
-        Self { epoch, ..Self::genesis(strategy, voters.iter().map(member).collect()) }
+        Self { epoch, ..Self::initial(strategy, voters.iter().map(member).collect()) }
     }
 
-    /// Whether the group still has its `founding` configuration, because no operator has requested a change. Different addresses, a
+    /// Whether the group still has its `initial` configuration, because no operator has requested a change. Different addresses, a
     /// different leader and a higher feature level do not count as changes.
-    pub fn is_founding(&self, founding: &Self) -> bool {
+    pub fn is_initial(&self, initial: &Self) -> bool {
         let normalised = |configuration: &Self| {
             let mut normalised = configuration.clone();
             for Member { incarnation, peer, client, region, .. } in &mut normalised.members {
@@ -162,8 +164,8 @@ impl Configuration {
             (normalised.asked, normalised.chosen, normalised.history, normalised.cluster_id) = (Epoch(0), false, Epoch(0), 0);
             normalised
         };
-        let asked = if self.level >= OPERATOR_CHANGE_LEVEL { self.asked.0 > 0 } else { self.epoch.0 > u64::from(self.level) };
-        !asked && normalised(self) == normalised(founding)
+        let has_operator_change = if self.level >= OPERATOR_CHANGE_LEVEL { self.asked.0 > 0 } else { self.epoch.0 > u64::from(self.level) };
+        !has_operator_change && normalised(self) == normalised(initial)
     }
 
     /// This configuration with the addresses of `other`, which has the same members.
@@ -183,19 +185,26 @@ impl Configuration {
         Self { level: 0, ..self.clone() }
     }
 
-    /// Lists the members of `before` that this configuration lacks as [removed](Self::removed).
-    pub fn record_removals(&mut self, before: &Self) {
-        if before.level < IDENTITY_LEVEL {
+    /// Lists the members of `previous` that this configuration lacks as [removed](Self::removed_members).
+    pub fn record_removals(&mut self, previous: &Self) {
+        if previous.level < IDENTITY_LEVEL {
             return;
         }
-        let is_gone = |old: &&Member| self.member_by_name(&old.name).is_none_or(|member| member.uid != old.uid);
-        let gone: Vec<_> = before.members.iter().filter(is_gone).map(|old| (old.name.clone(), old.uid)).collect();
-        self.removed.extend(gone);
-        self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
+        let is_removed = |previous_member: &&Member| {
+            self.member_by_name(&previous_member.name).is_none_or(|member| member.member_id != previous_member.member_id)
+        };
+        let removed_members: Vec<_> = previous
+            .members
+            .iter()
+            .filter(is_removed)
+            .map(|previous_member| (previous_member.name.clone(), previous_member.member_id))
+            .collect();
+        self.removed_members.extend(removed_members);
+        self.removed_members.drain(..self.removed_members.len().saturating_sub(REMOVED_MAX));
     }
 
-    /// The [`uid`](Member::uid) of a member that is added in this epoch.
-    pub(crate) fn new_uid(&self, name: &str) -> u64 {
+    /// The [member id](Member::member_id) of a member that is added in this epoch.
+    pub(crate) fn new_member_id(&self, name: &str) -> u64 {
         if self.level < IDENTITY_LEVEL {
             return 0;
         }
@@ -213,12 +222,12 @@ impl Configuration {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// The ids of all members.
-    pub fn member_ids(&self) -> ReplicaSet {
+    /// The replica ids of all members.
+    pub fn replica_ids(&self) -> ReplicaSet {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    /// The ids of the voters.
+    /// The replica ids of the voters.
     pub fn voters(&self) -> ReplicaSet {
         self.members.iter().filter(|member| member.role.votes()).map(|member| member.id).collect()
     }
@@ -257,17 +266,32 @@ impl Configuration {
         self.weights_differ(|role| role != Role::Observer)
     }
 
-    fn weights_differ(&self, counts: impl Fn(Role) -> bool) -> bool {
-        let mut members = self.members.iter().filter(|member| counts(member.role));
-        let first = members.next().map_or(1, |member| member.weight);
-        members.any(|member| member.weight != first)
+    fn weights_differ(&self, is_counted: impl Fn(Role) -> bool) -> bool {
+        let mut members = self.members.iter().filter(|member| is_counted(member.role));
+        let first_weight = members.next().map_or(1, |member| member.weight);
+        members.any(|member| member.weight != first_weight)
     }
 }
 
 impl Wire for Configuration {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { epoch, strategy, members, counts, first, term_base, last_id, level, asked, chosen, history, cluster_id, removed } = self;
-        let has_ids = *level >= IDENTITY_LEVEL && (*cluster_id != 0 || !removed.is_empty() || members.iter().any(|member| member.uid != 0));
+        let Self {
+            epoch,
+            strategy,
+            members,
+            counts,
+            first,
+            term_base,
+            last_id,
+            level,
+            asked,
+            chosen,
+            history,
+            cluster_id,
+            removed_members,
+        } = self;
+        let has_ids = *level >= IDENTITY_LEVEL
+            && (*cluster_id != 0 || !removed_members.is_empty() || members.iter().any(|member| member.member_id != 0));
         epoch.put(out);
         strategy.put(out);
         members.put(out);
@@ -285,13 +309,13 @@ impl Wire for Configuration {
         }
         if has_ids {
             cluster_id.put(out);
-            members.iter().for_each(|member| member.uid.put(out));
-            removed.put(out);
+            members.iter().for_each(|member| member.member_id.put(out));
+            removed_members.put(out);
         }
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        let mut this = Self {
+        let mut configuration = Self {
             epoch: Wire::get(r)?,
             strategy: Wire::get(r)?,
             members: Wire::get(r)?,
@@ -301,37 +325,40 @@ impl Wire for Configuration {
             last_id: Wire::get(r)?,
             ..Self::default()
         };
-        if this.term_base & HAS_LEVEL_FLAG != 0 {
-            this.term_base &= !HAS_LEVEL_FLAG;
-            this.level = Some(Wire::get(r)?).filter(|level| *level > 0).ok_or(Malformed { what: "feature level" })?;
+        if configuration.term_base & HAS_LEVEL_FLAG != 0 {
+            configuration.term_base &= !HAS_LEVEL_FLAG;
+            configuration.level = Some(Wire::get(r)?).filter(|level| *level > 0).ok_or(Malformed { what: "feature level" })?;
         }
-        if this.level >= OPERATOR_CHANGE_LEVEL {
-            (this.asked, this.chosen, this.history) = (Wire::get(r)?, Wire::get(r)?, Wire::get(r)?);
+        if configuration.level >= OPERATOR_CHANGE_LEVEL {
+            (configuration.asked, configuration.chosen, configuration.history) = (Wire::get(r)?, Wire::get(r)?, Wire::get(r)?);
         }
-        if this.level >= IDENTITY_LEVEL && this.term_base & HAS_IDS_FLAG != 0 {
-            this.term_base &= !HAS_IDS_FLAG;
-            this.cluster_id = Wire::get(r)?;
-            for member in &mut this.members {
-                member.uid = Wire::get(r)?;
+        if configuration.level >= IDENTITY_LEVEL && configuration.term_base & HAS_IDS_FLAG != 0 {
+            configuration.term_base &= !HAS_IDS_FLAG;
+            configuration.cluster_id = Wire::get(r)?;
+            for member in &mut configuration.members {
+                member.member_id = Wire::get(r)?;
             }
-            this.removed = Wire::get(r)?;
+            configuration.removed_members = Wire::get(r)?;
         }
         let is_short = |text: &String| text.len() <= TEXT_BYTES_MAX;
         let is_valid_member = |m: &Member| [&m.name, &m.peer, &m.client, &m.region].into_iter().all(is_short);
-        let counters_in_range = this.epoch.0.max(this.term_base) < COUNTER_MAX;
+        let counters_in_range = configuration.epoch.0.max(configuration.term_base) < COUNTER_MAX;
         let is_valid = counters_in_range
-            && this.members.is_sorted_by(|a, b| a.id < b.id)
-            && this.members.iter().all(is_valid_member)
-            && is_short(&this.strategy);
-        if is_valid && this.removed.len() <= REMOVED_MAX && this.removed.iter().all(|(name, _)| is_short(name)) {
-            Ok(this)
+            && configuration.members.is_sorted_by(|a, b| a.id < b.id)
+            && configuration.members.iter().all(is_valid_member)
+            && is_short(&configuration.strategy);
+        if is_valid
+            && configuration.removed_members.len() <= REMOVED_MAX
+            && configuration.removed_members.iter().all(|(name, _)| is_short(name))
+        {
+            Ok(configuration)
         } else {
             Err(Malformed { what: "configuration" })
         }
     }
 }
 
-// `Configuration` encodes `uid` separately, after all fields that older releases read.
+// `Configuration` encodes `member_id` separately, after all fields that older releases read.
 impl Wire for Member {
     fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
@@ -342,7 +369,7 @@ impl Wire for Member {
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let ((id, name), (role, weight, incarnation), (peer, client, region)) = Wire::get(r)?;
-        Ok(Self { id, name, role, weight, incarnation, peer, client, region, uid: 0 })
+        Ok(Self { id, name, role, weight, incarnation, peer, client, region, member_id: 0 })
     }
 }
 

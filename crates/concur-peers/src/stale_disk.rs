@@ -21,8 +21,8 @@ pub struct DiskReport {
     /// The incarnation of the disk.
     pub incarnation: u64,
     /// The number of times the member has started on this disk.
-    pub boot: u64,
-    /// A random number drawn at this boot; 0 if the release sends none.
+    pub boot_count: u64,
+    /// A random number generated at this boot; 0 if the release sends none.
     pub nonce: u64,
     /// The end of the log when the member opened it.
     pub log_end: Option<u64>,
@@ -34,11 +34,11 @@ pub struct DiskRecord {
     /// The incarnation of the disk.
     pub incarnation: u64,
     /// The latest boot count seen for the disk.
-    pub boot: u64,
+    pub boot_count: u64,
     /// The nonce of that boot; 0 if unknown.
     pub nonce: u64,
     /// A lower bound of the durable log position.
-    pub log_durable: u64,
+    pub durable_log_end: u64,
 }
 
 /// The evidence that a disk is a stale copy.
@@ -47,64 +47,72 @@ pub enum StaleDisk {
     /// The boot count is lower than a count that a peer has seen.
     LowerBootCount {
         /// The reported boot count.
-        boot: u64,
+        boot_count: u64,
         /// The boot count that the peer has seen.
-        seen: u64,
+        known_boot_count: u64,
     },
     /// Two boots have the same count and different nonces.
     NonceMismatch {
         /// The boot count.
-        boot: u64,
+        boot_count: u64,
     },
     /// The log ends before a position that the member reported as durable.
     ShorterLog {
         /// The end of the log when the member opened it.
-        end: u64,
+        log_end: u64,
         /// The position reported as durable.
-        durable: u64,
+        durable_log_end: u64,
     },
 }
 
 impl DiskRecord {
     /// Checks that the reported disk is not a stale copy of the recorded one. A different incarnation always passes.
-    pub fn verify(&self, start: &DiskReport) -> Result<(), StaleDisk> {
-        if start.incarnation != self.incarnation {
+    pub fn verify(&self, report: &DiskReport) -> Result<(), StaleDisk> {
+        if report.incarnation != self.incarnation {
             return Ok(());
         }
-        if start.boot < self.boot {
-            return Err(StaleDisk::LowerBootCount { boot: start.boot, seen: self.boot });
+        if report.boot_count < self.boot_count {
+            return Err(StaleDisk::LowerBootCount { boot_count: report.boot_count, known_boot_count: self.boot_count });
         }
-        if start.boot == self.boot && start.nonce != 0 && self.nonce != 0 {
+        if report.boot_count == self.boot_count && report.nonce != 0 && self.nonce != 0 {
             // The same process is reconnecting. Its log may have grown since it started, so the reported log end proves nothing.
-            return if start.nonce == self.nonce { Ok(()) } else { Err(StaleDisk::NonceMismatch { boot: start.boot }) };
+            return if report.nonce == self.nonce { Ok(()) } else { Err(StaleDisk::NonceMismatch { boot_count: report.boot_count }) };
         }
-        match start.log_end {
-            Some(end) if end < self.log_durable => Err(StaleDisk::ShorterLog { end, durable: self.log_durable }),
+        match report.log_end {
+            Some(log_end) if log_end < self.durable_log_end => {
+                Err(StaleDisk::ShorterLog { log_end, durable_log_end: self.durable_log_end })
+            }
             _ => Ok(()),
         }
     }
 
     /// Records a member's boot after it was verified.
-    pub fn record_boot(&mut self, start: &DiskReport) {
-        let DiskReport { incarnation, boot, nonce, log_end } = *start;
-        let same_incarnation = incarnation == self.incarnation;
-        let nonce = if same_incarnation && boot == self.boot && nonce == 0 { self.nonce } else { nonce };
-        let log_durable = log_end.unwrap_or(0).max(if same_incarnation { self.log_durable } else { 0 });
-        *self = Self { incarnation, boot, nonce, log_durable };
+    pub fn record_boot(&mut self, report: &DiskReport) {
+        let DiskReport { incarnation, boot_count, nonce, log_end } = *report;
+        let is_same_incarnation = incarnation == self.incarnation;
+        let nonce = if is_same_incarnation && boot_count == self.boot_count && nonce == 0 { self.nonce } else { nonce };
+        let durable_log_end = log_end.unwrap_or(0).max(if is_same_incarnation { self.durable_log_end } else { 0 });
+        *self = Self { incarnation, boot_count, nonce, durable_log_end };
     }
 
     /// Records the durable log position that the member reports periodically.
     pub fn record_durable(&mut self, log_durable: u64) {
-        self.log_durable = self.log_durable.max(log_durable);
+        self.durable_log_end = self.durable_log_end.max(log_durable);
     }
 }
 
 impl fmt::Display for StaleDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LowerBootCount { boot, seen } => write!(f, "reports boot count {boot} for its disk, but had already reached {seen}"),
-            Self::NonceMismatch { boot } => write!(f, "reports boot count {boot} for its disk, which an earlier process already used"),
-            Self::ShorterLog { end, durable } => write!(f, "has a log that ends at {end} but was durable up to {durable}"),
+            Self::LowerBootCount { boot_count, known_boot_count } => {
+                write!(f, "reports boot count {boot_count} for its disk, but had already reached {known_boot_count}")
+            }
+            Self::NonceMismatch { boot_count } => {
+                write!(f, "reports boot count {boot_count} for its disk, which an earlier process already used")
+            }
+            Self::ShorterLog { log_end, durable_log_end } => {
+                write!(f, "has a log that ends at {log_end} but was durable up to {durable_log_end}")
+            }
         }
     }
 }
@@ -115,37 +123,37 @@ mod tests {
 
     #[test]
     fn stale_disk_copies_are_rejected() {
-        let mut seen = DiskRecord::default();
-        let first = DiskReport { incarnation: 7, boot: 3, nonce: 11, log_end: Some(100) };
-        assert_eq!(seen.verify(&first), Ok(()));
-        seen.record_boot(&first);
-        seen.record_durable(900);
-        seen.record_durable(800);
-        assert_eq!(seen, DiskRecord { incarnation: 7, boot: 3, nonce: 11, log_durable: 900 });
+        let mut record = DiskRecord::default();
+        let first_report = DiskReport { incarnation: 7, boot_count: 3, nonce: 11, log_end: Some(100) };
+        assert_eq!(record.verify(&first_report), Ok(()));
+        record.record_boot(&first_report);
+        record.record_durable(900);
+        record.record_durable(800);
+        assert_eq!(record, DiskRecord { incarnation: 7, boot_count: 3, nonce: 11, durable_log_end: 900 });
 
-        let next = DiskReport { boot: 4, nonce: 12, log_end: Some(900), ..first };
+        let next_report = DiskReport { boot_count: 4, nonce: 12, log_end: Some(900), ..first_report };
         let cases = [
-            (first, Ok(())), // The same process reconnects.
-            (next, Ok(())),
-            (DiskReport { boot: 2, ..next }, Err(StaleDisk::LowerBootCount { boot: 2, seen: 3 })),
-            (DiskReport { boot: 3, ..next }, Err(StaleDisk::NonceMismatch { boot: 3 })),
-            (DiskReport { log_end: Some(899), ..next }, Err(StaleDisk::ShorterLog { end: 899, durable: 900 })),
-            (DiskReport { incarnation: 8, boot: 1, nonce: 13, log_end: Some(0) }, Ok(())),
+            (first_report, Ok(())), // The same process reconnects.
+            (next_report, Ok(())),
+            (DiskReport { boot_count: 2, ..next_report }, Err(StaleDisk::LowerBootCount { boot_count: 2, known_boot_count: 3 })),
+            (DiskReport { boot_count: 3, ..next_report }, Err(StaleDisk::NonceMismatch { boot_count: 3 })),
+            (DiskReport { log_end: Some(899), ..next_report }, Err(StaleDisk::ShorterLog { log_end: 899, durable_log_end: 900 })),
+            (DiskReport { incarnation: 8, boot_count: 1, nonce: 13, log_end: Some(0) }, Ok(())),
         ];
-        for (start, expected) in cases {
-            assert_eq!(seen.verify(&start), expected, "{start:?}");
+        for (report, expected) in cases {
+            assert_eq!(record.verify(&report), expected, "{report:?}");
         }
     }
 
     #[test]
     fn older_releases_are_checked_by_the_fields_they_send() {
-        let legacy_report = |boot| DiskReport { incarnation: 7, boot, nonce: 0, log_end: None };
-        let mut seen = DiskRecord { incarnation: 7, boot: 3, nonce: 11, log_durable: 900 };
-        assert_eq!(seen.verify(&legacy_report(3)), Ok(()));
-        assert_eq!(seen.verify(&legacy_report(2)), Err(StaleDisk::LowerBootCount { boot: 2, seen: 3 }));
-        seen.record_boot(&legacy_report(3));
-        assert_eq!(seen.nonce, 11, "a missing nonce must not overwrite the known one");
-        seen.record_boot(&legacy_report(4));
-        assert_eq!(seen, DiskRecord { incarnation: 7, boot: 4, nonce: 0, log_durable: 900 });
+        let legacy_report = |boot_count| DiskReport { incarnation: 7, boot_count, nonce: 0, log_end: None };
+        let mut record = DiskRecord { incarnation: 7, boot_count: 3, nonce: 11, durable_log_end: 900 };
+        assert_eq!(record.verify(&legacy_report(3)), Ok(()));
+        assert_eq!(record.verify(&legacy_report(2)), Err(StaleDisk::LowerBootCount { boot_count: 2, known_boot_count: 3 }));
+        record.record_boot(&legacy_report(3));
+        assert_eq!(record.nonce, 11, "a missing nonce must not overwrite the known one");
+        record.record_boot(&legacy_report(4));
+        assert_eq!(record, DiskRecord { incarnation: 7, boot_count: 4, nonce: 0, durable_log_end: 900 });
     }
 }

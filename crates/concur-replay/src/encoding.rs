@@ -22,76 +22,77 @@ pub(crate) fn encode<'a>(observations: impl IntoIterator<Item = &'a Observation>
 #[derive(Default)]
 struct Encoder {
     rows: String,
-    count: usize,
-    at_us: u128,
+    row_count: usize,
+    last_row_at_us: u128,
     strings: String,
-    indexes: HashMap<String, usize>,
+    string_indexes: HashMap<String, usize>,
     /// The row of each message in flight, by panel and id.
-    in_flight: HashMap<(Option<usize>, u64), usize>,
+    in_flight_rows: HashMap<(Option<usize>, u64), usize>,
 }
 
 impl Encoder {
     fn push(&mut self, Observation { at, group, kind }: &Observation) {
         let (code, fields) = match kind {
             ObservationKind::Sent { id, from, to, message, delay } => {
-                self.in_flight.extend(delay.map(|_| ((*group, *id), self.count)));
+                self.in_flight_rows.extend(delay.map(|_| ((*group, *id), self.row_count)));
                 let kind = message_kind(message);
-                let (kind, detail) = (self.string(kind), self.string(&abbreviate(&message[kind.len()..])));
+                let (kind, detail) = (self.intern(kind), self.intern(&abbreviate(&message[kind.len()..])));
                 (0, format!("{from},{to},{kind},{detail},{}", delay.map_or(-1, |delay| delay.as_micros() as i64)))
             }
-            ObservationKind::Arrived { id, dropped } => {
-                let sent = self.in_flight.remove(&(*group, *id)).expect("a window keeps every message that is in flight at its start");
-                (1, format!("{},{}", self.count - sent, self.optional(*dropped)))
+            ObservationKind::Arrived { id, drop_reason } => {
+                let sent_row =
+                    self.in_flight_rows.remove(&(*group, *id)).expect("a window keeps every message that is in flight at its start");
+                (1, format!("{},{}", self.row_count - sent_row, self.intern_optional(*drop_reason)))
             }
             ObservationKind::State { node, view } => {
-                let (strategy, role) = (self.string(view.strategy), self.string(view.role));
+                let (strategy, role) = (self.intern(view.strategy), self.intern(view.role));
                 let leader = view.leader.map_or(-1, |leader| leader as i64);
-                let (epoch, lanes) = (view.applied.epoch.0, lanes(&view.applied));
+                let (epoch, lanes) = (view.applied_frontier.epoch.0, encode_lanes(&view.applied_frontier));
                 // A ballot may exceed the integers that JavaScript represents exactly.
-                let ballot = self.string(&view.ballot.to_string());
-                (2, format!("{node},{strategy},{role},{ballot},{leader},{},{epoch},{lanes}", view.undecided))
+                let ballot = self.intern(&view.ballot.to_string());
+                (2, format!("{node},{strategy},{role},{ballot},{leader},{},{epoch},{lanes}", view.undecided_count))
             }
-            ObservationKind::Committed { node, epoch, run, value } => {
-                let value = self.optional(value.as_deref());
-                (3, format!("{node},{},{},{},{},{value}", epoch.0, run.first.lane.0, run.first.number, run.count))
+            ObservationKind::Committed { node, epoch, instances, value } => {
+                let value = self.intern_optional(value.as_deref());
+                (3, format!("{node},{},{},{},{},{value}", epoch.0, instances.first.lane.0, instances.first.number, instances.count))
             }
             ObservationKind::Applied { node, instance, value } => {
-                (4, format!("{node},{},{},{}", instance.lane.0, instance.number, self.string(value)))
+                (4, format!("{node},{},{},{}", instance.lane.0, instance.number, self.intern(value)))
             }
-            ObservationKind::Transition { node, name } => (5, format!("{node},{}", self.string(name))),
+            ObservationKind::Transition { node, name } => (5, format!("{node},{}", self.intern(name))),
             ObservationKind::Request { node, operation, action } => {
-                (6, format!("{node},{},{}", self.string(operation), self.string(action)))
+                (6, format!("{node},{},{}", self.intern(operation), self.intern(action)))
             }
             ObservationKind::Reply { node, operation, result } => {
                 let (value, error) = (result.as_ref().ok().and_then(Option::as_deref), result.as_ref().err().map(String::as_str));
-                (7, format!("{node},{},{},{}", self.string(operation), self.optional(value), self.optional(error)))
+                (7, format!("{node},{},{},{}", self.intern(operation), self.intern_optional(value), self.intern_optional(error)))
             }
-            ObservationKind::Machine { node, status } => (8, format!("{node},{}", self.string(status_name(*status)))),
-            ObservationKind::Partition { links, clients } => {
-                let links: Vec<[usize; 2]> = links.iter().map(|&(from, to)| [from, to]).collect();
-                (9, format!("{links:?},{clients:?}").replace(' ', ""))
+            ObservationKind::Machine { node, status } => (8, format!("{node},{}", self.intern(status_name(*status)))),
+            ObservationKind::Partition { cut_links, unreachable_nodes } => {
+                let links: Vec<[usize; 2]> = cut_links.iter().map(|&(from, to)| [from, to]).collect();
+                (9, format!("{cut_links:?},{unreachable_nodes:?}").replace(' ', ""))
             }
-            ObservationKind::Faults { active } => (10, self.string(&active.join("; ")).to_string()),
-            ObservationKind::Note { node, text } => (11, format!("{node},{}", self.string(text))),
+            ObservationKind::Faults { active_episodes } => (10, self.intern(&active_episodes.join("; ")).to_string()),
+            ObservationKind::Note { node, text } => (11, format!("{node},{}", self.intern(text))),
         };
-        let separator = if self.count == 0 { "" } else { "," };
+        let separator = if self.row_count == 0 { "" } else { "," };
         let panel = group.map_or(-1, |group| group as i64);
-        let _ = write!(self.rows, "{separator}[{code},{},{panel},{fields}]", at.as_micros() - self.at_us);
-        (self.count, self.at_us) = (self.count + 1, at.as_micros());
+        let _ = write!(self.rows, "{separator}[{code},{},{panel},{fields}]", at.as_micros() - self.last_row_at_us);
+        (self.row_count, self.last_row_at_us) = (self.row_count + 1, at.as_micros());
     }
 
-    fn string(&mut self, text: &str) -> usize {
-        if let Some(&index) = self.indexes.get(text) {
+    fn intern(&mut self, text: &str) -> usize {
+        if let Some(&index) = self.string_indexes.get(text) {
             return index;
         }
-        let index = self.indexes.len();
+        let index = self.string_indexes.len();
         let _ = write!(self.strings, "{}{}", if index == 0 { "" } else { "," }, serde_json::Value::from(text));
-        self.indexes.insert(text.to_owned(), index);
+        self.string_indexes.insert(text.to_owned(), index);
         index
     }
 
-    fn optional(&mut self, text: Option<&str>) -> i64 {
-        text.map_or(-1, |text| self.string(text) as i64)
+    fn intern_optional(&mut self, text: Option<&str>) -> i64 {
+        text.map_or(-1, |text| self.intern(text) as i64)
     }
 }
 
@@ -99,8 +100,8 @@ fn abbreviate(text: &str) -> String {
     text.char_indices().nth(MESSAGE_CHARS_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}… [shortened]", &text[..end]))
 }
 
-/// For each lane `[applied below, start, end, start, end…]`.
-fn lanes(frontier: &Frontier) -> String {
+/// Encodes each lane of a frontier as `[applied below, start, end, start, end…]`.
+fn encode_lanes(frontier: &Frontier) -> String {
     let bounds = |lane: &concur_core::Lane| [lane.below].into_iter().chain(lane.beyond.iter().flat_map(|r| [r.start, r.end])).collect();
     let lanes: Vec<Vec<u64>> = frontier.lanes.iter().map(bounds).collect();
     format!("{lanes:?}").replace(' ', "")

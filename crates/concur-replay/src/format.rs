@@ -1,4 +1,4 @@
-//! Text for pages and captions.
+//! Formats text for pages and captions.
 
 use std::time::Duration;
 
@@ -18,23 +18,23 @@ pub(crate) fn message_kind(message: &str) -> &str {
 }
 
 /// A duration in whole milliseconds.
-pub(crate) fn millis(duration: Duration) -> String {
-    format!("{} ms", thousands((duration.as_micros() as u64 + 500) / 1_000))
+pub(crate) fn format_millis(duration: Duration) -> String {
+    format!("{} ms", format_thousands((duration.as_micros() as u64 + 500) / 1_000))
 }
 
 /// A number with thousands separators.
-pub(crate) fn thousands(number: u64) -> String {
-    if number < 1_000 { number.to_string() } else { format!("{},{:03}", thousands(number / 1_000), number % 1_000) }
+pub(crate) fn format_thousands(number: u64) -> String {
+    if number < 1_000 { number.to_string() } else { format!("{},{:03}", format_thousands(number / 1_000), number % 1_000) }
 }
 
-/// "a", "a and b", "a, b and c".
-pub(crate) fn list(items: impl IntoIterator<Item = String>) -> String {
+/// Joins items as "a", "a and b" or "a, b and c".
+pub(crate) fn join_list(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     let last = items.pop().unwrap_or_default();
     if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
-/// "r0 and r2".
-pub(crate) fn replicas(nodes: impl IntoIterator<Item = usize>) -> String {
-    list(nodes.into_iter().map(|node| format!("r{node}")))
+/// Names replicas, as in "r0 and r2".
+pub(crate) fn format_replicas(nodes: impl IntoIterator<Item = usize>) -> String {
+    join_list(nodes.into_iter().map(|node| format!("r{node}")))
 }

@@ -8,7 +8,7 @@ mod script;
 mod strategy;
 
 use crate::format::escape_html;
-use crate::page::{Page, Panel, document, paragraph};
+use crate::page::{Page, Panel, html_document, paragraph};
 use crate::window::Window;
 use concur_core::Strategy;
 use concur_sim::Observation;
@@ -40,19 +40,22 @@ pub struct Lesson {
 pub fn course(strategies: &[Strategy]) -> Result<Vec<Lesson>, LessonError> {
     let mut sections = Vec::new();
     for &strategy in strategies {
-        let third = if strategy.traits.has_leader { strategy::election } else { strategy::conflict };
-        sections.push((strategy.traits.title, vec![strategy::write(strategy)?, strategy::failure(strategy)?, third(strategy)?]));
+        let third_lesson = if strategy.traits.has_leader { strategy::election_lesson } else { strategy::conflict_lesson };
+        sections.push((
+            strategy.traits.title,
+            vec![strategy::write_lesson(strategy)?, strategy::failure_lesson(strategy)?, third_lesson(strategy)?],
+        ));
     }
-    let mut comparisons = vec![comparison::writes(concur_decision::registry())?];
-    comparisons.extend(strategies.first().copied().map(comparison::read_levels).transpose()?);
+    let mut comparisons = vec![comparison::compare_writes(concur_decision::registry())?];
+    comparisons.extend(strategies.first().copied().map(comparison::compare_read_levels).transpose()?);
     sections.push(("Comparisons", comparisons));
     let sections: Vec<(&str, Vec<Lesson>)> =
-        sections.into_iter().map(|(title, drafts)| (title, drafts.into_iter().map(render).collect())).collect();
-    Ok([index(&sections)].into_iter().chain(sections.into_iter().flat_map(|(_, lessons)| lessons)).collect())
+        sections.into_iter().map(|(title, drafts)| (title, drafts.into_iter().map(render_lesson).collect())).collect();
+    Ok([index_page(&sections)].into_iter().chain(sections.into_iter().flat_map(|(_, lessons)| lessons)).collect())
 }
 
 /// Merges a lesson's runs into one timeline, with a panel for each.
-fn render(draft: script::Draft) -> Lesson {
+fn render_lesson(draft: script::Draft) -> Lesson {
     let script::Draft { file_name, title, introduction, summary, table_html, runs } = draft;
     let (mut panels, mut timeline) = (Vec::new(), Vec::new());
     for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
@@ -60,31 +63,31 @@ fn render(draft: script::Draft) -> Lesson {
         panels.push(Panel { title, machines: replicas, captions });
     }
     timeline.sort_by_key(|observation| observation.at);
-    let shown = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
+    let shown_count = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
     let mut window = Window::default();
     timeline.into_iter().for_each(|observation| window.push(observation));
-    window.keep_last(shown);
+    window.keep_last(shown_count);
     let page = Page {
         title: title.clone(),
         header_html: format!("<nav><a href=\"index.html\">All lessons</a></nav>\n{}{table_html}", paragraph("intro", &introduction)),
         panels,
-        origin: WARM_UP,
+        time_origin: WARM_UP,
         ..Page::default()
     };
     Lesson { file_name, title, summary, html: page.render(&window) }
 }
 
-fn index(sections: &[(&str, Vec<Lesson>)]) -> Lesson {
+fn index_page(sections: &[(&str, Vec<Lesson>)]) -> Lesson {
     let title = "Consensus, step by step".to_owned();
     let summary = "Each lesson runs Concur's real protocol code in the simulator. The captions and their figures come from that run.";
     let mut body = paragraph("intro", summary);
-    for (heading, lessons) in sections {
-        body += &format!("<h2>{}</h2>\n<ul class=\"lessons\">\n", escape_html(heading));
+    for (section_title, lessons) in sections {
+        body += &format!("<h2>{}</h2>\n<ul class=\"lessons\">\n", escape_html(section_title));
         for Lesson { file_name, title, summary, .. } in lessons {
             let [file_name, title, summary] = [file_name, title, summary].map(|text| escape_html(text));
             body += &format!("<li><a href=\"./{file_name}\">{title}</a><p>{summary}</p></li>\n");
         }
         body += "</ul>\n";
     }
-    Lesson { file_name: "index.html".to_owned(), html: document(&title, &body), title, summary: summary.to_owned() }
+    Lesson { file_name: "index.html".to_owned(), html: html_document(&title, &body), title, summary: summary.to_owned() }
 }

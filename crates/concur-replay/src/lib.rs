@@ -3,18 +3,18 @@
 //! Internal: only what the public crates, such as `concur`, re-export from here is stable.
 //!
 //! [`Replay`] records any schedule of the simulator and opens a failing one at its violation. [`course`] runs short scripts on the real
-//! protocols and writes their captions from what happened.
+//! protocols and writes their captions from the observations.
 //!
 //! ```
 //! use concur_sim::{Options, Schedule};
 //!
 //! let options = Options { replicas: Some(3), faults: Vec::new(), ..Options::new(concur_decision::registry()[0]) };
-//! let replay = concur_replay::Replay::record(&Schedule::draw(&options, 1));
+//! let replay = concur_replay::Replay::record(&Schedule::generate(&options, 1));
 //! assert!(replay.html.starts_with("<!doctype html>"));
 //! ```
 //!
-//! Both kinds of page hold the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) draws any moment from them.
-//! Nothing here knows a protocol: message kinds, roles and transitions come from the run.
+//! Both kinds of page hold the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) renders any moment from them.
+//! The crate is protocol-independent: message kinds, roles and transitions come from the run.
 
 mod encoding;
 mod format;

@@ -6,7 +6,7 @@ use crate::window::Window;
 use serde_json::json;
 use std::time::Duration;
 
-/// Forbids every request, so that a page cannot load anything whatever its data contains.
+/// Forbids every request, so that a page cannot load anything regardless of its data.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// Everything on a page except the run's events.
@@ -20,13 +20,13 @@ pub(crate) struct Page {
     /// The groups or runs that are shown side by side. An observation's group is its index here.
     pub(crate) panels: Vec<Panel>,
     /// The time that the page's clock shows as zero.
-    pub(crate) origin: Duration,
+    pub(crate) time_origin: Duration,
     /// The number of the step before the window's first event.
-    pub(crate) first_step: u64,
+    pub(crate) skipped_steps: u64,
     /// The step at which the page opens.
     pub(crate) opening_step: u64,
     /// Whether that step is a violation.
-    pub(crate) violated: bool,
+    pub(crate) is_violation: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,22 +52,22 @@ impl Page {
         };
         let settings = json!({
             "panels": self.panels.iter().map(panel).collect::<Vec<_>>(),
-            "origin": self.origin.as_micros() as u64,
+            "origin": self.time_origin.as_micros() as u64,
             "context": context.len(),
-            "skipped": self.first_step,
+            "skipped": self.skipped_steps,
             "opening": self.opening_step,
-            "violated": self.violated,
+            "violated": self.is_violation,
         });
         let (rows, strings) = encode(context.into_iter().chain(window.events()));
         let data = escape_script(&format!(r#"{{"settings":{settings},"strings":{strings},"rows":{rows}}}"#));
         let (player, script) = (include_str!("../assets/player.html"), include_str!("../assets/player.js"));
         let scripts = format!("<script type=\"application/json\" id=\"run\">{data}</script>\n<script>\n{script}</script>");
-        document(&self.title, &format!("{}\n{player}{}\n{scripts}", self.header_html, self.footer_html))
+        html_document(&self.title, &format!("{}\n{player}{}\n{scripts}", self.header_html, self.footer_html))
     }
 }
 
 /// A complete HTML document with a heading and the style sheet.
-pub(crate) fn document(title: &str, body_html: &str) -> String {
+pub(crate) fn html_document(title: &str, body_html: &str) -> String {
     let (title, style) = (escape_html(title), include_str!("../assets/style.css"));
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -83,9 +83,9 @@ pub(crate) fn paragraph(class: &'static str, text: &str) -> String {
 }
 
 /// A table of plain text.
-pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
+pub(crate) fn table(headers: &[&str], rows: &[Vec<String>]) -> String {
     let cell = |tag: &str, text: &str| format!("<{tag}>{}</{tag}>", escape_html(text));
-    let head: String = headings.iter().map(|heading| cell("th", heading)).collect();
+    let header_row: String = headers.iter().map(|header| cell("th", header)).collect();
     let row = |cells: &Vec<String>| format!("<tr>{}</tr>\n", cells.iter().map(|text| cell("td", text)).collect::<String>());
-    format!("<table>\n<tr>{head}</tr>\n{}</table>\n", rows.iter().map(row).collect::<String>())
+    format!("<table>\n<tr>{header_row}</tr>\n{}</table>\n", rows.iter().map(row).collect::<String>())
 }

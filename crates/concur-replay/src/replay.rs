@@ -1,6 +1,6 @@
 //! `Replay` records a schedule of the simulator as one page.
 
-use crate::format::{escape_html, millis, thousands};
+use crate::format::{escape_html, format_millis, format_thousands};
 use crate::page::{Page, Panel, paragraph};
 use crate::window::Window;
 use concur_sim::{ObservationKind, Outcome, RecordedOutcome, Schedule, Verdict};
@@ -18,9 +18,9 @@ pub struct Replay {
     /// How the run ended.
     pub outcome: Outcome,
     /// How many steps the run has. A step is one observation, such as a message that is sent.
-    pub steps: u64,
+    pub step_count: u64,
     /// The steps that the page contains, numbered from 1.
-    pub shown: Range<u64>,
+    pub shown_steps: Range<u64>,
     /// The step at which the page opens.
     pub opening_step: u64,
 }
@@ -30,7 +30,7 @@ pub struct Replay {
 pub struct Limits {
     /// The most steps that are kept in memory while recording.
     pub steps_max: usize,
-    /// The page stays below this size, as long as that leaves room for the player and the window's initial state.
+    /// The page stays below this size, provided that the player and the window's initial state fit.
     pub bytes_max: usize,
 }
 
@@ -49,20 +49,21 @@ impl Replay {
     /// Runs a schedule and renders it within `limits`.
     pub fn record_within(schedule: &Schedule, limits: Limits) -> Self {
         let mut steps_max = limits.steps_max.max(1);
-        let mut recording = Recording::of(schedule, steps_max, u64::MAX);
-        let focus = recording.focus();
+        let mut recording = Recording::record(schedule, steps_max, u64::MAX);
+        let violation_step = recording.violation_step();
         loop {
             // A quarter of the window may follow the violation. Runs are deterministic, so a second one can stop recording there.
-            let last_step = focus.as_ref().map_or(u64::MAX, |focus| focus.step + steps_max as u64 / 4).max(steps_max as u64);
+            let last_step =
+                violation_step.as_ref().map_or(u64::MAX, |violation_step| violation_step.step + steps_max as u64 / 4).max(steps_max as u64);
             if last_step < recording.last_step() {
-                recording = Recording::of(schedule, steps_max, last_step);
+                recording = Recording::record(schedule, steps_max, last_step);
             }
             recording.window.keep_last(steps_max);
-            let page = recording.page(schedule, focus.as_ref());
+            let page = recording.page(schedule, violation_step.as_ref());
             let html = page.render(&recording.window);
             if html.len() < limits.bytes_max || steps_max == 1 {
-                let (shown, opening_step) = (recording.window.skipped() + 1..recording.last_step() + 1, page.opening_step);
-                return Self { html, outcome: recording.result.outcome, steps: recording.steps, shown, opening_step };
+                let (shown_steps, opening_step) = (recording.window.skipped_count() + 1..recording.last_step() + 1, page.opening_step);
+                return Self { html, outcome: recording.result.outcome, step_count: recording.step_count, shown_steps, opening_step };
             }
             let fitting_share = 0.95 * limits.bytes_max as f64 / html.len() as f64;
             steps_max = ((recording.window.events().len() as f64 * fitting_share) as usize).max(1);
@@ -73,53 +74,55 @@ impl Replay {
 struct Recording {
     result: RecordedOutcome,
     window: Window,
-    steps: u64,
-    /// The last step at which each client operation was requested or answered.
-    operations: BTreeMap<String, u64>,
+    step_count: u64,
+    /// The step of each client operation's last request or reply.
+    last_step_by_operation: BTreeMap<String, u64>,
 }
 
 /// The step that shows a violation, and why it was chosen.
-struct Focus {
+struct ViolationStep {
     step: u64,
     explanation: String,
 }
 
 impl Recording {
-    fn of(schedule: &Schedule, steps_max: usize, last_step: u64) -> Self {
-        let (mut window, mut steps, mut operations) = (Window::default(), 0, BTreeMap::new());
+    fn record(schedule: &Schedule, steps_max: usize, last_step: u64) -> Self {
+        let (mut window, mut step_count, mut last_step_by_operation) = (Window::default(), 0, BTreeMap::new());
         let result = concur_sim::record(schedule, |observation| {
-            steps += 1;
+            step_count += 1;
             if let ObservationKind::Request { operation, .. } | ObservationKind::Reply { operation, .. } = &observation.kind {
-                operations.insert(operation.clone(), steps);
+                last_step_by_operation.insert(operation.clone(), step_count);
             }
-            if steps <= last_step {
+            if step_count <= last_step {
                 window.push(observation);
                 window.keep_last(steps_max);
             }
         });
-        Self { result, window, steps, operations }
+        Self { result, window, step_count, last_step_by_operation }
     }
 
     fn last_step(&self) -> u64 {
-        self.window.skipped() + self.window.events().len() as u64
+        self.window.skipped_count() + self.window.events().len() as u64
     }
 
-    fn focus(&self) -> Option<Focus> {
+    fn violation_step(&self) -> Option<ViolationStep> {
         let Verdict::Violated(violation) = &self.result.outcome.verdict else { return None };
-        if self.result.interrupted {
-            return Some(Focus { step: self.steps, explanation: "The run stopped at this violation.".to_owned() });
+        if self.result.is_interrupted {
+            return Some(ViolationStep { step: self.step_count, explanation: "The run stopped at this violation.".to_owned() });
         }
-        let found = "A checker found this after the run, in the clients' histories.";
-        Some(match latest_operation(&violation.message, &self.operations) {
-            Some((step, name)) => Focus { step, explanation: format!("{found} The page opens at the last event of operation {name}.") },
-            None => Focus { step: self.steps, explanation: format!("{found} The page opens at the end.") },
+        let introduction = "A checker found this after the run, in the clients' histories.";
+        Some(match latest_operation(&violation.message, &self.last_step_by_operation) {
+            Some((step, name)) => {
+                ViolationStep { step, explanation: format!("{introduction} The page opens at the last event of operation {name}.") }
+            }
+            None => ViolationStep { step: self.step_count, explanation: format!("{introduction} The page opens at the end.") },
         })
     }
 
-    fn page(&self, schedule: &Schedule, focus: Option<&Focus>) -> Page {
-        let Outcome { verdict, events, lasted, completed, fingerprint, .. } = &self.result.outcome;
-        let (events, lasted, completed) = (thousands(*events), millis(*lasted), thousands(*completed));
-        let summary = format!("{completed} operations and {events} simulator events in {lasted} of virtual time.");
+    fn page(&self, schedule: &Schedule, violation_step: Option<&ViolationStep>) -> Page {
+        let Outcome { verdict, events, lasted: duration, completed: completed_count, fingerprint, .. } = &self.result.outcome;
+        let (events, duration, completed_count) = (format_thousands(*events), format_millis(*duration), format_thousands(*completed_count));
+        let summary = format!("{completed_count} operations and {events} simulator events in {duration} of virtual time.");
         let mut header_html = match verdict {
             Verdict::Valid => paragraph("intro", &format!("{summary} No checker found a violation.")),
             Verdict::Unknown(message) => paragraph("intro", &format!("{summary} A checker ran out of budget: {message}")),
@@ -128,28 +131,30 @@ impl Recording {
                 if message.len() < violation.message.len() {
                     message += "… [shortened]";
                 }
-                let explanation = focus.map_or("", |focus| &focus.explanation);
+                let explanation = violation_step.map_or("", |violation_step| &violation_step.explanation);
                 paragraph("violation", &format!("Violation ({}): {message}", violation.kind))
                     + &paragraph("intro", &format!("{explanation} {summary}"))
             }
         };
-        if (self.window.events().len() as u64) < self.steps {
-            let [first, last, all] = [self.window.skipped() + 1, self.last_step(), self.steps].map(thousands);
-            let place = if focus.is_some() { "around the violation" } else { "at the end of the run" };
-            let notice = format!("The run is too long for one page. This page has steps {first} to {last} of {all}, {place}.");
+        if (self.window.events().len() as u64) < self.step_count {
+            let [first, last, total] = [self.window.skipped_count() + 1, self.last_step(), self.step_count].map(format_thousands);
+            let position = if violation_step.is_some() { "around the violation" } else { "at the end of the run" };
+            let notice = format!("The run is too long for one page. This page has steps {first} to {last} of {total}, {position}.");
             header_html += &paragraph("notice", &notice);
         }
         let description = escape_html(&format!("{schedule}fingerprint {fingerprint:016x}"));
-        let groups = 1 + schedule.others.len();
-        let title = |group| if groups == 1 { String::new() } else { format!("Group {group}") };
+        let group_count = 1 + schedule.others.len();
+        let title = |group| if group_count == 1 { String::new() } else { format!("Group {group}") };
         Page {
             title: format!("{}, seed {}", schedule.strategy.traits.title, schedule.seed),
             header_html,
             footer_html: format!("<details><summary>Schedule</summary><pre>{description}</pre></details>"),
-            panels: (0..groups).map(|group| Panel { title: title(group), machines: schedule.machines(), captions: Vec::new() }).collect(),
-            first_step: self.window.skipped(),
-            opening_step: focus.map_or(self.window.skipped(), |focus| focus.step),
-            violated: focus.is_some(),
+            panels: (0..group_count)
+                .map(|group| Panel { title: title(group), machines: schedule.machine_count(), captions: Vec::new() })
+                .collect(),
+            skipped_steps: self.window.skipped_count(),
+            opening_step: violation_step.map_or(self.window.skipped_count(), |violation_step| violation_step.step),
+            is_violation: violation_step.is_some(),
             ..Page::default()
         }
     }

@@ -9,8 +9,8 @@ const HISTORY_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     /// How many observations came before the window.
-    skipped: u64,
-    /// Earlier observations that still matter, by group and topic.
+    skipped_count: u64,
+    /// The *context*: earlier observations that describe the window's initial state, by group and topic.
     context: BTreeMap<(Option<usize>, Topic), History>,
     events: VecDeque<Observation>,
 }
@@ -35,13 +35,13 @@ impl Window {
         self.events.push_back(observation);
     }
 
-    /// Drops the oldest observations until at most `steps` remain.
-    pub(crate) fn keep_last(&mut self, steps: usize) {
-        while self.events.len() > steps
+    /// Drops the oldest observations until at most `steps_max` remain.
+    pub(crate) fn keep_last(&mut self, steps_max: usize) {
+        while self.events.len() > steps_max
             && let Some(observation) = self.events.pop_front()
         {
-            self.skipped += 1;
-            let (topic, kept) = match observation.kind {
+            self.skipped_count += 1;
+            let (topic, retained_max) = match observation.kind {
                 ObservationKind::Sent { id, delay: Some(_), .. } => (Topic::Message(id), 1),
                 ObservationKind::Arrived { id, .. } => {
                     self.context.remove(&(observation.group, Topic::Message(id)));
@@ -56,16 +56,16 @@ impl Window {
                 _ => continue,
             };
             let history = self.context.entry((observation.group, topic)).or_default();
-            if history.len() == kept {
+            if history.len() == retained_max {
                 history.pop_front();
             }
-            history.push_back((self.skipped, observation));
+            history.push_back((self.skipped_count, observation));
         }
     }
 
     /// How many observations came before the window.
-    pub(crate) fn skipped(&self) -> u64 {
-        self.skipped
+    pub(crate) fn skipped_count(&self) -> u64 {
+        self.skipped_count
     }
 
     /// The earlier observations that describe the window's first moment, in order.

@@ -22,23 +22,23 @@ fn lesson(file_name: &str) -> &'static Lesson {
 
 fn small_schedule(strategy: Strategy, seed: u64) -> Schedule {
     let faults = vec![Fault::Kill, Fault::Split, Fault::Loss];
-    Schedule::draw(&Options { replicas: Some(3), faults, ..Options::new(strategy) }, seed)
+    Schedule::generate(&Options { replicas: Some(3), faults, ..Options::new(strategy) }, seed)
 }
 
 /// A run of a protocol that ignores its log when it restarts.
 fn failing_schedule() -> Schedule {
-    let forgetful = Strategy {
+    let loses_log_on_restart = Strategy {
         recover: |mut boot, start, effects| {
             boot.records.clear();
             (registry()[0].recover)(boot, start, effects)
         },
         ..registry()[0]
     };
-    let fails = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(_));
-    (0..100).map(|seed| small_schedule(forgetful, seed)).find(fails).unwrap()
+    let is_failing = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(_));
+    (0..100).map(|seed| small_schedule(loses_log_on_restart, seed)).find(is_failing).unwrap()
 }
 
-/// A protocol that allows every linearizable read at once.
+/// A protocol that serves linearizable reads without a read index.
 struct StaleReads(Box<dyn AnyProtocol>);
 
 impl AnyProtocol for StaleReads {
@@ -65,15 +65,18 @@ impl AnyProtocol for StaleReads {
 #[test]
 fn recording_does_not_change_a_run() {
     for (seed, &strategy) in (0..).zip(registry()) {
-        let schedule = Schedule::draw(&Options { groups: 1 + seed as usize % 2, ..Options::new(strategy) }, seed);
+        let schedule = Schedule::generate(&Options { groups: 1 + seed as usize % 2, ..Options::new(strategy) }, seed);
         let mut in_flight = BTreeSet::new();
         let recorded = concur_sim::record(&schedule, |observation| match observation.kind {
             ObservationKind::Sent { id, delay: Some(_), .. } => assert!(in_flight.insert(id)),
             ObservationKind::Arrived { id, .. } => assert!(in_flight.remove(&id), "message {id} arrives once, after it was sent"),
             _ => {}
         });
-        let (recorded, plain) = (recorded.outcome, concur_sim::run(&schedule));
-        assert_eq!((recorded.fingerprint, recorded.events, recorded.verdict), (plain.fingerprint, plain.events, plain.verdict));
+        let (recorded, unrecorded) = (recorded.outcome, concur_sim::run(&schedule));
+        assert_eq!(
+            (recorded.fingerprint, recorded.events, recorded.verdict),
+            (unrecorded.fingerprint, unrecorded.events, unrecorded.verdict)
+        );
     }
 }
 
@@ -82,8 +85,8 @@ fn same_seed_gives_same_page() {
     let schedule = small_schedule(registry()[0], 1);
     let replay = Replay::record(&schedule);
     assert!(replay.html == Replay::record(&schedule).html);
-    assert_eq!((replay.shown, replay.opening_step), (1..replay.steps + 1, 0));
-    assert_eq!(embedded_data(&replay.html)["rows"].as_array().unwrap().len() as u64, replay.steps);
+    assert_eq!((replay.shown_steps, replay.opening_step), (1..replay.step_count + 1, 0));
+    assert_eq!(embedded_data(&replay.html)["rows"].as_array().unwrap().len() as u64, replay.step_count);
     assert!(!replay.html.contains("too long for one page"));
 }
 
@@ -92,21 +95,20 @@ fn failing_run_opens_at_its_violation() {
     let replay = Replay::record_within(&failing_schedule(), Limits { steps_max: 100, ..Limits::default() });
     let Verdict::Violated(violation) = &replay.outcome.verdict else { panic!("the run is valid") };
     assert!(replay.html.contains(&format!("Violation ({})", violation.kind)) && replay.html.contains("around the violation"));
-    assert_eq!((replay.opening_step, replay.shown), (replay.steps, replay.steps - 99..replay.steps + 1));
-    assert_eq!(embedded_data(&replay.html)["settings"]["opening"], replay.steps);
+    assert_eq!((replay.opening_step, replay.shown_steps), (replay.step_count, replay.step_count - 99..replay.step_count + 1));
+    assert_eq!(embedded_data(&replay.html)["settings"]["opening"], replay.step_count);
 }
 
 #[test]
 fn violation_in_a_history_opens_at_its_operation_inside_the_window() {
     let recover = |boot, start, effects: &mut _| Ok(Box::new(StaleReads((registry()[0].recover)(boot, start, effects)?)) as _);
     let schedules = (0..100).map(|seed| small_schedule(Strategy { recover, ..registry()[0] }, seed));
-    let fails =
-        |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(found) if found.kind == "linearizability");
-    let replay = Replay::record_within(&schedules.into_iter().find(fails).unwrap(), Limits { steps_max: 100, ..Limits::default() });
+    let is_failing = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(violation) if violation.kind == "linearizability");
+    let replay = Replay::record_within(&schedules.into_iter().find(is_failing).unwrap(), Limits { steps_max: 100, ..Limits::default() });
     assert!(replay.html.contains("opens at the last event of operation c"));
-    assert!(replay.shown.contains(&replay.opening_step) && replay.shown.end < replay.steps, "{:?}", replay.shown);
+    assert!(replay.shown_steps.contains(&replay.opening_step) && replay.shown_steps.end < replay.step_count, "{:?}", replay.shown_steps);
     let data = embedded_data(&replay.html);
-    let row = data["settings"]["context"].as_u64().unwrap() + replay.opening_step - replay.shown.start;
+    let row = data["settings"]["context"].as_u64().unwrap() + replay.opening_step - replay.shown_steps.start;
     assert_eq!(data["rows"][row as usize][0], 7, "the step is a reply");
 }
 
@@ -114,7 +116,7 @@ fn violation_in_a_history_opens_at_its_operation_inside_the_window() {
 fn long_run_is_cut_to_its_end_and_keeps_the_initial_state() {
     let replay = Replay::record_within(&small_schedule(registry()[0], 1), Limits { bytes_max: 80_000, ..Limits::default() });
     assert!(replay.html.len() < 80_000 && replay.html.contains("too long for one page"));
-    assert!(replay.shown.start > 1 && replay.shown.end == replay.steps + 1, "{:?}", replay.shown);
+    assert!(replay.shown_steps.start > 1 && replay.shown_steps.end == replay.step_count + 1, "{:?}", replay.shown_steps);
     let data = embedded_data(&replay.html);
     let context = &data["rows"].as_array().unwrap()[..data["settings"]["context"].as_u64().unwrap() as usize];
     assert_eq!(context.iter().filter(|row| row[0] == 2).count(), 3, "one state for each replica");
@@ -122,18 +124,18 @@ fn long_run_is_cut_to_its_end_and_keeps_the_initial_state() {
 
 #[test]
 fn hundred_thousand_events_fit_without_a_window() {
-    let mut schedule = Schedule::draw(&Options { replicas: Some(5), faults: Vec::new(), ..Options::new(registry()[0]) }, 1);
+    let mut schedule = Schedule::generate(&Options { replicas: Some(5), faults: Vec::new(), ..Options::new(registry()[0]) }, 1);
     // An operation causes about 40 events at five replicas.
-    let repeats = 2_700_usize.div_ceil(schedule.operations());
+    let repeat_count = 2_700_usize.div_ceil(schedule.operation_count());
     for client in &mut schedule.clients {
-        let operations = client.operations.repeat(repeats).into_iter().zip(0..);
+        let operations = client.operations.repeat(repeat_count).into_iter().zip(0..);
         client.operations = operations.map(|(operation, number)| Operation { number, ..operation }).collect();
     }
-    schedule.healed *= repeats as u32;
+    schedule.healed *= repeat_count as u32;
     let replay = Replay::record(&schedule);
-    println!("{} events, {} steps, {} bytes", replay.outcome.events, replay.steps, replay.html.len());
+    println!("{} events, {} steps, {} bytes", replay.outcome.events, replay.step_count, replay.html.len());
     assert!(replay.outcome.events >= 100_000);
-    assert!(replay.html.len() < 10_000_000 && replay.shown.start == 1, "{} bytes, steps {:?}", replay.html.len(), replay.shown);
+    assert!(replay.html.len() < 10_000_000 && replay.shown_steps.start == 1, "{} bytes, steps {:?}", replay.html.len(), replay.shown_steps);
 }
 
 #[test]
@@ -174,7 +176,7 @@ fn elections_have_several_candidates() {
 fn write_at_a_leader_takes_one_round_trip_and_one_sync() {
     for Strategy { traits, .. } in registry().iter().filter(|strategy| strategy.traits.has_leader) {
         let summary = &lesson(&format!("{}-write.html", traits.name)).summary;
-        assert!(summary.contains("answer after 44 ms"), "{}: {summary}", traits.name);
+        assert!(summary.contains("reply after 44 ms"), "{}: {summary}", traits.name);
     }
 }
 

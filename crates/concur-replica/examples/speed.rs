@@ -49,57 +49,60 @@ fn start_replica(strategy: Strategy, out: &mut Output) -> Replica<Counter> {
         retained_bytes_max: 1 << 20,
     };
     let settings = Settings::new(Arc::new(config), strategy, BootCount(1));
-    Replica::start(settings, RecoveredState::default(), Counter(0), Time(1), 1, Rng::new(1), out).expect("a fresh start")
+    Replica::start(settings, RecoveredState::default(), Counter(0), Time(1), 1, Rng::new(1), out)
+        .expect("a replica without stored state starts")
 }
 
-/// Keeps `clients` commands in flight, simulates the disk, and returns the time per command in microseconds.
-fn run(strategy: Strategy, clients: u64, session: bool) -> f64 {
+/// Keeps `client_count` commands in flight, simulates the disk, and returns the time per command in microseconds.
+fn measure_command_cost_us(strategy: Strategy, client_count: u64, has_session: bool) -> f64 {
     let (mut out, mut now) = (Output::default(), Time(1));
     let mut replica = start_replica(strategy, &mut out);
-    let position =
-        |number| session.then_some(SessionPosition { session: SessionId(3), number, received_below: number.saturating_sub(clients) });
+    let position = |number| {
+        has_session.then_some(SessionPosition { session: SessionId(3), number, received_below: number.saturating_sub(client_count) })
+    };
     let timeout = Duration::from_secs(60);
-    replica.offer(Event::Request { token: Token(0), request: Request::OpenSession { session: SessionId(3), timeout } });
-    let rounds = 400_000 / clients.max(4);
-    let mut started = Instant::now();
-    for round in 0..=rounds {
+    replica.offer(Event::Request { request_id: RequestId(0), request: Request::OpenSession { session: SessionId(3), timeout } });
+    let round_count = 400_000 / client_count.max(4);
+    let mut started_at = Instant::now();
+    for round in 0..=round_count {
         if round > 0 {
-            for client in 0..clients {
-                let number = round * clients + client;
+            for client in 0..client_count {
+                let number = round * client_count + client;
                 let mut body = vec![0; 256];
                 body[..8].copy_from_slice(&number.to_le_bytes());
                 let request = Request::Command { session: position(number), body: body.into(), timeout };
-                replica.offer(Event::Request { token: Token(number), request });
+                replica.offer(Event::Request { request_id: RequestId(number), request });
             }
         }
-        let mut replies = 0;
-        while replies < if round == 0 { 1 } else { clients } {
+        let mut reply_count = 0;
+        while reply_count < if round == 0 { 1 } else { client_count } {
             now = now + Duration::from_micros(if round == 0 { 100_000 } else { 10 });
             replica.step(now, now.0 / 1_000_000, &mut out);
-            replies += out.replies.len() as u64;
-            let stored = out.write_batch.take().map(|bulk| bulk.mark.frontier);
-            let through = out.last_ticket;
-            let durable = !out.records.is_empty();
+            reply_count += out.replies.len() as u64;
+            let stored_frontier = out.write_batch.take().map(|write_batch| write_batch.mark.frontier);
+            let last_ticket = out.last_ticket;
+            let has_records = !out.records.is_empty();
             out.clear();
-            if durable {
-                replica.offer(Event::Durable(through));
+            if has_records {
+                replica.offer(Event::RecordsDurable(last_ticket));
             }
-            stored.into_iter().for_each(|frontier| replica.offer(Event::Stored(frontier)));
+            stored_frontier.into_iter().for_each(|frontier| replica.offer(Event::StateStored(frontier)));
         }
         if round == 0 {
-            started = Instant::now();
+            started_at = Instant::now();
         }
     }
-    assert_eq!(replica.machine().0, rounds * clients);
-    started.elapsed().as_secs_f64() * 1e6 / (rounds * clients) as f64
+    assert_eq!(replica.machine().0, round_count * client_count);
+    started_at.elapsed().as_secs_f64() * 1e6 / (round_count * client_count) as f64
 }
 
 fn main() {
     for &strategy in concur_decision::registry() {
-        for session in [false, true] {
-            let costs: Vec<String> = [1, 16, 256].map(|clients| format!("{:.2}", run(strategy, clients, session))).to_vec();
-            let sessions = if session { "in a session" } else { "without a session" };
-            println!("{:<10} {sessions}: µs per command at 1, 16 and 256 clients: {}", strategy.traits.name, costs.join(", "));
+        for has_session in [false, true] {
+            let costs: Vec<String> =
+                [1, 16, 256].map(|client_count| format!("{:.2}", measure_command_cost_us(strategy, client_count, has_session))).to_vec();
+            let session_label = if has_session { "in a session" } else { "without a session" };
+            println!("{:<10} {session_label}: µs per command at 1, 16 and 256 clients: {}", strategy.traits.name, costs.join(", "));
         }
     }
 }

@@ -6,7 +6,7 @@ use concur_core::{
     Ordering, ReplicaId, Run, SessionId, Strategy, Ticket, Value,
 };
 use concur_execution::{Consistency, SessionPosition, Stamp};
-use concur_network::Volume;
+use concur_network::Fanout;
 use concur_peers::{Change as Reconfiguration, Configuration, FEATURE_LEVEL};
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -32,27 +32,28 @@ pub struct Settings {
     pub configuration: Arc<Configuration>,
     /// The incarnation of this disk; a replacement disk gets a new one. The configuration names the incarnation with which a member votes.
     pub incarnation: u64,
-    /// Whether this disk joined an existing group. If so, a replica without state waits for a member's snapshot. Otherwise it is a founding
+    /// Whether this disk joined an existing group. If so, a replica without state waits for a member's snapshot. Otherwise it is an initial
     /// member. The value is the same in every run on this disk.
-    pub joined_existing: bool,
-    /// Whether all founding members are starting together for the first time. The configuration's first leader then leads without an
+    pub has_joined_existing: bool,
+    /// Whether all initial members are starting together for the first time. The configuration's first leader then leads without an
     /// election. Only a driver that starts the whole group, such as a simulator, can know this.
     pub is_bootstrap: bool,
     /// Looks up the protocols that a later epoch may use.
-    pub strategies: fn(&str) -> Option<Strategy>,
+    pub strategy_lookup: fn(&str) -> Option<Strategy>,
     /// How the namespace orders commands. A partial order needs a protocol that supports one; any protocol provides a total order.
     pub order: Ordering,
     /// The fan-out policy for messages that need a quorum.
-    pub volume: Volume,
+    pub fanout: Fanout,
     /// The boot count of this process. It is unique among this member's runs, even across disks.
-    pub boot: BootCount,
+    pub boot_count: BootCount,
     /// The maximum number of uncommitted batches from this replica's clients. At low commit latency only one is in flight.
     pub batches_in_flight_max: usize,
     /// The minimum interval between two pipelined batches. If the commit latency is at most twice this interval, the next batch waits for
     /// the commit instead.
     pub batch_spacing: Duration,
-    /// The number of commands that another member's last two batches must contain for a busy leader to wait for its next batch, so that it
-    /// shares a sync with the leader's own. The wait is at most twice [`Settings::batch_spacing`]. `None` disables it.
+    /// The number of commands that another member's last two batches must contain for a busy leader to wait for its next batch. The leader
+    /// then proposes that batch and its own as one *bundle*, which shares one sync. The wait is at most twice [`Settings::batch_spacing`].
+    /// `None` disables bundling.
     pub bundle_commands_min: Option<usize>,
     /// The maximum number of commands in a batch.
     pub batch_commands_max: usize,
@@ -66,16 +67,17 @@ pub struct Settings {
     pub pending_reads_max: usize,
     /// The maximum number of queued peer messages. Further messages are dropped, as on a lossy link.
     pub inbox_messages_max: usize,
-    /// The idle timeout of a session, measured in logged time.
+    /// The idle timeout of a session. It is measured in group time or, below feature level 1, in logged time: the wall-clock timestamps of
+    /// the batches.
     pub session_ttl: Duration,
     /// The size of a snapshot chunk.
-    pub transfer_bytes_max: usize,
+    pub snapshot_chunk_bytes: usize,
     /// The maximum number of bytes applied during a snapshot transfer to a peer. Entries after the snapshot are retained for the peer;
     /// beyond this limit the transfer restarts.
     pub transfer_retained_bytes_max: u64,
     /// The number of applied bytes after which a step emits a write batch. If above 0, the driver must periodically collect the remainder
     /// ([`Replica::take_unflushed`](crate::Replica::take_unflushed)).
-    pub flush_bytes_min: u64,
+    pub write_batch_bytes_min: u64,
     /// Whether a replica without waiting clients emits its records and acknowledgements before it applies the decisions that arrived with
     /// them. Applying then takes another step, which [`Replica::wake_at`](crate::Replica::wake_at) requests immediately.
     pub ack_before_apply: bool,
@@ -84,10 +86,10 @@ pub struct Settings {
     /// The number of decisions by which a member may lag and still count as caught up. A lag of at most the decisions of the last election
     /// timeout also counts.
     pub caught_up_lag_max: u64,
-    /// In a leaderless group, how long a voter may be silent. After that, or if it lags very far, it is demoted to an observer, and
+    /// In a leaderless group, how long a voter may be unresponsive. After that, or if it lags very far, it is demoted to an observer, and
     /// promoted again once it has returned and caught up. Until the demotion, the decisions that it lacks are retained. Use `None` for
     /// static membership: no voter is demoted, and nothing is retained for absent voters.
-    pub absence_max: Option<Duration>,
+    pub absence_timeout: Option<Duration>,
     /// The preferred leaders, as region or member names, most preferred first. They are resolved in each epoch's configuration. Leaderless
     /// protocols ignore them.
     pub preferred_leaders: Vec<String>,
@@ -95,14 +97,14 @@ pub struct Settings {
     /// voter.
     pub leader_hold_down: Duration,
     /// The highest feature level that this replica supports. It cannot be part of a group at a higher level.
-    pub level: u32,
-    /// Whether [`Output::executed`] and [`Output::decided`] are filled.
-    pub record_executions: bool,
+    pub feature_level_max: u32,
+    /// Whether [`Output::applied_instances`] and [`Output::decisions`] are filled.
+    pub is_recording_decisions: bool,
 }
 
 impl Settings {
     /// The default settings, for a group that uses only `strategy`.
-    pub fn new(config: Arc<Config>, strategy: Strategy, boot: BootCount) -> Self {
+    pub fn new(config: Arc<Config>, strategy: Strategy, boot_count: BootCount) -> Self {
         let configuration = Configuration::of_voters(config.epoch, strategy.traits.name, config.voters());
         Self {
             feed_bytes_max: config.retained_bytes_max,
@@ -112,12 +114,12 @@ impl Settings {
             strategy,
             configuration: Arc::new(configuration),
             incarnation: 1,
-            joined_existing: false,
+            has_joined_existing: false,
             is_bootstrap: false,
-            strategies: |_| None,
+            strategy_lookup: |_| None,
             order: Ordering::Total,
-            volume: Volume::Broadcast,
-            boot,
+            fanout: Fanout::Broadcast,
+            boot_count,
             batches_in_flight_max: BATCHES_IN_FLIGHT_MAX,
             batch_spacing: Duration::from_millis(5),
             bundle_commands_min: None,
@@ -128,21 +130,21 @@ impl Settings {
             pending_reads_max: 16_384,
             inbox_messages_max: 16_384,
             session_ttl: Duration::from_secs(600),
-            transfer_bytes_max: 256 << 10,
+            snapshot_chunk_bytes: 256 << 10,
             transfer_retained_bytes_max: 256 << 20,
-            flush_bytes_min: 0,
+            write_batch_bytes_min: 0,
             ack_before_apply: false,
             caught_up_lag_max: 1024,
-            absence_max: None,
-            level: FEATURE_LEVEL,
-            record_executions: false,
+            absence_timeout: None,
+            feature_level_max: FEATURE_LEVEL,
+            is_recording_decisions: false,
         }
     }
 }
 
 /// The driver's id for a request; the reply carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Token(pub u64);
+pub struct RequestId(pub u64);
 
 /// An input from the driver to a replica.
 #[derive(Debug, Clone)]
@@ -150,7 +152,7 @@ pub enum Event {
     /// A client of this replica sends a request.
     Request {
         /// The driver's id for it.
-        token: Token,
+        request_id: RequestId,
         /// The request.
         request: Request,
     },
@@ -162,17 +164,17 @@ pub enum Event {
         bytes: Bytes,
     },
     /// Every record up to this ticket is durable.
-    Durable(Ticket),
+    RecordsDurable(Ticket),
     /// The engine durably holds the applied state up to this frontier.
-    Stored(Frontier),
+    StateStored(Frontier),
     /// The connection to a peer changed: a hint, never a proof.
-    Peer(ReplicaId, Health),
+    PeerHealth(ReplicaId, Health),
     /// The highest feature level that a member's release supports. The driver reports it after each new connection to the member.
-    Level(ReplicaId, u32),
-    /// The driver has read a part of a view, as requested in [`Output::view_requests`]. `None` means that the view is no longer available.
-    View(u64, Option<ViewPart>),
+    PeerFeatureLevel(ReplicaId, u32),
+    /// The driver has read a chunk of a view, as requested in [`Output::view_requests`]. `None` means that the view is no longer available.
+    ViewChunkRead(u64, Option<ViewChunk>),
     /// The node is about to stop.
-    Leave,
+    Shutdown,
 }
 
 /// A client request.
@@ -191,7 +193,7 @@ pub enum Request {
     /// that its client had seen.
     CommandAfter {
         /// The position. It must belong to the same history.
-        after: Frontier,
+        required_frontier: Frontier,
         /// See [`Request::Command`].
         session: Option<SessionPosition>,
         /// See [`Request::Command`].
@@ -212,8 +214,8 @@ pub enum Request {
         consistency: Consistency,
         /// The keys that it reads.
         footprint: Footprint,
-        /// The query, in the state machine's encoding. `None` means that the driver reads the state machine itself as soon as it has the
-        /// reply; in a partial order this works for a single key only.
+        /// The *query*: the read-only request, in the state machine's encoding. `None` means that the driver reads the state machine itself
+        /// as soon as it has the reply; in a partial order this works for a single key only.
         query: Option<Bytes>,
         /// The client's timeout.
         timeout: Duration,
@@ -227,7 +229,8 @@ pub enum Request {
     },
 }
 
-/// A reply: the state machine's response (empty if the driver reads the state machine itself) and a stamp.
+/// A reply: the state machine's response (empty if the driver reads the state machine itself) and a *stamp*, which describes how it was
+/// served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     /// The state machine's response.
@@ -277,7 +280,7 @@ pub struct OutgoingMessage {
     /// The receiver; never this replica.
     pub to: ReplicaId,
     /// Whether it travels ahead of bulk data.
-    pub urgent: bool,
+    pub is_urgent: bool,
     /// An encoded [`concur_network::Envelope`].
     pub bytes: Bytes,
 }
@@ -290,50 +293,50 @@ pub struct WriteBatch {
     /// The applied position after these changes.
     pub mark: Mark<Bytes>,
     /// Whether progress depends on their durability, so that the engine must not delay them.
-    pub urgent: bool,
+    pub is_urgent: bool,
     /// Whether the changes are the full state, so that all other keys are removed.
     pub is_full_state: bool,
 }
 
-/// A request to read the engine's state for a snapshot transfer. A *view* is a point-in-time read of the engine, which is consumed in parts
-/// while the node keeps running.
+/// A request to read the engine's state for a snapshot transfer. A *view* is a point-in-time read of the engine, which is consumed in
+/// chunks while the node keeps running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViewRequest {
-    /// Flush everything applied so far to the engine, open a view under this id, and read its first part.
+    /// Flush everything applied so far to the engine, open a view under this id, and read its first chunk.
     Open(u64),
-    /// Read the next part of this view.
+    /// Read the next chunk of this view.
     Next(u64),
 }
 
-/// A part of a view.
+/// A chunk of a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ViewPart {
+pub struct ViewChunk {
     /// The entries.
     pub entries: EncodedEntries,
-    /// Whether it is the last part.
-    pub last: bool,
+    /// Whether it is the last chunk.
+    pub is_last: bool,
 }
 
-impl ViewPart {
-    /// Reads the next part: about `bytes_max`, but at least one entry.
+impl ViewChunk {
+    /// Reads the next chunk: about `bytes_max`, but at least one entry.
     pub fn read<E>(entries: &mut Peekable<impl Iterator<Item = Result<(Bytes, Bytes), E>>>, bytes_max: usize) -> Result<Self, E> {
-        let (mut part, mut bytes) = (EntriesEncoder::default(), 0);
+        let (mut encoder, mut bytes) = (EntriesEncoder::default(), 0);
         while bytes < bytes_max
             && let Some(next) = entries.next()
         {
             let (key, value) = next?;
             bytes += key.len() + value.len() + 8;
-            part.push(&key, &value);
+            encoder.push(&key, &value);
         }
-        Ok(Self { entries: part.finish(), last: entries.peek().is_none() })
+        Ok(Self { entries: encoder.finish(), is_last: entries.peek().is_none() })
     }
 }
 
-/// A part of a snapshot that is being fetched.
+/// A chunk of a snapshot that is being fetched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SnapshotPart {
-    /// Whether this is the first part. Any earlier parts belong to an abandoned snapshot.
-    pub first: bool,
+pub struct FetchedChunk {
+    /// Whether this is the first chunk. Any earlier chunks belong to an abandoned snapshot.
+    pub is_first: bool,
     /// Keys and values.
     pub entries: EncodedEntries,
 }
@@ -344,27 +347,27 @@ pub struct InstalledSnapshot {
     /// Its applied position.
     pub mark: Mark<Bytes>,
     /// The number of entries.
-    pub entries: usize,
+    pub entry_count: usize,
 }
 
-/// Collects the parts of an incoming snapshot, for a driver whose engine does not collect them itself.
+/// Collects the chunks of an incoming snapshot, for a driver whose engine does not collect them itself.
 #[derive(Debug, Clone, Default)]
 pub struct SnapshotCollector(Vec<(Bytes, Bytes)>);
 
 impl SnapshotCollector {
-    /// Adds a part.
-    pub fn add(&mut self, part: SnapshotPart) {
-        if part.first {
+    /// Adds a chunk.
+    pub fn add(&mut self, chunk: FetchedChunk) {
+        if chunk.is_first {
             self.0.clear();
         }
-        self.0.extend(part.entries.to_vec());
+        self.0.extend(chunk.entries.to_vec());
     }
 
     /// Returns the write batch that stores the installed snapshot.
-    pub fn install(&mut self, install: InstalledSnapshot) -> WriteBatch {
-        debug_assert_eq!(self.0.len(), install.entries, "every part was collected");
+    pub fn into_write_batch(&mut self, snapshot: InstalledSnapshot) -> WriteBatch {
+        debug_assert_eq!(self.0.len(), snapshot.entry_count, "every chunk of the snapshot was collected");
         let changes = std::mem::take(&mut self.0).into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
-        WriteBatch { changes, mark: install.mark, urgent: true, is_full_state: true }
+        WriteBatch { changes, mark: snapshot.mark, is_urgent: true, is_full_state: true }
     }
 }
 
@@ -378,7 +381,7 @@ pub struct RecoveredState {
 }
 
 /// The actions that a step requests from the driver. The messages may be sent immediately. The driver then writes and syncs the records in
-/// order, and offers [`Event::Durable`] with `last_ticket`.
+/// order, and offers [`Event::RecordsDurable`] with `last_ticket`.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Records to append to the log, oldest first.
@@ -390,25 +393,25 @@ pub struct Output {
     /// The ascending indices in `sends` of messages that no client waits for. They may be deferred briefly and sent with the next message.
     pub deferrable_sends: Vec<usize>,
     /// Replies to clients.
-    pub replies: Vec<(Token, Result<Reply, Refused>)>,
+    pub replies: Vec<(RequestId, Result<Reply, Refused>)>,
     /// The changes for the engine to write. No reply waits for them.
     pub write_batch: Option<WriteBatch>,
     /// Parts of a snapshot that is being fetched, in order. The driver stages them separately from the engine's state.
-    pub snapshot_parts: Vec<SnapshotPart>,
+    pub snapshot_chunks: Vec<FetchedChunk>,
     /// The staged snapshot atomically replaces the engine's state. The driver writes it before `write_batch`, then offers
-    /// [`Event::Stored`].
-    pub install: Option<InstalledSnapshot>,
-    /// Background reads of the engine's state. The driver responds with [`Event::View`].
+    /// [`Event::StateStored`].
+    pub installed_snapshot: Option<InstalledSnapshot>,
+    /// Background reads of the engine's state. The driver responds with [`Event::ViewChunkRead`].
     pub view_requests: Vec<ViewRequest>,
-    /// Transitions for traces and coverage.
-    pub notes: Vec<(&'static str, Option<Instance>)>,
+    /// Trace notes: short fixed texts that name transitions, for traces and coverage.
+    pub trace_notes: Vec<(&'static str, Option<Instance>)>,
     /// The instances applied in this step, in order, each with its epoch and the batch that it decided. Filled if
-    /// [`Settings::record_executions`] is on.
-    pub executed: Vec<(Epoch, Instance, Option<BatchId>)>,
-    /// The protocol's decisions in this step. Filled if [`Settings::record_executions`] is on.
-    pub decided: Vec<Decision>,
+    /// [`Settings::is_recording_decisions`] is on.
+    pub applied_instances: Vec<(Epoch, Instance, Option<BatchId>)>,
+    /// The protocol's decisions in this step. Filled if [`Settings::is_recording_decisions`] is on.
+    pub decisions: Vec<Decision>,
     /// Whether the state machine's state changed.
-    pub state_changed: bool,
+    pub has_state_changed: bool,
     /// The configuration, if it changed in this step. It gives the members' addresses, and the peers whose connection changes the driver
     /// must report.
     pub configuration: Option<Arc<Configuration>>,
@@ -422,13 +425,13 @@ impl Output {
         self.deferrable_sends.clear();
         self.replies.clear();
         self.write_batch = None;
-        self.install = None;
-        self.snapshot_parts.clear();
+        self.installed_snapshot = None;
+        self.snapshot_chunks.clear();
         self.view_requests.clear();
-        self.notes.clear();
-        self.executed.clear();
-        self.decided.clear();
-        self.state_changed = false;
+        self.trace_notes.clear();
+        self.applied_instances.clear();
+        self.decisions.clear();
+        self.has_state_changed = false;
         self.configuration = None;
     }
 
@@ -438,8 +441,8 @@ impl Output {
             && self.sends.is_empty()
             && self.replies.is_empty()
             && self.write_batch.is_none()
-            && self.install.is_none()
-            && self.snapshot_parts.is_empty()
+            && self.installed_snapshot.is_none()
+            && self.snapshot_chunks.is_empty()
             && self.view_requests.is_empty()
     }
 }
@@ -450,7 +453,7 @@ pub struct Decision {
     /// The epoch.
     pub epoch: Epoch,
     /// The instances.
-    pub run: Run,
+    pub instances: Run,
     /// The decided value.
     pub value: Value,
     /// Its order relative to other instances, encoded.
@@ -465,27 +468,27 @@ pub struct Status {
     /// The protocol's own view.
     pub protocol: Inspection,
     /// The applied frontier.
-    pub executed: Frontier,
+    pub applied_frontier: Frontier,
     /// The frontier that the engine holds durably.
-    pub stored: Frontier,
+    pub durable_frontier: Frontier,
     /// The last reported status of the other members.
     pub peers: Vec<(ReplicaId, PeerStatus)>,
     /// The number of commands waiting for a batch.
-    pub pending_commands: usize,
+    pub pending_command_count: usize,
     /// The number of uncommitted batches from its clients.
     pub batches_in_flight: usize,
     /// The number of committed instances that must wait for others before they can be applied.
-    pub unexecuted: usize,
+    pub unapplied_count: usize,
     /// Whether it is fetching a snapshot.
-    pub fetching: bool,
+    pub is_fetching_snapshot: bool,
     /// The members of its epoch.
     pub configuration: Arc<Configuration>,
     /// Its state as a member of the group.
     pub role: MemberState,
-    /// The member that it follows, if it follows one.
-    pub follows: Option<ReplicaId>,
+    /// The member whose feed it follows, if any.
+    pub feed_source: Option<ReplicaId>,
     /// A description of the uncommitted change that it proposed.
-    pub change: Option<String>,
+    pub pending_change: Option<String>,
     /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.
     pub pending_leader_transfer: Option<String>,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
@@ -535,11 +538,11 @@ impl std::fmt::Display for MemberState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The member's applied frontier.
-    pub executed: Frontier,
+    pub applied_frontier: Frontier,
     /// The member's durable frontier.
-    pub stored: Frontier,
+    pub durable_frontier: Frontier,
     /// The time since its last message.
-    pub silent_for: Duration,
+    pub time_since_contact: Duration,
     /// The incarnation of its disk; 0 if not reported yet.
     pub incarnation: u64,
     /// The number of decisions by which it is known to lag; `None` if it is in another epoch.

@@ -1,7 +1,7 @@
 //! `AppliedState` is the replicated state of a replica: its state machine, its applied position, and its applied batches and sessions.
 
 use crate::context::Context;
-use crate::stored_state::{CONFIGURATION_KEY, EXECUTED_PREFIX, MACHINE_PREFIX, MARK_KEY, with_prefix};
+use crate::stored_state::{CONFIGURATION_KEY, MACHINE_PREFIX, MARK_KEY, REPLICA_PREFIX, with_prefix};
 use bytes::Bytes;
 use concur_core::{StateMachine, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer, Stamp};
@@ -11,7 +11,7 @@ pub(crate) struct AppliedState<M> {
     pub(crate) machine: M,
     /// The applied position, and the decisions that wait to be applied.
     pub(crate) sequencer: Sequencer,
-    pub(crate) executed: AppliedTable,
+    pub(crate) applied_table: AppliedTable,
 }
 
 impl<M: StateMachine> AppliedState<M> {
@@ -19,14 +19,14 @@ impl<M: StateMachine> AppliedState<M> {
     pub(crate) fn entries(&self, cx: &Context) -> Vec<(Bytes, Bytes)> {
         let configuration = (Bytes::from_static(CONFIGURATION_KEY), cx.settings.configuration.to_bytes());
         let mut entries = vec![configuration, (Bytes::from_static(MARK_KEY), self.sequencer.mark().to_bytes())];
-        entries.extend(self.executed.state_entries().into_iter().map(|(key, value)| (with_prefix(EXECUTED_PREFIX, &key), value)));
+        entries.extend(self.applied_table.state_entries().into_iter().map(|(key, value)| (with_prefix(REPLICA_PREFIX, &key), value)));
         entries.extend(self.machine.image().map(|(key, value)| (with_prefix(MACHINE_PREFIX, &key), value)));
         entries
     }
 }
 
-/// The stamp for a reply from the current state.
-pub(crate) fn stamp(level: Level, sequencer: &Sequencer, cx: &Context) -> Stamp {
+/// The stamp (read level, epoch, applied position and replica) for a reply from the current state.
+pub(crate) fn current_stamp(level: Level, sequencer: &Sequencer, cx: &Context) -> Stamp {
     let position = sequencer.applied_count();
     Stamp { level, epoch: cx.settings.config.epoch, position, replica: cx.me() }
 }

@@ -1,4 +1,4 @@
-//! The items of a batch.
+//! The items of a batch: client commands, and the replica's own entries for sessions, group time, ordering and reconciliation.
 
 use bytes::Bytes;
 use concur_core::{BatchId, Frontier, Malformed, Reader, SessionId, Wire, wire_enum};
@@ -8,7 +8,7 @@ use concur_execution::{CapturedEntries, SessionPosition};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Item {
     /// A command of the state machine.
-    Apply {
+    Command {
         /// Its position in a session.
         session: Option<SessionPosition>,
         /// The command.
@@ -30,22 +30,22 @@ pub(crate) enum Item {
         idle_ms: u64,
     },
     /// Advances group time by the interval since the last applied tick. Needs feature level 1.
-    Tick {
+    TimeTick {
         /// The number of earlier applied ticks. Of several ticks with the same number, only the first takes effect.
-        after: u64,
+        tick_count: u64,
         /// The elapsed time, by the proposer's monotonic clock.
-        by_ms: u64,
+        elapsed_ms: u64,
     },
     /// The proposer captures its state at this position, for all members. Needs feature level 1.
     CaptureState,
-    /// A part of the captured state. Needs feature level 1.
-    StatePart {
+    /// A chunk of the captured state. Needs feature level 1.
+    StateChunk {
         /// The id of the batch that contained the `CaptureState`.
-        of: BatchId,
-        /// The index of this part.
-        part: u64,
-        /// The number of parts.
-        parts: u64,
+        capture_id: BatchId,
+        /// The index of this chunk.
+        chunk_index: u64,
+        /// The number of chunks.
+        chunk_count: u64,
         /// State entries of the state machine.
         entries: CapturedEntries,
     },
@@ -60,53 +60,53 @@ pub(crate) enum Item {
         /// The number of the earlier batch.
         number: u64,
     },
-    /// A [`Tick`](Self::Tick) that may count up to the current allowance, and sets the next allowance. Needs feature level 4.
+    /// A [`TimeTick`](Self::TimeTick) that may count up to the current tolerance, and sets the next tolerance. Needs feature level 4.
     AdaptiveTick {
-        /// See [`Tick`](Self::Tick).
-        after: u64,
-        /// See [`Tick`](Self::Tick).
-        by_ms: u64,
-        /// The allowance added to later deadlines.
-        allowance_ms: u64,
+        /// See [`TimeTick`](Self::TimeTick).
+        tick_count: u64,
+        /// See [`TimeTick`](Self::TimeTick).
+        elapsed_ms: u64,
+        /// The tolerance added to later deadlines.
+        tolerance_ms: u64,
     },
-    /// An infrequent [`Tick`](Self::Tick) of any length that advances time only for sessions. Needs feature level 4.
+    /// An infrequent [`TimeTick`](Self::TimeTick) of any length that advances time only for sessions. Needs feature level 4.
     SessionTick {
-        /// See [`Tick`](Self::Tick).
-        after: u64,
-        /// See [`Tick`](Self::Tick).
-        by_ms: u64,
+        /// See [`TimeTick`](Self::TimeTick).
+        tick_count: u64,
+        /// See [`TimeTick`](Self::TimeTick).
+        elapsed_ms: u64,
     },
 }
 
 wire_enum!(Item {
-    0 => Apply { session, body },
+    0 => Command { session, body },
     1 => Query { body },
     2 => OpenSession { session },
     3 => ExpireSessions { idle_ms },
-    4 => Tick { after, by_ms },
+    4 => TimeTick { tick_count, elapsed_ms },
     5 => CaptureState,
-    6 => StatePart { of, part, parts, entries },
+    6 => StateChunk { capture_id, chunk_index, chunk_count, entries },
     7 => AfterBatch { number },
     8 => AfterFrontier { frontier },
-    9 => AdaptiveTick { after, by_ms, allowance_ms },
-    10 => SessionTick { after, by_ms },
+    9 => AdaptiveTick { tick_count, elapsed_ms, tolerance_ms },
+    10 => SessionTick { tick_count, elapsed_ms },
 });
 
 impl Item {
     /// The state machine command in this item, if any.
     pub(crate) fn command(&self) -> Option<&[u8]> {
-        if let Self::Apply { body, .. } = self { Some(body) } else { None }
+        if let Self::Command { body, .. } = self { Some(body) } else { None }
     }
 
     /// The approximate size that it adds to a batch.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
-            Self::Apply { body, .. } | Self::Query { body } => 16 + body.len(),
-            Self::StatePart { entries, .. } => 32 + entries.iter().map(|(key, value)| 16 + key.len() + value.len()).sum::<usize>(),
+            Self::Command { body, .. } | Self::Query { body } => 16 + body.len(),
+            Self::StateChunk { entries, .. } => 32 + entries.iter().map(|(key, value)| 16 + key.len() + value.len()).sum::<usize>(),
             Self::AfterFrontier { frontier } => 16 + 16 * frontier.lanes.len(),
             Self::OpenSession { .. }
             | Self::ExpireSessions { .. }
-            | Self::Tick { .. }
+            | Self::TimeTick { .. }
             | Self::AdaptiveTick { .. }
             | Self::SessionTick { .. }
             | Self::CaptureState

@@ -1,4 +1,4 @@
-//! `Context` holds the facts that every part of a replica reads: its settings, its lifecycle state and the time of the current step.
+//! `Context` holds the state that every component of a replica reads: its settings, its lifecycle state and the time of the current step.
 
 use crate::api::{MemberState, OutgoingMessage, Output, Settings};
 use crate::lifecycle::Lifecycle;
@@ -10,14 +10,14 @@ use std::time::Duration;
 /// The minimum retry delay. It guarantees that each step terminates, whatever the configured timeouts.
 pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
 
-/// The facts that every part reads.
+/// The state that every component reads.
 pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) now: Time,
     pub(crate) wall_ms: u64,
     /// The node is about to stop.
-    pub(crate) stopping: bool,
+    pub(crate) is_stopping: bool,
     pub(crate) rng: Rng,
 }
 
@@ -32,12 +32,12 @@ impl Context {
 
     /// All members except this one.
     pub(crate) fn other_members(&self) -> ReplicaSet {
-        self.settings.configuration.member_ids().without(self.me())
+        self.settings.configuration.replica_ids().without(self.me())
     }
 
     /// Whether this run of this replica proposed the batch.
     pub(crate) fn is_local(&self, batch: BatchId) -> bool {
-        batch.origin == self.me() && batch.boot == self.settings.boot
+        batch.origin == self.me() && batch.boot == self.settings.boot_count
     }
 
     /// The protocol's view of its state; empty if the replica is not a voter.
@@ -63,8 +63,9 @@ impl Context {
 
     /// Whether a reconfiguration entry from a peer leads to an epoch that this replica could enter.
     pub(crate) fn is_valid_reconfig(&self, reconfig: &ReconfigEntry) -> bool {
-        let next = Epoch(self.epoch().0 + 1);
-        Configuration::from_bytes(&reconfig.body).is_ok_and(|configuration| self.settings.is_valid_configuration(&configuration, next))
+        let next_epoch = Epoch(self.epoch().0 + 1);
+        Configuration::from_bytes(&reconfig.body)
+            .is_ok_and(|configuration| self.settings.is_valid_configuration(&configuration, next_epoch))
     }
 
     /// The minimum interval between retries while the protocol knows no leader.
@@ -73,12 +74,12 @@ impl Context {
     }
 
     /// Sends a message to peers immediately.
-    pub(crate) fn send_body(&self, to: ReplicaSet, urgent: bool, body: Body, out: &mut Output) {
+    pub(crate) fn send_body(&self, to: ReplicaSet, is_urgent: bool, body: Body, out: &mut Output) {
         if to.is_empty() {
             return;
         }
         let config = &self.settings.config;
         let bytes = Envelope { group: config.group, epoch: config.epoch, body }.encode();
-        out.sends.extend(to.iter().map(|to| OutgoingMessage { to, urgent, bytes: bytes.clone() }));
+        out.sends.extend(to.iter().map(|to| OutgoingMessage { to, is_urgent, bytes: bytes.clone() }));
     }
 }

@@ -19,6 +19,6 @@ impl Wire for BatchItem {
 }
 
 /// Decodes the replica's own state entries, and returns those of the state machine.
-pub fn read_image(entries: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+pub fn read_stored_state(entries: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
     ReplicaMetadata::read(entries).map(|(_, machine)| machine)
 }

@@ -12,7 +12,7 @@ pub(crate) struct Inbox {
     /// The number of messages offered since the last step, including dropped ones.
     message_count: usize,
     /// The events that wait until a partly applied batch completes.
-    deferred: Vec<Event>,
+    deferred_events: Vec<Event>,
 }
 
 impl Inbox {
@@ -31,33 +31,33 @@ impl Inbox {
         self.events.pop_front()
     }
 
-    /// The ticket of the only queued event, if that is an [`Event::Durable`].
+    /// The ticket of the only queued event, if that is an [`Event::RecordsDurable`].
     pub(crate) fn sole_durable_ticket(&self) -> Option<Ticket> {
         match self.events.front() {
-            Some(Event::Durable(ticket)) if self.events.len() == 1 => Some(*ticket),
+            Some(Event::RecordsDurable(ticket)) if self.events.len() == 1 => Some(*ticket),
             _ => None,
         }
     }
 
-    /// Resets the message count for the next step, and notes whether messages were dropped.
+    /// Resets the message count for the next step, and adds a trace note if messages were dropped.
     pub(crate) fn reset_message_count(&mut self, cx: &Context, out: &mut Output) {
         if std::mem::take(&mut self.message_count) > cx.settings.inbox_messages_max {
-            out.notes.push(("inbox full: messages dropped", None));
+            out.trace_notes.push(("inbox full: messages dropped", None));
         }
     }
 
     /// Defers an event until the state is consistent again.
     pub(crate) fn defer(&mut self, event: Event, cx: &Context, out: &mut Output) {
         match event {
-            event if self.deferred.len() < cx.settings.pending_reads_max => self.deferred.push(event),
-            Event::Request { token, .. } => out.replies.push((token, Err(Refused::Busy))),
-            _ => out.notes.push(("inbox full: messages dropped", None)),
+            event if self.deferred_events.len() < cx.settings.pending_reads_max => self.deferred_events.push(event),
+            Event::Request { request_id, .. } => out.replies.push((request_id, Err(Refused::Busy))),
+            _ => out.trace_notes.push(("inbox full: messages dropped", None)),
         }
     }
 
     /// Queues the deferred events again, ahead of all others.
     pub(crate) fn requeue_deferred(&mut self) {
-        self.deferred.drain(..).rev().for_each(|event| self.events.push_front(event));
+        self.deferred_events.drain(..).rev().for_each(|event| self.events.push_front(event));
     }
 
     /// The group has moved to a feature level that this release does not support. Rejects requests so that clients try another member, and
@@ -66,8 +66,8 @@ impl Inbox {
         out.records.clear();
         out.sends.clear();
         for event in self.events.drain(..) {
-            if let Event::Request { token, .. } = event {
-                out.replies.push((token, Err(Refused::Stopping)));
+            if let Event::Request { request_id, .. } = event {
+                out.replies.push((request_id, Err(Refused::Stopping)));
             }
         }
     }

@@ -5,20 +5,20 @@
 //! ```text
 //! client request ─ admit ─ propose ─ replicate ─ commit ─ apply ─── reply
 //!                  (level,  (batch,   (protocol;   (decided,  (state    (to the waiting
-//!                   limits,  forward)  persist,     sequenced) machine)   client, stamped)
+//!                   limits,  forward)  persist,     sequenced) machine)   client)
 //!                   timeout)           send)
 //! ```
 //!
-//! [`Replica::step`] runs these stages, and passes each part what it needs. A driver offers [`Event`]s and calls `step`. The step fills an
-//! [`Output`]: records to persist, messages to send, replies, and changes for the storage engine. The replica performs no I/O, reads no
-//! clock and never blocks. The simulator and the node call the same `step`.
+//! [`Replica::step`] runs these stages, and passes each component the state that it needs. A driver offers [`Event`]s and calls `step`. The
+//! step fills an [`Output`]: records to persist, messages to send, replies, and changes for the storage engine. The replica performs no
+//! I/O, reads no clock and never blocks. The simulator and the node call the same `step`.
 //!
 //! The replica implements the mechanisms that all protocols share: batching, forwarding to the leader, retrying lost proposals,
 //! deduplication, holding messages until their records are durable, serving reads, and catching up by snapshot.
 //!
-//! [`Replica`] consists of parts. Each part owns its state, and borrows the rest as arguments:
+//! [`Replica`] consists of components. Each component owns its state, and borrows the rest as arguments:
 //!
-//! | module | job |
+//! | module | responsibility |
 //! | --- | --- |
 //! | `inbox` | queues the driver's events |
 //! | `proposer` | batches, forwards and retries commands |
@@ -28,12 +28,12 @@
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
 //! | `peers` | tracks the other members' liveness and progress |
 //! | `membership` | proposes membership changes and leadership transfers, and derives the term |
-//! | `group_time` | agrees on elapsed time, and expires sessions |
+//! | `group_time` | advances the replicated clock, and expires sessions |
 //! | `feed` | streams applied entries to learners, and to voters that missed the end of an epoch |
 //! | `snapshot` | transfers the state to members that lag further |
 //!
-//! The parts share `context` (the settings, the clock and the `lifecycle` state) and `applied_state` (the state machine and its position).
-//! The code in `replica` coordinates several parts, for example at an epoch change.
+//! The components share `context` (the settings, the clock and the `lifecycle` state) and `applied_state` (the state machine and its
+//! position). The code in `replica` coordinates several components, for example at an epoch change.
 //!
 //! A *reconfiguration entry* ([`ReconfigEntry`](concur_core::ReconfigEntry)) changes the membership: it is committed like any other value,
 //! ends the epoch, and carries the next configuration. Protocols do not interpret it.

@@ -38,8 +38,8 @@ pub(crate) struct EpochChange {
     /// next epoch. If the replica restarts before that, it votes in the old epoch again.
     old_protocol: Option<Box<dyn AnyProtocol>>,
     /// Whether this run applied the reconfiguration entry, and so starts the epoch together with the other members.
-    pub(crate) fresh: bool,
-    pub(crate) since: Time,
+    pub(crate) is_fresh_start: bool,
+    pub(crate) started_at: Time,
     /// Whether the replica had no state before. Other members must not rely on it until the engine holds the state.
     was_empty: bool,
 }
@@ -95,7 +95,7 @@ impl Lifecycle {
     }
 
     /// Leaves its epoch for the one that starts at `mark`.
-    pub(crate) fn leave_epoch(&mut self, mark: Mark<Bytes>, fresh: bool, since: Time) {
+    pub(crate) fn leave_epoch(&mut self, mark: Mark<Bytes>, is_fresh_start: bool, started_at: Time) {
         let (old_protocol, was_empty) = match std::mem::replace(self, Self::Removed) {
             Self::Voter(protocol) => (Some(protocol), false),
             Self::Learner | Self::Removed => (None, false),
@@ -104,7 +104,7 @@ impl Lifecycle {
                 panic!("a replica must apply nothing between two epochs, or if its release is too old")
             }
         };
-        *self = Self::ChangingEpoch(EpochChange { mark, old_protocol, fresh, since, was_empty });
+        *self = Self::ChangingEpoch(EpochChange { mark, old_protocol, is_fresh_start, started_at, was_empty });
     }
 
     /// Marks the replica as too old for the group's feature level.

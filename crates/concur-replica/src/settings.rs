@@ -10,7 +10,7 @@ use std::sync::Arc;
 impl Settings {
     /// Whether a configuration from a peer is valid for `epoch`, and supported by this release.
     pub(crate) fn is_valid_configuration(&self, configuration: &Configuration, epoch: Epoch) -> bool {
-        let is_supported = configuration.level <= self.level;
+        let is_supported = configuration.level <= self.feature_level_max;
         is_supported
             && configuration.epoch == epoch
             && self.find_strategy(&configuration.strategy).is_some_and(|strategy| configuration.check_strategy(&strategy).is_ok())
@@ -21,21 +21,21 @@ impl Settings {
         let Some(strategy) = self.find_strategy(&configuration.strategy) else { return false };
         let quorums = configuration.quorums(&strategy);
         let config = Arc::new(Config { epoch: configuration.epoch, quorums, ..(*self.config).clone() });
-        let boot = AnyBoot { records: Vec::new(), mark: mark.clone(), first: None, fresh: false, boot: self.boot };
+        let boot = AnyBoot { records: Vec::new(), mark: mark.clone(), first: None, fresh: false, boot: self.boot_count };
         (strategy.recover)(boot, StartContext { now, rng: Rng::new(0), config }, &mut Vec::new()).is_ok()
     }
 
     /// The strategy called `name`.
     pub(crate) fn find_strategy(&self, name: &str) -> Option<Strategy> {
-        Some(self.strategy).filter(|strategy| strategy.traits.name == name).or_else(|| (self.strategies)(name))
+        Some(self.strategy).filter(|strategy| strategy.traits.name == name).or_else(|| (self.strategy_lookup)(name))
     }
 
     /// Switches to another configuration.
     pub(crate) fn adopt_configuration(&mut self, configuration: Configuration) -> Result<(), Corrupt> {
-        if configuration.level > self.level {
-            let (group, own) = (configuration.level, self.level);
+        if configuration.level > self.feature_level_max {
+            let (group_level, supported_level) = (configuration.level, self.feature_level_max);
             return Err(Corrupt::new(format!(
-                "the group uses feature level {group}, but this binary supports only {own}: upgrade to a newer release"
+                "the group uses feature level {group_level}, but this binary supports only {supported_level}: upgrade to a newer release"
             )));
         }
         let name = &configuration.strategy;
@@ -51,6 +51,6 @@ impl Settings {
     /// incarnation; otherwise an earlier disk of this member may have voted.
     pub(crate) fn may_vote(&self) -> bool {
         let is_bound = self.configuration.member(self.config.me).is_some_and(|member| member.incarnation != 0);
-        (is_bound || !self.joined_existing) && self.configuration.may_vote(self.config.me, self.incarnation)
+        (is_bound || !self.has_joined_existing) && self.configuration.may_vote(self.config.me, self.incarnation)
     }
 }

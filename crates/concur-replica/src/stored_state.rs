@@ -1,4 +1,4 @@
-//! The key layout of a replica's stored state, as held by the engine and carried in snapshots.
+//! The key layout of a replica's stored state, as held by the storage engine and carried in snapshots.
 
 use bytes::{Buf, Bytes, BytesMut};
 use concur_core::{Change, Corrupt, Mark, StoredState, Wire};
@@ -11,38 +11,38 @@ pub(crate) const MARK_KEY: &[u8] = b"\0m";
 /// The key of the configuration of the epoch in which that position lies.
 pub(crate) const CONFIGURATION_KEY: &[u8] = b"\0c";
 /// The prefix of the entries about applied batches and sessions.
-pub(crate) const EXECUTED_PREFIX: u8 = 0;
+pub(crate) const REPLICA_PREFIX: u8 = 0;
 /// The prefix of the state machine's entries.
 pub(crate) const MACHINE_PREFIX: u8 = 1;
 
 /// The configuration in these state entries; `None` if there is none.
 pub fn configuration_of(state: &[(Bytes, Bytes)]) -> Result<Option<Configuration>, Corrupt> {
-    let found = state.iter().find(|(key, _)| key == CONFIGURATION_KEY);
-    Ok(found.map(|(_, value)| Configuration::from_bytes(value)).transpose()?)
+    let entry = state.iter().find(|(key, _)| key == CONFIGURATION_KEY);
+    Ok(entry.map(|(_, value)| Configuration::from_bytes(value)).transpose()?)
 }
 
-/// The logged time of the last command that these state entries include.
+/// The logged time (the batch's wall-clock timestamp) of the last command that these state entries include.
 pub fn logged_ms_of(state: &[(Bytes, Bytes)]) -> Result<u64, Corrupt> {
-    let mut executed = AppliedTable::default();
+    let mut applied_table = AppliedTable::default();
     for (key, value) in state.iter().filter(|(key, _)| is_replica_key(key) && key != MARK_KEY && key != CONFIGURATION_KEY) {
-        executed.load(&key.slice(1..), value)?;
+        applied_table.load_entry(&key.slice(1..), value)?;
     }
-    Ok(executed.logged_ms())
+    Ok(applied_table.logged_ms())
 }
 
 /// Reads the replica's own entries from the stored state.
-pub fn read_replica_entries(stored: &dyn StoredState) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
-    let mut own = Vec::new();
-    stored.scan(&[], &mut |key, value| {
-        own.extend(is_replica_key(key).then(|| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+pub fn read_replica_entries(stored_state: &dyn StoredState) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    let mut replica_entries = Vec::new();
+    stored_state.scan(&[], &mut |key, value| {
+        replica_entries.extend(is_replica_key(key).then(|| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
         is_replica_key(key)
     })?;
-    Ok(own)
+    Ok(replica_entries)
 }
 
 /// Whether a key belongs to the replica rather than to its state machine.
 pub fn is_replica_key(key: &[u8]) -> bool {
-    key.first() == Some(&EXECUTED_PREFIX)
+    key.first() == Some(&REPLICA_PREFIX)
 }
 
 /// Converts a stored key into the state machine's key, if it belongs to the machine.
@@ -61,10 +61,10 @@ pub fn rebase_to_epoch(
     state: &[(Bytes, Bytes)],
     next: impl FnOnce(&Configuration) -> Configuration,
 ) -> Result<(Configuration, Vec<(Bytes, Bytes)>), Corrupt> {
-    let before = configuration_of(state)?.ok_or_else(|| Corrupt::new("the stored state has no configuration"))?;
-    let next = next(&before);
-    if next.epoch <= before.epoch {
-        return Err(Corrupt::new(format!("epoch {} does not follow epoch {}", next.epoch.0, before.epoch.0)));
+    let previous = configuration_of(state)?.ok_or_else(|| Corrupt::new("the stored state has no configuration"))?;
+    let next = next(&previous);
+    if next.epoch <= previous.epoch {
+        return Err(Corrupt::new(format!("epoch {} does not follow epoch {}", next.epoch.0, previous.epoch.0)));
     }
     let entries = epoch_start_entries(&next);
     Ok((next, entries))
@@ -81,18 +81,18 @@ pub fn epoch_start_entries(configuration: &Configuration) -> Vec<(Bytes, Bytes)>
 pub(crate) struct ReplicaMetadata {
     pub(crate) mark: Option<Mark<Bytes>>,
     pub(crate) configuration: Option<Configuration>,
-    pub(crate) executed: AppliedTable,
+    pub(crate) applied_table: AppliedTable,
 }
 
 impl ReplicaMetadata {
     /// Decodes a full stored state, and also returns the state machine's entries.
     pub(crate) fn read(entries: Vec<(Bytes, Bytes)>) -> Result<(Self, Vec<(Bytes, Bytes)>), Corrupt> {
         let (is_empty, mut state) = (entries.is_empty(), Self::default());
-        let machine = state.extract(entries)?;
+        let machine_entries = state.extract(entries)?;
         if (state.mark.is_none() || state.configuration.is_none()) && !is_empty {
             return Err(Corrupt::new("the stored state has no applied position or no configuration"));
         }
-        Ok((state, machine))
+        Ok((state, machine_entries))
     }
 
     /// Extracts the replica's entries from a chunk. Returns the remaining entries under the state machine's own keys.
@@ -114,7 +114,7 @@ impl ReplicaMetadata {
         match key.first() {
             Some(_) if key == MARK_KEY => self.mark = Some(Mark::from_bytes(value)?),
             Some(_) if key == CONFIGURATION_KEY => self.configuration = Some(Configuration::from_bytes(value)?),
-            Some(&EXECUTED_PREFIX) => self.executed.load(&key.slice(1..), value)?,
+            Some(&REPLICA_PREFIX) => self.applied_table.load_entry(&key.slice(1..), value)?,
             _ => return Err(Corrupt::new("unknown entry in the stored state")),
         }
         Ok(())
@@ -152,7 +152,7 @@ impl StoredState for MachineStoredState {
 }
 
 /// Prepends a prefix to each key. The keys share one buffer.
-pub(crate) fn prefixed(prefix: u8, mut changes: Vec<Change>) -> Vec<Change> {
+pub(crate) fn prefix_keys(prefix: u8, mut changes: Vec<Change>) -> Vec<Change> {
     let mut keys = BytesMut::with_capacity(changes.iter().map(|change| 1 + change.key.len()).sum());
     for change in &mut changes {
         keys.extend_from_slice(&[prefix]);

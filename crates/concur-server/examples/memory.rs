@@ -11,7 +11,7 @@ async fn main() {
     let node = common::TestNode::start_on(&listen, common::TestOptions::default()).await;
     println!("ready to serve client requests on {}", node.address);
     let _ = tokio::signal::ctrl_c().await;
-    let _ = node.stop.send(true);
-    let aborted = node.serving.await;
+    let _ = node.stop_sender.send(true);
+    let aborted = node.server_task.await;
     println!("stopped: {aborted:?}");
 }

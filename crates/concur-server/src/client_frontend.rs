@@ -35,7 +35,7 @@ pub struct ClientFrontend {
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that are not restricted to particular members or regions. `concur member add` adds a member to these.
-    pub unrestricted: BTreeSet<String>,
+    pub unrestricted_namespaces: BTreeSet<String>,
     authenticator: Arc<Authenticator>,
     rules: HttpRules,
     limits: ServeLimits,
@@ -55,7 +55,7 @@ impl ClientFrontend {
             client_listeners,
             admin_listeners: Listeners::default(),
             default_read_levels: BTreeMap::new(),
-            unrestricted: BTreeSet::new(),
+            unrestricted_namespaces: BTreeSet::new(),
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
             limits: options.serve.clone(),
@@ -64,12 +64,12 @@ impl ClientFrontend {
     }
 
     /// The etcd API and its namespace, if the primary group is a store on this node.
-    fn etcd(&self, FrontendContext { config, groups, identity, monitor, .. }: &FrontendContext<'_>) -> Option<(String, Etcd)> {
+    fn create_etcd_api(&self, FrontendContext { config, groups, identity, monitor, .. }: &FrontendContext<'_>) -> Option<(String, Etcd)> {
         let primary = groups.all().into_iter().find(|group| group.id == config.primary_group)?;
         let limits = EtcdLimits {
             request_bytes_max: config.request_bytes_max,
-            request_time_max: config.request_time_max,
-            lease_ttl_s_min: concur_kv::ttl_min_s(u64::try_from(config.election.as_millis()).unwrap_or(u64::MAX)),
+            request_timeout: config.request_timeout,
+            lease_ttl_min_s: concur_kv::ttl_min_s(u64::try_from(config.election_timeout.as_millis()).unwrap_or(u64::MAX)),
             txn_ops_max: self.txn_ops_max,
             ..EtcdLimits::default()
         };
@@ -80,42 +80,44 @@ impl ClientFrontend {
 
 impl Frontend for ClientFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
-        let (primary_store, etcd) = self.etcd(&context).unzip();
-        let FrontendContext { config, identity, name, groups, monitor, tasks, closed, .. } = context;
+        let (primary_store, etcd) = self.create_etcd_api(&context).unzip();
+        let FrontendContext { config, identity, name, groups, monitor, tasks, close_signal, .. } = context;
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {
             if !listeners.is_empty() {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for {purpose}");
             }
         }
-        let limits = client_limits(&self.limits, config.stop_time_max / 4);
-        let admin = AdminRouter { etcd: etcd.clone().map(AdminService), monitor: monitor.clone() };
-        self.admin_listeners.serve(tasks, admin, limits.clone(), &Arc::default(), closed.clone()).map_err(io("cannot listen"))?;
+        let limits = client_limits(&self.limits, config.shutdown_timeout / 4);
+        let admin_router = AdminRouter { etcd: etcd.clone().map(AdminService), monitor: monitor.clone() };
+        self.admin_listeners
+            .serve(tasks, admin_router, limits.clone(), &Arc::default(), close_signal.clone())
+            .map_err(io("cannot listen"))?;
         if self.client_listeners.is_empty() {
             return Ok(());
         }
 
-        let native = NativeContext {
+        let native_context = NativeContext {
             identity,
             primary_store,
             name: name.to_owned(),
             region: config.region().to_owned(),
-            request_time_max: config.request_time_max,
+            request_timeout: config.request_timeout,
             request_bytes_max: config.request_bytes_max,
             groups: groups.clone(),
             default_read_levels: self.default_read_levels,
-            unrestricted: self.unrestricted,
+            unrestricted_namespaces: self.unrestricted_namespaces,
             voter_names: config.voter_names(),
         };
         let traffic = etcd.as_ref().map(|etcd| etcd.metrics().traffic.clone()).unwrap_or_default();
         let request_budget = RequestMemoryBudget::new(&self.limits);
         let router = ClientRouter {
-            native: NativeService::new(native, self.authenticator, request_budget.clone()),
+            native: NativeService::new(native_context, self.authenticator, request_budget.clone()),
             etcd: etcd.map(|etcd| EtcdFrontend::new(etcd).with_rules(self.rules.clone()).with_request_budget(request_budget)),
             monitor: monitor.clone(),
             rules: Arc::new(self.rules),
         };
         let dispatch = Dispatch::for_clients(router.clone(), self.limits.threads).map_err(io("cannot start the client threads"))?;
-        self.client_listeners.with_dispatch(dispatch).serve(tasks, router, limits, &traffic, closed).map_err(io("cannot listen"))
+        self.client_listeners.with_dispatch(dispatch).serve(tasks, router, limits, &traffic, close_signal).map_err(io("cannot listen"))
     }
 }
 

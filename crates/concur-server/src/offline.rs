@@ -21,8 +21,8 @@ pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_m
 pub use snapshot::{RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore};
 
 use concur_core::GroupId;
-use concur_node::files::stored_namespaces;
 use concur_node::join::{JoinRecord, added_namespaces};
+use concur_node::metadata_files::stored_namespaces;
 use concur_node::{NodeError, group_id};
 use concur_store::dir::{DataDir, DirError};
 use concur_store::engine::EngineError;
@@ -71,7 +71,7 @@ pub enum OfflineError {
         /// The directory.
         path: PathBuf,
     },
-    /// A snapshot belongs to a namespace that the system does not have.
+    /// A snapshot belongs to a namespace that is not configured.
     #[error(
         "{} belongs to the namespace with id {group:016x}, but the system has only {namespaces}. Add that namespace, or omit the file",
         path.display()
@@ -81,7 +81,7 @@ pub enum OfflineError {
         path: PathBuf,
         /// The group.
         group: u64,
-        /// The system's namespaces.
+        /// The configured namespaces.
         namespaces: String,
     },
     /// Two snapshots belong to the same namespace.
@@ -139,15 +139,16 @@ pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
 
 /// Returns the name of a group's namespace as recorded in a data directory, or else the group's id.
 pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
-    let joined = JoinRecord::read(data_dir).ok().flatten().into_iter().flat_map(|joined| joined.groups);
-    let joined = joined.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined| joined.namespace);
-    let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined).chain(["default".to_owned()]);
+    let joined_groups = JoinRecord::read(data_dir).ok().flatten().into_iter().flat_map(|joined_groups| joined_groups.groups);
+    let joined_groups =
+        joined_groups.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined_groups| joined_groups.namespace);
+    let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined_groups).chain(["default".to_owned()]);
     names.find(|name| group_id(name) == group).unwrap_or_else(|| format!("{:x}", group.0))
 }
 
 /// Returns `revision + bump`, or `None` if that leaves too little headroom for later revisions.
 fn bumped_revision(revision: i64, bump: u64) -> Option<i64> {
-    revision.checked_add(i64::try_from(bump).ok()?).filter(|&bumped| bumped < i64::MAX / 2)
+    revision.checked_add(i64::try_from(bump).ok()?).filter(|&bumped_value| bumped_value < i64::MAX / 2)
 }
 
 /// The name of an ordering in the configuration file.

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct NodeOptions {
     /// Distinguishes clusters that have the same members.
     pub cluster_token: String,
-    /// The founding members, or the members that a joining node may query. A founder's index is its replica id.
+    /// The initial members, or the members that a joining node may query. An initial member's index is its replica id.
     pub members: Vec<NodeMember>,
     /// This node's index in `members`.
     pub me: ReplicaId,
@@ -29,7 +29,7 @@ pub struct NodeOptions {
     pub joins: bool,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub described_once: bool,
-    /// Whether members and strategy may change while the system runs.
+    /// Whether members and strategy may change while the cluster runs.
     pub dynamic: bool,
     /// Looks up a strategy by the name that a configuration uses.
     pub strategies: fn(&str) -> Option<Strategy>,
@@ -95,12 +95,12 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// The id of the cluster that these members found, derived from the token, the member names and the peer addresses.
+    /// The id of the cluster that these members bootstrap, derived from the token, the member names and the peer addresses.
     pub fn cluster_id(&self) -> u64 {
         self.node_config().cluster_id()
     }
 
-    /// A founding member's id.
+    /// The id of an initial member.
     pub fn member_id(&self, replica: ReplicaId) -> u64 {
         self.node_config().member_id(replica)
     }
@@ -113,18 +113,18 @@ impl NodeOptions {
             cluster_token: self.cluster_token.clone(),
             members: self.members.clone(),
             me: self.me,
-            joins: self.joins,
-            described_once: self.described_once,
-            dynamic: self.dynamic,
-            strategies: self.strategies,
-            lead: self.lead.clone(),
-            absence_max: self.absence_max,
+            join_existing: self.joins,
+            initial_cluster_only_at_bootstrap: self.described_once,
+            dynamic_membership: self.dynamic,
+            find_strategy: self.strategies,
+            preferred_leaders: self.lead.clone(),
+            absence_timeout: self.absence_max,
             data_dir: self.data_dir.clone(),
             groups: self.groups.clone(),
-            heartbeat: self.heartbeat,
-            election: self.election,
-            request_time_max: self.request_time_max,
-            stop_time_max: self.stop_time_max,
+            heartbeat_interval: self.heartbeat,
+            election_timeout: self.election,
+            request_timeout: self.request_time_max,
+            shutdown_timeout: self.stop_time_max,
             request_bytes_max: self.request_bytes_max,
             batch_bytes_max: self.batch_bytes_max,
             batches_in_flight_max: self.batches_in_flight_max,
@@ -138,7 +138,7 @@ impl NodeOptions {
             #[cfg(feature = "serve")]
             dialer: self.dialer.clone(),
             #[cfg(feature = "serve")]
-            distances: self.distances.clone(),
+            emulated_rtts: self.distances.clone(),
             primary_group: self.etcd_group,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             threads_max: 1,

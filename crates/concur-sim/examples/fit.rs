@@ -22,10 +22,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (Some(machine), Some(date)) = (arguments.next(), arguments.next()) else { return Err("usage: fit MACHINE DATE < measured".into()) };
     let cores = std::thread::available_parallelism()?.get();
     let raft = concur_decision::find("raft").ok_or("raft is not registered")?;
-    let measured = read_to_string(std::io::stdin())?.lines().map(parse_bench).collect::<Result<Vec<_>, _>>()?;
-    let cost = Cost::fit(&measured, raft, cores)?;
+    let measurements = read_to_string(std::io::stdin())?.lines().map(parse_bench).collect::<Result<Vec<_>, _>>()?;
+    let cost = Cost::fit(&measurements, raft, cores)?;
     eprintln!("clients  writes/s  p50 µs  servers µs  generator µs   measured, then simulated");
-    for bench in &measured {
+    for bench in &measurements {
         for bench in [*bench, Bench::of(bench.clients, &run(&Load::of_bench(raft, bench.clients, cores, cost))?)] {
             let Bench { clients, throughput, p50_us, servers_us, generator_us } = bench;
             eprintln!("{clients:7}  {throughput:8.0}  {p50_us:6.0}  {servers_us:10.1}  {generator_us:12.1}");

@@ -21,13 +21,13 @@ pub fn check(options: Options, args: impl IntoIterator<Item = String>) -> ExitCo
 }
 
 impl Simulator<'_> {
-    /// Like [`check`], for this kind.
+    /// Like [`check`], for this simulator's kind of state machine.
     pub fn check(&self, options: Options, args: impl IntoIterator<Item = String>) -> ExitCode {
         let args: Vec<String> = args.into_iter().collect();
         match run_check(*self, options, &args) {
             Ok(exit_code) => ExitCode::from(exit_code),
             Err(error) => {
-                eprintln!("{error}: usage: {USAGE}");
+                eprintln!("invalid arguments: {error}\nusage: {USAGE}");
                 ExitCode::from(64)
             }
         }
@@ -35,29 +35,29 @@ impl Simulator<'_> {
 }
 
 fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) -> Result<u8, String> {
-    let text = |flag: &str| args.iter().position(|arg| arg == flag).and_then(|at| args.get(at + 1)).map(String::as_str);
-    let number = |flag: &str| text(flag).map(|text| text.parse::<u64>().map_err(|_| flag.to_owned())).transpose();
+    let text = |flag: &str| args.iter().position(|arg| arg == flag).and_then(|position| args.get(position + 1)).map(String::as_str);
+    let flag_number = |flag: &str| text(flag).map(|text| text.parse::<u64>().map_err(|_| flag.to_owned())).transpose();
     if let Some(name) = text("--strategy") {
         options.strategy = (options.strategies)(name).ok_or("--strategy")?;
     }
-    options.replicas = number("--replicas")?.map(|replicas| replicas as usize);
-    options.groups = number("--groups")?.map_or(1, |groups| groups.max(1) as usize);
-    options.ordering = text("--order").map(|word| Options::ordering_named(word).ok_or("--order")).transpose()?;
+    options.replicas = flag_number("--replicas")?.map(|replicas| replicas as usize);
+    options.groups = flag_number("--groups")?.map_or(1, |groups| groups.max(1) as usize);
+    options.ordering = text("--order").map(|word| Options::parse_ordering(word).ok_or("--order")).transpose()?;
     if let Some(list) = text("--faults") {
         options.faults = Fault::parse(list).map_err(|_| "--faults")?;
     }
-    if let Some(seed) = number("--seed")? {
-        if let Some(seeds) = number("--seeds")? {
+    if let Some(seed) = flag_number("--seed")? {
+        if let Some(seeds) = flag_number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
         }
         return Ok(print_report(&simulator.report_seed(&options, seed)));
     }
-    let mut config = SweepConfig::new(options, number("--first")?.unwrap_or(0), number("--seeds")?.unwrap_or(1_000));
-    config.threads = number("--threads")?.map_or(config.threads, |threads| threads as usize);
+    let mut config = SweepConfig::new(options, flag_number("--first")?.unwrap_or(0), flag_number("--seeds")?.unwrap_or(1_000));
+    config.threads = flag_number("--threads")?.map_or(config.threads, |threads| threads as usize);
     if args.iter().any(|arg| arg == "--first-violation") {
-        return Ok(first_violation(simulator, &SweepConfig { failures_max: 1, ..config }));
+        return Ok(print_first_violation(simulator, &SweepConfig { failures_max: 1, ..config }));
     }
-    config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
+    config.failures_max = flag_number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
     Ok(print_report(&simulator.report(&config, |_: Progress| {})))
 }
 
@@ -67,7 +67,7 @@ fn print_report(report: &Report) -> u8 {
 }
 
 /// Runs a sweep and prints only its first violation.
-fn first_violation(simulator: Simulator<'_>, config: &SweepConfig) -> u8 {
+fn print_first_violation(simulator: Simulator<'_>, config: &SweepConfig) -> u8 {
     let sweep = simulator.sweep(config, |_| {});
     let Some(failure) = sweep.failures.first() else {
         println!("valid: {} seeds", sweep.coverage.seeds);

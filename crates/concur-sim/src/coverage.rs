@@ -17,9 +17,9 @@ pub struct Coverage {
     pub met: BTreeMap<&'static str, u64>,
 }
 
-/// A sweep of at least this many seeds must cover each transition in [`TRANSITION_SEEDS`] of them.
-const LARGE_SWEEP: u64 = 10_000;
-const TRANSITION_SEEDS: u64 = 100;
+/// A sweep of at least this many seeds must cover each transition in [`TRANSITION_SEEDS_MIN`] of them.
+const LARGE_SWEEP_SEEDS: u64 = 10_000;
+const TRANSITION_SEEDS_MIN: u64 = 100;
 
 /// A group began with custom quorum sizes.
 pub(crate) const CUSTOM_QUORUM_SIZES: &str = "sizes of quorums chosen";
@@ -27,7 +27,7 @@ pub(crate) const CUSTOM_QUORUM_SIZES: &str = "sizes of quorums chosen";
 /// A leader transferred leadership to a preferred voter.
 const LEADERSHIP_TRANSFERRED: &str = "transfer to preferred leader proposed";
 
-/// A leader timed out waiting for a member's next batch.
+/// A leader timed out waiting for a member's next batch, which it would have proposed together with others as a bundle.
 const BUNDLE_TIMED_OUT: &str = "bundle wait timed out";
 
 /// The transitions of the replica and of the simulator that every strategy must cover in a sweep with all faults.
@@ -104,7 +104,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
 
 /// A row of the coverage table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct CoverageRow {
     /// The fault or transition.
     pub name: &'static str,
     /// The number of seeds that covered it.
@@ -132,13 +132,13 @@ impl Coverage {
 
     /// The coverage table: every enabled fault and every transition, with its actual and required count. A small sweep is not required to
     /// cover rare events.
-    pub fn lines(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<Line> {
-        let seeds = |name| self.met.get(name).copied().unwrap_or(0);
-        let transition_min = if self.seeds >= LARGE_SWEEP { TRANSITION_SEEDS } else { u64::from(self.seeds >= 1_000) };
+    pub fn lines(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<CoverageRow> {
+        let seed_count = |name| self.met.get(name).copied().unwrap_or(0);
+        let transition_min = if self.seeds >= LARGE_SWEEP_SEEDS { TRANSITION_SEEDS_MIN } else { u64::from(self.seeds >= 1_000) };
         // A sweep with only some faults need not cover the transitions that the others cause.
         let has_all_faults = Fault::ALL.iter().all(|fault| faults.contains(fault));
         let fault_min = if self.seeds >= 300 { (self.seeds / 100).max(1) } else { 0 };
-        let fault_lines = faults.iter().map(|fault| Line { name: fault.name(), seeds: seeds(fault.name()), least: fault_min });
+        let fault_rows = faults.iter().map(|fault| CoverageRow { name: fault.name(), seeds: seed_count(fault.name()), least: fault_min });
         let is_required = |name: &str, fault: Option<Fault>| {
             let is_possible = match name {
                 CUSTOM_QUORUM_SIZES => accepts_custom_quorums(strategy),
@@ -147,22 +147,25 @@ impl Coverage {
             };
             is_possible && fault.is_none_or(|fault| faults.contains(&fault)) && !strategy.traits.transitions.contains(&name)
         };
-        let common_lines = COMMON_TRANSITIONS.iter().filter(|&&(name, fault)| is_required(name, fault));
-        let common_lines =
-            common_lines.map(|&(name, _)| Line { name, seeds: seeds(name), least: if has_all_faults { transition_min } else { 0 } });
+        let common_rows = COMMON_TRANSITIONS.iter().filter(|&&(name, fault)| is_required(name, fault));
+        let common_rows = common_rows.map(|&(name, _)| CoverageRow {
+            name,
+            seeds: seed_count(name),
+            least: if has_all_faults { transition_min } else { 0 },
+        });
         let transitions = strategy.traits.transitions.iter();
-        let protocol_lines =
-            transitions.map(|&name| Line { name, seeds: seeds(name), least: if has_all_faults { transition_min } else { 0 } });
-        fault_lines.chain(common_lines).chain(protocol_lines).collect()
+        let protocol_rows =
+            transitions.map(|&name| CoverageRow { name, seeds: seed_count(name), least: if has_all_faults { transition_min } else { 0 } });
+        fault_rows.chain(common_rows).chain(protocol_rows).collect()
     }
 
     /// The rows whose coverage is below the requirement.
-    pub fn missing(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<Line> {
-        self.lines(strategy, faults).into_iter().filter(|line| line.seeds < line.least).collect()
+    pub fn missing(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<CoverageRow> {
+        self.lines(strategy, faults).into_iter().filter(|row| row.seeds < row.least).collect()
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for CoverageRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shortfall = if self.seeds < self.least { format!("  ✗ at least {}", self.least) } else { String::new() };
         write!(f, "{:>9}  {}{shortfall}", self.seeds, self.name)

@@ -1,4 +1,4 @@
-//! The kinds of fault that a seed can draw, and the episodes during which they are active.
+//! The kinds of fault that a schedule can contain. An *episode* is one interval during which a fault is active on some nodes.
 
 use concur_core::ReplicaSet;
 use std::fmt;
@@ -84,8 +84,9 @@ faults! {
     FailedSync = "failed-sync" in "disk",
     /// A write is partly completed and then fails; the node stops.
     ShortWrite = "short-write" in "disk",
-    /// The disk loses a write and reports success. Once a later write attests the lost one, a restarting node must reject the disk. The
-    /// loss of the very last write is undetectable, so the fault is undone if no later write was synced before the restart.
+    /// The disk loses a write and reports success. Once a later write attests the lost one (records that it was durable), a restarting node
+    /// must reject the disk. The loss of the very last write is undetectable, so the fault is undone if no later write was synced before
+    /// the restart.
     LostWrite = "lost-write" in "disk",
     /// The disk writes to the wrong offset, often over durable data, and reports success. The node detects it like a lost write.
     MisdirectedWrite = "misdirected-write" in "disk",
@@ -115,7 +116,7 @@ faults! {
     LostDisk = "lost-disk" in "epochs",
     /// A node's disk is replaced by an old copy; its peers reject it.
     OldCopy = "old-copy" in "epochs",
-    /// A node's disk is replaced by a recent copy, taken while it ran, whose start count is at least the one that its peers have seen. They
+    /// A node's disk is replaced by a recent copy, taken while it ran, whose boot count is at least the one that its peers have seen. They
     /// must still reject it.
     RecentCopy = "recent-copy" in "disk",
     /// The newest log segment is deleted while the node is down. The node must refuse to start.
@@ -131,17 +132,17 @@ impl Fault {
     ///
     /// Returns the first unknown name.
     pub fn parse(list: &str) -> Result<Vec<Fault>, String> {
-        let mut out = Vec::new();
+        let mut faults = Vec::new();
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "none") {
-            let before = out.len();
-            out.extend(Self::ALL.iter().copied().filter(|f| word == "all" || f.name() == word || f.group() == word));
-            if out.len() == before {
+            let previous_count = faults.len();
+            faults.extend(Self::ALL.iter().copied().filter(|f| word == "all" || f.name() == word || f.group() == word));
+            if faults.len() == previous_count {
                 return Err(word.to_owned());
             }
         }
-        out.sort_unstable();
-        out.dedup();
-        Ok(out)
+        faults.sort_unstable();
+        faults.dedup();
+        Ok(faults)
     }
 }
 
@@ -151,14 +152,14 @@ impl Fault {
         self.group() == "epochs"
     }
 
-    /// Whether it is drawn from a separate generator, so that disabling it does not change the seed's other draws.
+    /// Whether it is generated from a separate RNG, so that disabling it does not change the seed's other random choices.
     pub(crate) fn has_separate_rng(self) -> bool {
-        let later = matches!(self, Fault::FlippedState | Fault::MixedVersions);
-        later || self.is_of_epochs() || self.is_silent_write_fault() || self.is_drawn_individually() || self.is_file_loss()
+        let is_separate = matches!(self, Fault::FlippedState | Fault::MixedVersions);
+        is_separate || self.is_of_epochs() || self.is_silent_write_fault() || self.has_dedicated_rng() || self.is_file_loss()
     }
 
-    /// Whether it has a generator to itself, independent of every other fault.
-    pub(crate) fn is_drawn_individually(self) -> bool {
+    /// Whether it has an RNG to itself, independent of every other fault.
+    pub(crate) fn has_dedicated_rng(self) -> bool {
         matches!(self, Fault::Suspend | Fault::Upgrade)
     }
 

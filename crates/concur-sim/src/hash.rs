@@ -5,11 +5,11 @@ pub(crate) fn mix(hash: u64, bytes: &[u8]) -> u64 {
     let mut hash = hash ^ (bytes.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut chunks = bytes.chunks_exact(8);
     for chunk in &mut chunks {
-        hash = mix_u64(hash, u64::from_le_bytes(chunk.try_into().expect("eight bytes")));
+        hash = mix_u64(hash, u64::from_le_bytes(chunk.try_into().expect("the chunk has eight bytes")));
     }
-    let mut last = [0; 8];
-    last[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
-    mix_u64(hash, u64::from_le_bytes(last))
+    let mut tail = [0; 8];
+    tail[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
+    mix_u64(hash, u64::from_le_bytes(tail))
 }
 
 /// Like [`mix`], for one number.

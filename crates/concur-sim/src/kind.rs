@@ -1,4 +1,5 @@
-//! A [`Kind`] teaches the simulator one kind of state machine: how to create it, what clients send to it, and how to check its replies.
+//! A [`Kind`] describes one kind of state machine to the simulator: how to create it, what clients send to it, and how to check its
+//! replies.
 //!
 //! [`Simulator`](crate::Simulator) runs any kind. [`run`](crate::run()), [`sweep`](crate::sweep()) and the other free functions run
 //! [`StoreKind`], the key-value store. The simulator's integration test `counters.rs` is a complete kind to copy from.
@@ -25,7 +26,7 @@ pub use crate::store::{Ordering, StoreKind};
 pub use checker::Checker;
 pub use history::{ClientHistory, History, HistoryEntry};
 pub use machine::Machine;
-pub use workload::{DrawnOperation, OpId, OperationMix, ReadQuery, Workload};
+pub use workload::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
 
 use crate::schedule::Group;
 use bytes::Bytes;
@@ -35,7 +36,7 @@ use concur_core::Rng;
 ///
 /// Every method must be deterministic: a run is a function of its schedule and its kind.
 pub trait Kind: Sync {
-    /// The kind's name in the instructions for replaying a failure. The name `store` is taken.
+    /// The kind's name in the instructions for replaying a failure. The name `store` is reserved.
     fn name(&self) -> &'static str;
 
     /// Creates an empty state machine for one replica of a group.
@@ -49,8 +50,8 @@ pub trait Kind: Sync {
         Bytes::copy_from_slice(&[number])
     }
 
-    /// Draws one operation of a schedule.
-    fn draw_operation(&self, rng: &mut Rng, mix: &OperationMix) -> DrawnOperation;
+    /// Generates one operation of a schedule.
+    fn generate_operation(&self, rng: &mut Rng, mix: &OperationMix) -> GeneratedOperation;
 
     /// Creates the workload of one client of a group.
     fn workload(&self, group: &Group) -> Box<dyn Workload>;

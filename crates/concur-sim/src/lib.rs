@@ -1,6 +1,6 @@
 //! A deterministic simulator for consensus protocols: virtual time, network, disks, faults, clients and checkers.
 //!
-//! A seed determines one run. [`Schedule::draw`] derives from it a system of 3 to 7 replicas, clients with at least 200 operations, and at
+//! A seed determines one run. [`Schedule::generate`] derives from it a system of 3 to 7 replicas, clients with at least 200 operations, and at
 //! least three kinds of [`Fault`]. [`run`] executes the schedule in virtual time. It drives each [`concur_replica::Replica`] as the real
 //! node does, with the real log codec on an in-memory disk, and checks these invariants:
 //!
@@ -59,7 +59,7 @@ mod report;
 mod run;
 pub mod scenario;
 mod schedule;
-mod script;
+mod scripted_run;
 mod shrink;
 mod simulator;
 mod store;
@@ -79,7 +79,7 @@ pub use recording::{RecordedOutcome, record};
 pub use report::Report;
 pub use run::{run, run_traced};
 pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
-pub use script::ScriptedRun;
+pub use scripted_run::ScriptedRun;
 pub use shrink::{ShrinkResult, shrink};
 pub use simulator::Simulator;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};

@@ -5,12 +5,15 @@
 //! papers call commit, and until the reply, which follows once the write is applied. The papers measured real machines, with processing
 //! time and varying round trips.
 
-use crate::latency::{Topology, WriteLatencies, measure, measure_contended, measure_uncontended, quorums};
+use crate::latency::{Topology, WriteLatencies, measure_contended, measure_simultaneous, measure_uncontended, quorums};
 use concur_core::Strategy;
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use self::{PUBLISHED_RESULTS as PRINTED, PublishedLatency as Printed};
+pub use self::{
+    PUBLISHED_RESULTS as PRINTED, PublishedLatency as Printed, SiteLatencies as Line, compare_latencies as compare,
+    published_results as printed, tolerance_percent as tolerance,
+};
 
 /// The papers' results for each published table of round trips, by the table's name.
 pub const PUBLISHED_RESULTS: &[(&str, &str)] = &[
@@ -35,7 +38,7 @@ pub struct PublishedLatency {
 
 /// The write latencies of one protocol at one site.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct SiteLatencies {
     /// The protocol.
     pub strategy: &'static str,
     /// The leader's site, if the protocol has a leader.
@@ -44,7 +47,7 @@ pub struct Line {
     pub site: String,
     /// The uncontended latency until the reply: the median over writes and seeds.
     pub alone: Duration,
-    /// The closed form of `alone`.
+    /// The closed form of the uncontended latency.
     pub closed_form: Duration,
     /// The commit latency while all sites write one key in a loop: the median over writes and seeds.
     pub committed: Duration,
@@ -54,7 +57,7 @@ pub struct Line {
     pub printed: Option<PublishedLatency>,
 }
 
-/// A measurement that deviates from the published result by more than [`tolerance`], with the reason.
+/// A measurement that deviates from the published result by more than [`tolerance_percent`], with the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exception {
     /// The table's name.
@@ -69,13 +72,13 @@ pub struct Exception {
     pub why: &'static str,
 }
 
-/// Every measurement that deviates from the published result by more than [`tolerance`].
+/// Every measurement that deviates from the published result by more than [`tolerance_percent`].
 pub fn exceptions() -> Vec<Exception> {
     let lines = include_str!("../topologies/exceptions.csv").lines().filter(|line| !line.starts_with('#')).skip(1);
     let exception = |line: &'static str| {
         let mut cells = line.splitn(5, ',');
-        let mut next = || cells.next();
-        let (topology, strategy, site, cell, reason) = (next()?, next()?, next()?, next()?, next()?);
+        let mut next_cell = || cells.next();
+        let (topology, strategy, site, cell, reason) = (next_cell()?, next_cell()?, next_cell()?, next_cell()?, next_cell()?);
         Some(Exception { topology, strategy, site, contended: cell == "contended", why: reason })
     };
     lines.filter_map(exception).collect()
@@ -86,86 +89,92 @@ const UNCONTENDED_WRITES: usize = 5;
 /// The number of writes per site in the contended loop.
 const CONTENDED_WRITES: usize = 41;
 /// How many seeds are measured.
-const SEEDS: usize = 3;
+const MEASURED_SEEDS: usize = 3;
 /// The most seeds that are tried to find those in which the required site leads.
 const SEEDS_MAX: u64 = 2_000;
 
 /// The allowed deviation from a published result, in percent. It is larger for the five-site topology, where some round trips were inferred
 /// from the paper's figures.
-pub fn tolerance(topology: &Topology) -> u32 {
+pub fn tolerance_percent(topology: &Topology) -> u32 {
     if topology.sites.len() == 3 { 5 } else { 10 }
 }
 
-impl Line {
+impl SiteLatencies {
     /// The measured and the published latency, with or without conflicts.
     pub fn measured_and_published(&self, contended: bool) -> Option<(Duration, Duration)> {
-        let printed = self.printed.as_ref()?;
-        if contended { Some((self.committed, printed.contended?)) } else { Some((self.alone, printed.alone?)) }
+        let published = self.printed.as_ref()?;
+        if contended { Some((self.committed, published.contended?)) } else { Some((self.alone, published.alone?)) }
     }
 }
 
 /// The published results for the table of this name.
-pub fn printed(name: &str) -> Vec<PublishedLatency> {
-    let csv = PUBLISHED_RESULTS.iter().find(|(known, _)| *known == name).map_or("", |(_, csv)| csv);
+pub fn published_results(name: &str) -> Vec<PublishedLatency> {
+    let csv = PUBLISHED_RESULTS.iter().find(|(known_name, _)| *known_name == name).map_or("", |(_, csv)| csv);
     let lines = csv.lines().filter(|line| !line.starts_with('#')).skip(1);
-    lines.filter_map(parse_line).collect()
+    lines.filter_map(parse_published_row).collect()
 }
 
-fn parse_line(text: &str) -> Option<PublishedLatency> {
+fn parse_published_row(text: &str) -> Option<PublishedLatency> {
     let mut cells = text.split(',').map(str::trim);
-    let mut next = || cells.next().map(str::to_owned);
-    let (strategy, leader, site) = (next()?, next()?, next()?);
-    let mut millis = || next()?.parse().ok().map(Duration::from_millis);
-    Some(PublishedLatency { strategy, leader: Some(leader).filter(|name| !name.is_empty()), site, alone: millis(), contended: millis() })
+    let mut next_cell = || cells.next().map(str::to_owned);
+    let (strategy, leader, site) = (next_cell()?, next_cell()?, next_cell()?);
+    let mut next_latency = || next_cell()?.parse().ok().map(Duration::from_millis);
+    Some(PublishedLatency {
+        strategy,
+        leader: Some(leader).filter(|name| !name.is_empty()),
+        site,
+        alone: next_latency(),
+        contended: next_latency(),
+    })
 }
 
 /// Measures a protocol at every site. The leader is the paper's, or else the site that serves all sites best; if that site leads in no
 /// seed, it is the leader of the first seed.
-pub fn compare(strategy: Strategy, topology: &Topology, printed: &[PublishedLatency]) -> Vec<Line> {
+pub fn compare_latencies(strategy: Strategy, topology: &Topology, published: &[PublishedLatency]) -> Vec<SiteLatencies> {
     let traits = strategy.traits;
     let quorums = quorums(&strategy, topology);
-    let own_results: Vec<&PublishedLatency> = printed.iter().filter(|line| line.strategy == traits.name).collect();
-    let published_leader = own_results.iter().find_map(|line| topology.sites.iter().position(|site| Some(site) == line.leader.as_ref()));
+    let own_results: Vec<&PublishedLatency> = published.iter().filter(|row| row.strategy == traits.name).collect();
+    let published_leader = own_results.iter().find_map(|row| topology.sites.iter().position(|site| Some(site) == row.leader.as_ref()));
     let site_count = topology.sites.len();
-    let sum =
+    let total_latency =
         |leader: &usize| (0..site_count).map(|site| traits.delay.max_latency(&quorums, &topology.rtt, *leader, site)).sum::<Duration>();
-    let leader = published_leader.or((0..site_count).min_by_key(sum)).unwrap_or(0);
-    let mut seeds: Vec<u64> = seeds_led_by(strategy, topology, leader).take(SEEDS).collect();
+    let leader = published_leader.or((0..site_count).min_by_key(total_latency)).unwrap_or(0);
+    let mut seeds: Vec<u64> = seeds_led_by(strategy, topology, leader).take(MEASURED_SEEDS).collect();
     let mut leader = leader;
     if seeds.is_empty() {
         seeds.push(0);
-        leader = measure(strategy, topology, &[leader], false, 0).leader.map_or(leader, |id| usize::from(id.0));
+        leader = measure_simultaneous(strategy, topology, &[leader], false, 0).leader.map_or(leader, |id| usize::from(id.0));
     }
-    let contended: Vec<Vec<WriteLatencies>> =
+    let contended_runs: Vec<Vec<WriteLatencies>> =
         seeds.iter().map(|&seed| measure_contended(strategy, topology, CONTENDED_WRITES, seed).1).collect();
-    let site_line = |site: usize| {
-        let alone: Vec<WriteLatencies> =
+    let site_latencies = |site: usize| {
+        let uncontended_runs: Vec<WriteLatencies> =
             seeds.iter().map(|&seed| measure_uncontended(strategy, topology, site, UNCONTENDED_WRITES, seed).1).collect();
-        Line {
+        SiteLatencies {
             strategy: traits.name,
             leader: traits.has_leader.then(|| topology.sites[leader].clone()),
             site: topology.sites[site].clone(),
-            alone: median(alone.iter().map(|latencies| &latencies.answered)),
-            closed_form: topology.lone(traits.delay, &quorums, leader, site),
-            committed: median(contended.iter().map(|seed_results| &seed_results[site].committed)),
-            answered: median(contended.iter().map(|seed_results| &seed_results[site].answered)),
-            printed: own_results.iter().find(|line| line.site == topology.sites[site]).map(|&line| line.clone()),
+            alone: median(uncontended_runs.iter().map(|latencies| &latencies.answered)),
+            closed_form: topology.uncontended_latency(traits.delay, &quorums, leader, site),
+            committed: median(contended_runs.iter().map(|seed_results| &seed_results[site].committed)),
+            answered: median(contended_runs.iter().map(|seed_results| &seed_results[site].answered)),
+            printed: own_results.iter().find(|row| row.site == topology.sites[site]).map(|&row| row.clone()),
         }
     };
-    (0..site_count).map(site_line).collect()
+    (0..site_count).map(site_latencies).collect()
 }
 
 fn median<'a>(latencies: impl Iterator<Item = &'a Vec<Duration>>) -> Duration {
-    let mut site_count: Vec<Duration> = latencies.flatten().copied().collect();
-    site_count.sort_unstable();
-    site_count[site_count.len() / 2]
+    let mut sorted_latencies: Vec<Duration> = latencies.flatten().copied().collect();
+    sorted_latencies.sort_unstable();
+    sorted_latencies[sorted_latencies.len() / 2]
 }
 
 /// The seeds in which this site leads; all seeds for a leaderless protocol.
 fn seeds_led_by(strategy: Strategy, topology: &Topology, leader: usize) -> impl Iterator<Item = u64> {
     let has_leader_at_site = move |seed: &u64| {
-        let measured = || measure(strategy, topology, &[leader], false, *seed);
-        !strategy.traits.has_leader || measured().leader.is_some_and(|id| usize::from(id.0) == leader)
+        let measure_write = || measure_simultaneous(strategy, topology, &[leader], false, *seed);
+        !strategy.traits.has_leader || measure_write().leader.is_some_and(|id| usize::from(id.0) == leader)
     };
     (0..SEEDS_MAX).filter(has_leader_at_site)
 }

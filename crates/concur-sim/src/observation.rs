@@ -35,7 +35,7 @@ pub enum ObservationKind {
         /// The number that it was sent with.
         id: u64,
         /// The reason why the message was dropped, if it was.
-        dropped: Option<&'static str>,
+        drop_reason: Option<&'static str>,
     },
     /// A replica's visible state changed.
     State {
@@ -51,7 +51,7 @@ pub enum ObservationKind {
         /// The epoch.
         epoch: Epoch,
         /// The instances; more than one only for no-ops.
-        run: Run,
+        instances: Run,
         /// The names of the client operations in the value, or a description of it; `None` for a no-op.
         value: Option<String>,
     },
@@ -80,7 +80,7 @@ pub enum ObservationKind {
         /// The requested action, such as `put k0`.
         action: String,
     },
-    /// A machine answered a client.
+    /// A machine replied to a client.
     Reply {
         /// The machine.
         node: usize,
@@ -99,14 +99,14 @@ pub enum ObservationKind {
     /// The set of cut links changed.
     Partition {
         /// Every cut link, as sender and receiver.
-        links: Vec<(usize, usize)>,
+        cut_links: Vec<(usize, usize)>,
         /// The machines that clients cannot reach.
-        clients: Vec<usize>,
+        unreachable_nodes: Vec<usize>,
     },
     /// The set of active fault episodes changed.
     Faults {
         /// Each active episode's fault, with the machines that it affects.
-        active: Vec<String>,
+        active_episodes: Vec<String>,
     },
     /// The simulator acted on a machine.
     Note {
@@ -129,9 +129,9 @@ pub struct ReplicaView {
     /// The leader, if it knows one.
     pub leader: Option<usize>,
     /// The number of known instances that are not committed.
-    pub undecided: u64,
+    pub undecided_count: u64,
     /// The instances that it has applied.
-    pub applied: Frontier,
+    pub applied_frontier: Frontier,
 }
 
 /// The state of a machine's process.

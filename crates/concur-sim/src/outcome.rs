@@ -37,6 +37,6 @@ pub enum Verdict {
 pub(crate) struct RetentionSample {
     pub(crate) at: Duration,
     pub(crate) node: usize,
-    pub(crate) retained: u64,
+    pub(crate) retained_instances: u64,
     pub(crate) retained_bytes: u64,
 }

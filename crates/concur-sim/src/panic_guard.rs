@@ -16,18 +16,18 @@ thread_local! {
 pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if CATCHING.with_borrow(|catching| *catching) {
                 CAUGHT.with_borrow_mut(|caught| *caught = Some(info.to_string().replace('\n', " ")));
             } else {
-                before(info);
+                previous(info);
             }
         }));
     });
-    let before = CATCHING.replace(true);
+    let previous = CATCHING.replace(true);
     let result = catch_unwind(AssertUnwindSafe(body));
-    CATCHING.set(before);
+    CATCHING.set(previous);
     result.map_err(|payload| {
         if let Some(StateLost(error)) = payload.downcast_ref() {
             return Violation::new("state", format!("a store cannot read values that it evicted from memory: {error}"));

@@ -1,7 +1,7 @@
-//! The changes that an operator requests while clients run: a list of independent [`PlannedChange`]s, drawn from the seed.
+//! The changes that an operator requests while clients run: a list of independent [`PlannedChange`]s, generated from the seed.
 //!
 //! A planned change names a kind of change but no member, since the membership is known only when it is due. It therefore stays meaningful
-//! whatever happened to earlier ones, and shrinking can remove any of them from a failing run.
+//! regardless of the outcome of earlier changes, and shrinking can remove any of them from a failing run.
 
 use crate::fault::Fault;
 use concur_core::Rng;
@@ -17,7 +17,7 @@ pub struct PlannedChange {
     pub waits: bool,
     /// The kind of change.
     pub kind: ChangeKind,
-    /// Which of the eligible members it concerns, modulo their number.
+    /// The index of the target member among the eligible ones, modulo their number.
     pub pick: u32,
     /// The recipient of the request.
     pub asked: ChangeRecipient,
@@ -74,35 +74,35 @@ pub(crate) const MACHINES_MAX: usize = 10;
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) changes: Vec<PlannedChange>,
-    pub(crate) spares: usize,
+    pub(crate) spare_count: usize,
 }
 
 impl Plan {
-    /// Draws the changes that these faults allow. `duration` is the time until all faults are healed.
-    pub(crate) fn draw(rng: &mut Rng, faults: &[Fault], replicas: usize, duration: Duration) -> Self {
+    /// Generates the changes that these faults allow. `duration` is the time until all faults are healed.
+    pub(crate) fn generate(rng: &mut Rng, faults: &[Fault], replica_count: usize, duration: Duration) -> Self {
         let kinds = weighted_kinds(faults);
         if kinds.is_empty() {
             return Self::default();
         }
         let mut changes = match rng.below(10) {
-            0 | 1 if faults.contains(&Fault::Change) => grow_and_shrink(rng, replicas, duration),
-            0..=3 => draw_sequence(rng, &kinds, duration),
-            _ => draw_scattered(rng, &kinds, duration),
+            0 | 1 if faults.contains(&Fault::Change) => grow_and_shrink(rng, replica_count, duration),
+            0..=3 => generate_sequence(rng, &kinds, duration),
+            _ => generate_scattered(rng, &kinds, duration),
         };
         add_required_changes(rng, faults, duration, &mut changes);
-        changes.sort_by_key(|planned| planned.at);
-        let additions = changes
+        changes.sort_by_key(|change| change.at);
+        let addition_count = changes
             .iter()
-            .filter(|planned| matches!(planned.kind, ChangeKind::AddVoter | ChangeKind::AddObserver | ChangeKind::Replace))
+            .filter(|change| matches!(change.kind, ChangeKind::AddVoter | ChangeKind::AddObserver | ChangeKind::Replace))
             .count();
-        Self { spares: additions.min(5).min(MACHINES_MAX - replicas), changes }
+        Self { spare_count: addition_count.min(5).min(MACHINES_MAX - replica_count), changes }
     }
 
     /// Extends the run so that the changes have time to complete. Returns its new duration.
     pub(crate) fn extend_run(&mut self, duration: Duration) -> Duration {
         let eighths = 8 + self.changes.len() as u32;
-        for planned in &mut self.changes {
-            planned.at = planned.at * eighths / 8;
+        for change in &mut self.changes {
+            change.at = change.at * eighths / 8;
         }
         duration * eighths / 8
     }
@@ -126,75 +126,75 @@ fn weighted_kinds(faults: &[Fault]) -> Vec<ChangeKind> {
 }
 
 /// Adds voters one by one up to seven, then removes them one by one.
-fn grow_and_shrink(rng: &mut Rng, replicas: usize, duration: Duration) -> Vec<PlannedChange> {
+fn grow_and_shrink(rng: &mut Rng, replica_count: usize, duration: Duration) -> Vec<PlannedChange> {
     let start = duration / 20;
     let final_voters = rng.between(1, 3) as usize;
-    let additions = (replicas..VOTERS_MAX).map(|_| ChangeKind::AddVoter);
+    let additions = (replica_count..VOTERS_MAX).map(|_| ChangeKind::AddVoter);
     let removals: Vec<ChangeKind> =
         (final_voters..VOTERS_MAX).map(|_| if rng.chance(300_000) { ChangeKind::RemoveLeader } else { ChangeKind::Remove }).collect();
     additions
         .chain(removals)
         .enumerate()
-        .map(|(index, kind)| PlannedChange { at: start, waits: index > 0, ..draw_change(rng, kind) })
+        .map(|(index, kind)| PlannedChange { at: start, waits: index > 0, ..generate_change(rng, kind) })
         .collect()
 }
 
-/// Draws consecutive changes, each starting when the previous one completes.
-fn draw_sequence(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
+/// Generates consecutive changes, each starting when the previous one completes.
+fn generate_sequence(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
     let count = rng.between(3, 8);
     let start = duration / 20;
-    (0..count).map(|index| PlannedChange { at: start, waits: index > 0, ..draw_any_change(rng, kinds) }).collect()
+    (0..count).map(|index| PlannedChange { at: start, waits: index > 0, ..generate_any_change(rng, kinds) }).collect()
 }
 
-/// Draws changes at random times, often two at once.
-fn draw_scattered(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
+/// Generates changes at random times, often two at once.
+fn generate_scattered(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
     let mut changes: Vec<PlannedChange> = Vec::new();
     for _ in 0..rng.between(2, 7) {
-        let together = changes.last().map(|last| last.at).filter(|_| rng.chance(300_000));
+        let simultaneous_at = changes.last().map(|last| last.at).filter(|_| rng.chance(300_000));
         let at = Duration::from_micros(rng.between(duration.as_micros() as u64 / 20, duration.as_micros() as u64 * 9 / 10));
-        changes.push(PlannedChange { at: together.unwrap_or(at), ..draw_any_change(rng, kinds) });
+        changes.push(PlannedChange { at: simultaneous_at.unwrap_or(at), ..generate_any_change(rng, kinds) });
     }
     changes
 }
 
 /// Makes sure that a run adds or removes a member and switches the strategy, where the faults allow it.
-fn add_required_changes(rng: &mut Rng, faults: &[Fault], duration: Duration, wishes: &mut Vec<PlannedChange>) {
-    let is_change =
-        |planned: &PlannedChange| !matches!(planned.kind, ChangeKind::Switch | ChangeKind::AddObserver | ChangeKind::RemoveObserver);
-    let changes = (
+fn add_required_changes(rng: &mut Rng, faults: &[Fault], duration: Duration, planned_changes: &mut Vec<PlannedChange>) {
+    let is_membership_change =
+        |change: &PlannedChange| !matches!(change.kind, ChangeKind::Switch | ChangeKind::AddObserver | ChangeKind::RemoveObserver);
+    let membership_changes = (
         Fault::Change,
         [ChangeKind::AddVoter, ChangeKind::Remove, ChangeKind::RemoveLeader, ChangeKind::Replace],
-        wishes.iter().any(is_change),
+        planned_changes.iter().any(is_membership_change),
     );
-    let switches = (Fault::Switch, [ChangeKind::Switch; 4], wishes.iter().any(|planned| planned.kind == ChangeKind::Switch));
-    for (fault, kinds, is_planned) in [changes, switches] {
+    let switches = (Fault::Switch, [ChangeKind::Switch; 4], planned_changes.iter().any(|change| change.kind == ChangeKind::Switch));
+    for (fault, kinds, is_planned) in [membership_changes, switches] {
         if faults.contains(&fault) && !is_planned {
             let at = Duration::from_micros(rng.between(duration.as_micros() as u64 / 5, duration.as_micros() as u64 * 9 / 10));
-            wishes.push(PlannedChange { at, ..draw_any_change(rng, &kinds) });
+            planned_changes.push(PlannedChange { at, ..generate_any_change(rng, &kinds) });
         }
     }
 }
 
-fn draw_any_change(rng: &mut Rng, kinds: &[ChangeKind]) -> PlannedChange {
+fn generate_any_change(rng: &mut Rng, kinds: &[ChangeKind]) -> PlannedChange {
     let kind = kinds[rng.below(kinds.len() as u64) as usize];
-    draw_change(rng, kind)
+    generate_change(rng, kind)
 }
 
-fn draw_change(rng: &mut Rng, kind: ChangeKind) -> PlannedChange {
+fn generate_change(rng: &mut Rng, kind: ChangeKind) -> PlannedChange {
     let pick = rng.below(1 << 16) as u32;
-    let asked = match rng.below(10) {
+    let recipient = match rng.below(10) {
         0 | 1 => ChangeRecipient::Itself,
         2 | 3 => ChangeRecipient::Leader,
         4 => ChangeRecipient::Anybody(pick / 7),
         _ => ChangeRecipient::Member(pick / 5),
     };
-    PlannedChange { at: Duration::ZERO, waits: false, kind, pick, asked }
+    PlannedChange { at: Duration::ZERO, waits: false, kind, pick, asked: recipient }
 }
 
 impl fmt::Display for PlannedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { at, waits, kind, pick, asked } = self;
+        let Self { at, waits, kind, pick, asked: recipient } = self;
         let when = if *waits { "then" } else { "from" };
-        write!(f, "change: {when} {:>6} ms {kind:?} {pick}, sent to {asked:?}", at.as_millis())
+        write!(f, "change: {when} {:>6} ms {kind:?} {pick}, sent to {recipient:?}", at.as_millis())
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
 /// The most lines of a trace that are printed.
-const LINES_MAX: usize = 160;
+const TRACE_LINES_MAX: usize = 160;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
@@ -42,51 +42,52 @@ impl Report {
 }
 
 impl Simulator<'_> {
-    /// Like [`Report::of`], for this kind.
+    /// Like [`Report::of`], for this simulator's kind of state machine.
     pub fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
         let sweep = self.sweep(config, progress);
         let mut text = String::new();
         write_summary(&mut text, config, &sweep);
         let options = &config.options;
-        let missing = sweep.coverage.missing(&options.strategy, &options.faults);
+        let missing_coverage = sweep.coverage.missing(&options.strategy, &options.faults);
         for failure in sweep.failures.iter().skip(1) {
             let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
         }
         if let Some(failure) = sweep.failures.first() {
             write_shrunk_failure(*self, &mut text, options, failure);
         }
-        let violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
-        let uncovered = sweep.failures.is_empty() && !missing.is_empty();
-        let exit_code = match (violated, sweep.failures.is_empty()) {
+        let is_violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
+        let lacks_coverage = sweep.failures.is_empty() && !missing_coverage.is_empty();
+        let exit_code = match (is_violated, sweep.failures.is_empty()) {
             (true, _) => 1,
             (false, false) => 2,
-            (false, true) => u8::from(uncovered),
+            (false, true) => u8::from(lacks_coverage),
         };
         let verdict = match exit_code {
             0 => "valid",
             2 => "unknown: a checker ran out of budget",
-            _ if violated => "violated",
+            _ if is_violated => "violated",
             _ => "not covered: a required fault or transition occurred too rarely",
         };
         let _ = writeln!(text, "{verdict}");
         Report { sweep, exit_code, verdict, text }
     }
 
-    /// Like [`Report::of_seed`], for this kind.
+    /// Like [`Report::of_seed`], for this simulator's kind of state machine.
     pub fn report_seed(&self, options: &Options, seed: u64) -> Report {
-        let schedule = self.draw(options, seed);
-        let (mut outcome, again) = (self.run(&schedule), self.run(&schedule));
+        let schedule = self.generate(options, seed);
+        let (mut outcome, second_outcome) = (self.run(&schedule), self.run(&schedule));
         let mut text = schedule.to_string();
-        let (events, lasted, fingerprint) = (outcome.events, outcome.lasted, outcome.fingerprint);
-        let completed = outcome.completed;
-        let _ = writeln!(text, "{completed} operations, {events} events in {lasted:?} of virtual time, fingerprint {fingerprint:016x}");
+        let (events, duration, fingerprint) = (outcome.events, outcome.lasted, outcome.fingerprint);
+        let completed_count = outcome.completed;
+        let _ =
+            writeln!(text, "{completed_count} operations, {events} events in {duration:?} of virtual time, fingerprint {fingerprint:016x}");
         let _ = writeln!(text, "covered: {}", outcome.met.iter().copied().collect::<Vec<_>>().join(", "));
-        if again.fingerprint != fingerprint {
+        if second_outcome.fingerprint != fingerprint {
             outcome.verdict = Verdict::Violated(Violation::new("determinism", "two runs of one seed differ"));
         }
         let mut sweep = Sweep::default();
         sweep.coverage.add(&outcome);
-        (sweep.completed, sweep.events, sweep.virtual_time, sweep.fingerprint) = (completed, events, lasted, fingerprint);
+        (sweep.completed, sweep.events, sweep.virtual_time, sweep.fingerprint) = (completed_count, events, duration, fingerprint);
         sweep.failures.extend(Failure::of(*self, options, seed, outcome.verdict));
         let (exit_code, verdict) = match sweep.failures.first().map(|failure| failure.violation.is_some()) {
             None => (0, "valid"),
@@ -108,10 +109,10 @@ fn write_summary(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
         let _ = writeln!(text, "{line}");
     }
     let replicas = options.replicas.map_or("3 to 7".to_owned(), |n| n.to_string());
-    let others = if options.groups > 1 { format!(" in {} groups", options.groups) } else { String::new() };
+    let group_suffix = if options.groups > 1 { format!(" in {} groups", options.groups) } else { String::new() };
     let _ = writeln!(
         text,
-        "{}: {} seeds of {replicas} replicas{others}, {} operations, {} events, {:.0} h of virtual time, {} failures",
+        "{}: {} seeds of {replicas} replicas{group_suffix}, {} operations, {} events, {:.0} h of virtual time, {} failures",
         options.strategy.traits.name,
         sweep.coverage.seeds,
         sweep.completed,
@@ -158,16 +159,16 @@ pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: 
 
 /// Shrinks a failure and writes its schedule and trace.
 fn write_shrunk_failure(simulator: Simulator<'_>, text: &mut String, options: &Options, failure: &Failure) {
-    let schedule = simulator.draw(options, failure.seed);
-    if let Some(shrunk) = simulator.shrink(&schedule, SHRINK_BUDGET) {
-        let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrunk.runs, shrunk.schedule);
-        text.push_str(&shrunk.trace.picture(shrunk.schedule.machines(), LINES_MAX));
-        let again = match &shrunk.outcome.verdict {
+    let schedule = simulator.generate(options, failure.seed);
+    if let Some(shrink_result) = simulator.shrink(&schedule, SHRINK_BUDGET) {
+        let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrink_result.runs, shrink_result.schedule);
+        text.push_str(&shrink_result.trace.render_diagram(shrink_result.schedule.machine_count(), TRACE_LINES_MAX));
+        let verdict_text = match &shrink_result.outcome.verdict {
             Verdict::Valid => "valid".to_owned(),
             Verdict::Violated(violation) => violation.to_string(),
             Verdict::Unknown(message) => message.clone(),
         };
-        let _ = writeln!(text, "{again}");
+        let _ = writeln!(text, "{verdict_text}");
     }
     let _ = writeln!(text, "\nseed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
 }

@@ -30,12 +30,12 @@ pub fn run_traced(schedule: &Schedule) -> (Outcome, Trace) {
 }
 
 impl Simulator<'_> {
-    /// Like [`run`], for this kind.
+    /// Like [`run`], for this simulator's kind of state machine.
     pub fn run(&self, schedule: &Schedule) -> Outcome {
         World::new(self.kind, schedule, false).run().0
     }
 
-    /// Like [`run_traced`], for this kind.
+    /// Like [`run_traced`], for this simulator's kind of state machine.
     pub fn run_traced(&self, schedule: &Schedule) -> (Outcome, Trace) {
         let (outcome, trace) = World::new(self.kind, schedule, true).run();
         (outcome, trace.unwrap_or_default())
@@ -64,7 +64,7 @@ impl World<'_> {
 
     /// Lets `drive` run the world, then checks the clients' histories.
     pub(crate) fn finish_with(&mut self, drive: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Outcome {
-        let started = self.now;
+        let started_at = self.now;
         let verdict = match crate::run::catch_panic(|| drive(self)) {
             Ok(Ok(())) => {
                 let world = &*self;
@@ -74,9 +74,9 @@ impl World<'_> {
             Err(panic) => Err(panic),
         };
         let verdict = verdict.unwrap_or_else(Verdict::Violated);
-        let completed = self.groups.iter().flat_map(|group| &group.clients).map(Client::completed).sum();
-        let (fingerprint, events, lasted) = (self.fingerprint, self.events, self.now.since(started));
-        Outcome { verdict, fingerprint, met: std::mem::take(&mut self.covered), completed, events, lasted }
+        let completed_count = self.groups.iter().flat_map(|group| &group.clients).map(Client::completed_count).sum();
+        let (fingerprint, events, duration) = (self.fingerprint, self.event_count, self.now.since(started_at));
+        Outcome { verdict, fingerprint, met: std::mem::take(&mut self.coverage), completed: completed_count, events, lasted: duration }
     }
 
     /// Checks the clients' complete histories, group by group.
@@ -85,7 +85,7 @@ impl World<'_> {
         for group in 0..self.groups.len() {
             match self.check_history(group) {
                 Verdict::Valid => {}
-                Verdict::Violated(violation) => return Verdict::Violated(self.tag_group(group, violation)),
+                Verdict::Violated(violation) => return Verdict::Violated(self.add_group_prefix(group, violation)),
                 unknown => verdict = unknown,
             }
         }
@@ -95,40 +95,41 @@ impl World<'_> {
     /// Checks the apply order itself, then passes the history to the kind's checker.
     fn check_history(&self, group: usize) -> Verdict {
         let Group { ledger, clients, checker, .. } = &self.groups[group];
-        if let Err(violation) = ledger.decisions.check_ordered().and_then(|()| ledger.check_arrival_order()) {
+        if let Err(violation) = ledger.decisions.check_conflicts_ordered().and_then(|()| ledger.check_arrival_order()) {
             return Verdict::Violated(violation);
         }
-        let clients = clients.iter().map(|client| ClientHistory { freshness: client.freshness, entries: &client.history }).collect();
+        let clients =
+            clients.iter().map(|client| ClientHistory { weak_read_level: client.weak_read_level, entries: &client.history }).collect();
         checker.check_history(&History { seed: self.schedule.seed, clients, ledger })
     }
 
     pub(crate) fn run_events(&mut self) -> Result<(), Violation> {
-        self.begin()?;
-        while self.advance()? {}
+        self.start_run()?;
+        while self.process_next_event()? {}
         Ok(())
     }
 
-    /// Processes the next event. Returns whether the run goes on.
-    pub(crate) fn advance(&mut self) -> Result<bool, Violation> {
+    /// Processes the next event. Returns whether the run continues.
+    pub(crate) fn process_next_event(&mut self) -> Result<bool, Violation> {
         let Some((at, event)) = self.queue.pop() else { return Ok(false) };
         self.now = at;
-        self.events += 1;
-        if self.events > EVENTS_MAX {
+        self.event_count += 1;
+        if self.event_count > EVENTS_MAX {
             return Err(Violation::new("liveness", format!("the run did not end within {EVENTS_MAX} events")));
         }
         self.update_fingerprint(&event);
         self.handle_event(event)?;
-        Ok(!self.done)
+        Ok(!self.is_done)
     }
 
-    pub(crate) fn begin(&mut self) -> Result<(), Violation> {
+    pub(crate) fn start_run(&mut self) -> Result<(), Violation> {
         for node in 0..self.schedule.replicas {
-            self.start(node)?;
+            self.start_process(node)?;
         }
         for group in 0..self.groups.len() {
             for client in 0..self.groups[group].clients.len() {
-                let first = self.groups[group].clients[client].first_think_time();
-                self.schedule_after(first, Event::AdvanceClient { group, client });
+                let think_time = self.groups[group].clients[client].first_think_time();
+                self.schedule_after(think_time, Event::AdvanceClient { group, client });
             }
         }
         for (index, episode) in self.schedule.episodes.iter().enumerate() {
@@ -151,7 +152,7 @@ impl World<'_> {
 
     fn handle_event(&mut self, event: Event) -> Result<(), Violation> {
         if let Some(node) = event.node()
-            && self.nodes[node].paused
+            && self.nodes[node].is_paused
         {
             self.held_events.push((node, event));
             return Ok(());
@@ -164,14 +165,14 @@ impl World<'_> {
             Event::RetryWrite { node, boot } => self.retry_write(node, boot),
             Event::Stored { node, boot } => self.handle_stored(node, boot),
             Event::ViewRead { group, node, boot, view } => self.handle_view_read(group, node, boot, view),
-            Event::Request { node, sent } => self.handle_request(node, *sent),
-            Event::Reply { group, to: Requester::Client(client), attempt, result, applied } => {
-                self.handle_reply(group, client, attempt, result, applied)
+            Event::Request { node, inflight } => self.handle_request(node, *inflight),
+            Event::Reply { group, to: Requester::Client(client), attempt, result, applied_frontier } => {
+                self.handle_client_reply(group, client, attempt, result, applied_frontier)
             }
             Event::Reply { group, to: Requester::Operator(task), attempt, result, .. } => {
                 self.handle_operator_reply(group, task, attempt, result)
             }
-            Event::ClientTimeout { group, client, attempt } => self.handle_timeout(group, client, attempt),
+            Event::ClientTimeout { group, client, attempt } => self.handle_client_timeout(group, client, attempt),
             Event::OperatorTimeout { group, task, attempt } => self.handle_operator_timeout(group, task, attempt),
             Event::ChangeDue { group, task } => self.try_planned_change(group, task),
             Event::Maintenance { group } => self.maintain_members(group),
@@ -182,16 +183,16 @@ impl World<'_> {
             Event::AdvanceClient { group, client } => self.advance_client(group, client),
             Event::BeginEpisode(index) => self.begin_episode(index),
             Event::Strike { node, strike } => self.perform_strike(node, strike),
-            Event::EndStrike { strike } => {
-                self.end_strike(strike);
+            Event::EndStrike { strike_number } => {
+                self.end_strike(strike_number);
                 Ok(())
             }
             Event::RepeatEpisode(index) => self.repeat_episode(index),
             Event::EndEpisode(index) => self.end_episode(index),
-            Event::Restart { node } => self.restart(node),
+            Event::Restart { node } => self.restart_node(node),
             Event::Exit { node, boot } => self.finish_shutdown(node, boot),
-            Event::PeerHint { node, about, health } => self.handle_peer_hint(node, about, health),
-            Event::Heal => self.heal(),
+            Event::PeerHint { node, peer, health } => self.handle_peer_hint(node, peer, health),
+            Event::Heal => self.heal_all_faults(),
             Event::PeriodicCheck => self.run_periodic_checks(),
         }
     }
@@ -215,8 +216,8 @@ impl World<'_> {
 
     /// Marks all faults as healed. From now on the liveness bounds apply to the clients' remaining operations.
     pub(crate) fn start_liveness_checks(&mut self) {
-        self.healed = true;
+        self.is_healed = true;
         let now = self.now;
-        self.groups.iter_mut().flat_map(|group| &mut group.clients).for_each(|client| client.expect_progress(now));
+        self.groups.iter_mut().flat_map(|group| &mut group.clients).for_each(|client| client.reset_progress_timer(now));
     }
 }

@@ -10,21 +10,21 @@ use crate::fault::{Episode, Fault};
 use crate::plan::PlannedChange;
 use crate::store::Ordering;
 use concur_core::{Freshness, Protocol, QuorumRule, ReplicaId, ReplicaSet, Rng, Strategy};
-use concur_network::Volume;
+use concur_network::Fanout;
 use concur_peers::{FEATURE_LEVEL, OPERATOR_CHANGE_LEVEL};
 use std::fmt;
 use std::time::Duration;
 
-/// The fixed parameters of a schedule; all others are drawn from the seed.
+/// The fixed parameters of a schedule; all others are generated from the seed.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The protocol.
     pub strategy: Strategy,
-    /// The number of replicas; `None` draws 3 to 7.
+    /// The number of replicas; `None` picks 3 to 7 at random.
     pub replicas: Option<usize>,
-    /// The ordering of the store's writes; `None` draws it.
+    /// The ordering of the store's writes; `None` picks one at random.
     pub ordering: Option<Ordering>,
-    /// The number of groups on the machines. These options describe the first; the others are drawn and use registered protocols.
+    /// The number of groups on the machines. These options describe the first; the others are generated and use registered protocols.
     pub groups: usize,
     /// The enabled kinds of fault.
     pub faults: Vec<Fault>,
@@ -33,18 +33,18 @@ pub struct Options {
 }
 
 impl Options {
-    /// Options that draw every parameter and enable every fault.
+    /// Options that leave every parameter to the seed and enable every fault.
     pub fn new(strategy: Strategy) -> Self {
         Self { strategy, replicas: None, ordering: None, groups: 1, faults: Fault::ALL.to_vec(), strategies: concur_decision::find }
     }
 
     /// Like [`new`](Self::new), for a protocol that need not be registered.
     pub fn of<P: Protocol>() -> Self {
-        Self { strategies: find_with::<P>, ..Self::new(Strategy::of::<P>()) }
+        Self { strategies: find_including::<P>, ..Self::new(Strategy::of::<P>()) }
     }
 
     /// Parses an ordering: `total` or `per-key`.
-    pub fn ordering_named(word: &str) -> Option<Ordering> {
+    pub fn parse_ordering(word: &str) -> Option<Ordering> {
         match word {
             "total" => Some(Ordering::Total),
             "per-key" => Some(Ordering::PerKey),
@@ -54,7 +54,7 @@ impl Options {
 }
 
 /// The protocol of that name: `P`, or a registered one.
-fn find_with<P: Protocol>(name: &str) -> Option<Strategy> {
+fn find_including<P: Protocol>(name: &str) -> Option<Strategy> {
     Some(Strategy::of::<P>()).filter(|strategy| strategy.traits.name == name).or_else(|| concur_decision::find(name))
 }
 
@@ -89,7 +89,7 @@ pub struct Schedule {
     pub wishes: Vec<PlannedChange>,
     /// Whether an operator maintains the members: it rebuilds those whose disks were lost, and retires removed ones.
     pub operated: bool,
-    /// Whether the first configuration names the incarnations of its members' disks.
+    /// Whether the initial configuration names the incarnations of its members' disks.
     pub named: bool,
     /// Whether a node is likely to crash when it changes epoch, or sends or installs a snapshot.
     pub harassed: bool,
@@ -116,16 +116,16 @@ pub struct Group {
     pub clients: Vec<Client>,
     /// The planned changes of membership and strategy.
     pub wishes: Vec<PlannedChange>,
-    /// Whether its first configuration names the incarnations of its members' disks.
+    /// Whether its initial configuration names the incarnations of its members' disks.
     pub named: bool,
 }
 
 /// The replica settings and machine timings of a run.
 #[derive(Debug, Clone)]
 pub struct Tuning {
-    /// [`concur_core::Config::heartbeat`].
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// [`concur_core::Config::election`].
+    /// The election timeout.
     pub election: Duration,
     /// [`concur_core::Config::window_max`].
     pub window_max: usize,
@@ -143,19 +143,19 @@ pub struct Tuning {
     pub batch_commands_max: usize,
     /// [`concur_replica::Settings::transfer_bytes_max`].
     pub transfer_bytes_max: usize,
-    /// [`concur_replica::Settings::volume`].
-    pub volume: Volume,
+    /// The fan-out: whether a message goes to all voters, or at first only to a quorum.
+    pub volume: Fanout,
     /// [`concur_replica::Settings::feed_bytes_max`].
     pub feed_bytes_max: usize,
-    /// [`concur_replica::Settings::close_instances_max`].
+    /// The most instances by which a member may lag and still count as caught up.
     pub close_instances_max: u64,
     /// [`concur_replica::Settings::absence_max`].
     pub absence_max: Option<Duration>,
     /// [`concur_replica::Settings::session_ttl`].
     pub session_ttl: Duration,
-    /// The preferred leaders' machines, in order of preference: [`concur_replica::Settings::lead`].
+    /// The preferred leaders' machines, in order of preference.
     pub lead: Vec<usize>,
-    /// [`concur_replica::Settings::lead_calm`].
+    /// The hold-down period before leadership is transferred to a preferred leader.
     pub lead_calm: Duration,
     /// The log growth between two checkpoints.
     pub checkpoint_bytes: u64,
@@ -170,7 +170,7 @@ pub struct Tuning {
 }
 
 /// The session time to live in runs without expiry; it exceeds the length of those runs.
-const SESSION_TTL: Duration = Duration::from_secs(600);
+const NON_EXPIRING_SESSION_TTL: Duration = Duration::from_secs(600);
 
 /// The network's delays and loss.
 #[derive(Debug, Clone)]
@@ -240,68 +240,68 @@ impl OperationKind {
 }
 
 impl Schedule {
-    /// The group's initial feature level, which is also that of its first members' release.
-    pub fn first_level(&self) -> u32 {
-        let upgraded = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
+    /// The group's initial feature level, which is also that of its initial members' release.
+    pub fn initial_feature_level(&self) -> u32 {
+        let has_upgrade = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
         // Later levels do not change a replica's behaviour.
-        if upgraded { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
+        if has_upgrade { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
     }
 
     /// The number of machines, including spares.
-    pub fn machines(&self) -> usize {
+    pub fn machine_count(&self) -> usize {
         self.replicas + self.spares
     }
 
-    /// Whether the state machine reports its full state instead of its changes. It is drawn separately, so it does not affect the seed's
-    /// other draws.
-    pub fn reports_everything(&self) -> bool {
+    /// Whether the state machine reports its full state instead of its changes. This has its own RNG, so it does not affect the seed's
+    /// other random choices.
+    pub fn reports_full_state(&self) -> bool {
         Rng::new(self.seed ^ 0x5eed_a110_f170).chance(60_000)
     }
 
-    /// The bytes of values that a store caches, if it reads the rest from its engine. Drawn separately.
+    /// The bytes of values that a store caches, if it reads the rest from its engine. This has its own RNG.
     pub(crate) fn cache_bytes_max(&self) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0xc01d_5eed);
-        (rng.chance(250_000) && !self.reports_everything()).then(|| rng.below(4) as usize * 100)
+        (rng.chance(250_000) && !self.reports_full_state()).then(|| rng.below(4) as usize * 100)
     }
 
-    /// [`concur_replica::Settings::votes_first`]. Drawn separately.
-    pub(crate) fn votes_first(&self) -> bool {
+    /// [`concur_replica::Settings::ack_before_apply`]. This has its own RNG.
+    pub(crate) fn acks_before_apply(&self) -> bool {
         Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
     }
 
-    /// [`concur_replica::Settings::bundle_commands_min`]. Drawn separately.
+    /// [`concur_replica::Settings::bundle_commands_min`]. This has its own RNG.
     pub(crate) fn bundle_commands_min(&self) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
         rng.chance(500_000).then(|| 1 + rng.below(3) as usize)
     }
 
-    /// The level of a client's weak reads. Drawn separately.
+    /// The read level of a client's weak reads. This has its own RNG.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);
-        let age = self.tuning.election * [1, 40, 160][rng.below(3) as usize] / 40;
-        let levels = [Freshness::Bounded(age), Freshness::Causal, Freshness::Monotonic, Freshness::ReadYourWrites];
+        let staleness_bound = self.tuning.election * [1, 40, 160][rng.below(3) as usize] / 40;
+        let levels = [Freshness::Bounded(staleness_bound), Freshness::Causal, Freshness::Monotonic, Freshness::ReadYourWrites];
         levels.get(rng.below(6) as usize).copied().unwrap_or(Freshness::Eventual)
     }
 
-    /// The client, if any, that passes its token to `client` before this operation.
-    pub(crate) fn token_source(&self, client: usize, operation: u32, clients: usize) -> Option<usize> {
+    /// The client, if any, that passes its read token to `client` before this operation.
+    pub(crate) fn token_source(&self, client: usize, operation: u32, client_count: usize) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x4a2d_0000 ^ (client as u64) << 32 ^ u64::from(operation));
-        rng.chance(150_000).then(|| rng.below(clients as u64) as usize).filter(|other| *other != client % CLIENTS_MAX)
+        rng.chance(150_000).then(|| rng.below(client_count as u64) as usize).filter(|other| *other != client % CLIENTS_MAX)
     }
 
-    /// The generator from which a workload draws the details of an operation.
+    /// The RNG from which a workload generates the details of an operation.
     pub(crate) fn operation_rng(&self, client: usize, operation: u32) -> Rng {
         Rng::new(self.seed ^ 0x0be7_a710_0000 ^ (client as u64) << 48 ^ u64::from(operation) << 24)
     }
 
     /// The total number of client operations.
-    pub fn operations(&self) -> usize {
-        let others = self.others.iter().flat_map(|group| &group.clients);
-        self.clients.iter().chain(others).map(|client| client.operations.len()).sum()
+    pub fn operation_count(&self) -> usize {
+        let other_clients = self.others.iter().flat_map(|group| &group.clients);
+        self.clients.iter().chain(other_clients).map(|client| client.operations.len()).sum()
     }
 
     /// The planned changes of a group; the first group is 0.
-    pub(crate) fn changes_of(&mut self, group: usize) -> &mut Vec<PlannedChange> {
+    pub(crate) fn planned_changes_mut(&mut self, group: usize) -> &mut Vec<PlannedChange> {
         match group.checked_sub(1) {
             None => &mut self.wishes,
             Some(other) => &mut self.others[other].wishes,
@@ -309,7 +309,7 @@ impl Schedule {
     }
 
     /// The clients of a group; the first group is 0.
-    pub(crate) fn clients_of(&mut self, group: usize) -> &mut Vec<Client> {
+    pub(crate) fn clients_mut(&mut self, group: usize) -> &mut Vec<Client> {
         match group.checked_sub(1) {
             None => &mut self.clients,
             Some(other) => &mut self.others[other].clients,
@@ -319,8 +319,8 @@ impl Schedule {
     /// All groups, in order.
     pub(crate) fn groups(&self) -> Vec<Group> {
         let &Self { strategy, sizes, ordering, keys, named, .. } = self;
-        let (clients, wishes) = (self.clients.clone(), self.wishes.clone());
-        let first = Group { strategy, sizes, ordering, keys, clients, wishes, named };
+        let (clients, planned_changes) = (self.clients.clone(), self.wishes.clone());
+        let first = Group { strategy, sizes, ordering, keys, clients, wishes: planned_changes, named };
         std::iter::once(first).chain(self.others.iter().cloned()).collect()
     }
 }
@@ -334,12 +334,12 @@ pub(crate) fn accepts_custom_quorums(strategy: &Strategy) -> bool {
 pub(crate) const CLIENTS_MAX: usize = 256;
 
 /// A printed schedule lists its operations if it has at most this many.
-const OPERATIONS_SHOWN: usize = 40;
+const OPERATIONS_LISTED_MAX: usize = 40;
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, act, key, think, padding } = self;
-        write!(f, "after {:>6} ms: {act:?} {number} of key {key}", think.as_millis())?;
+        let Self { number, act: kind, key, think: think_time, padding } = self;
+        write!(f, "after {:>6} ms: {kind:?} {number} of key {key}", think_time.as_millis())?;
         if *padding > 0 { write!(f, ", {padding} bytes of padding") } else { Ok(()) }
     }
 }
@@ -356,35 +356,35 @@ impl fmt::Display for Schedule {
             writeln!(f, "  quorums of {prepare} in phase 1, {accept} in phase 2 and {fast} in a fast round")?;
         }
         writeln!(f, "  election {:?}, heartbeat {:?}, healed at {:?}", tuning.election, tuning.heartbeat, self.healed)?;
-        if self.reports_everything() {
+        if self.reports_full_state() {
             writeln!(f, "  the state machine reports its full state instead of changes")?;
         }
         if self.late {
             writeln!(f, "  messages wait for restarts")?;
         }
-        if tuning.session_ttl < SESSION_TTL {
+        if tuning.session_ttl < NON_EXPIRING_SESSION_TTL {
             writeln!(f, "  sessions expire after {:?}", tuning.session_ttl)?;
         }
         if !tuning.lead.is_empty() {
             writeln!(f, "  preferred leaders: machines {:?}, with a hold-down period of {:?}", tuning.lead, tuning.lead_calm)?;
         }
-        let in_detail = self.operations() <= OPERATIONS_SHOWN;
-        self.clients.iter().enumerate().try_for_each(|(index, client)| write_client(f, index, client, in_detail))?;
+        let lists_operations = self.operation_count() <= OPERATIONS_LISTED_MAX;
+        self.clients.iter().enumerate().try_for_each(|(index, client)| write_client(f, index, client, lists_operations))?;
         self.episodes.iter().try_for_each(|episode| writeln!(f, "  {episode}"))?;
-        self.wishes.iter().try_for_each(|planned| writeln!(f, "  {planned}"))?;
-        for (place, Group { strategy, ordering, keys, clients, wishes, .. }) in (1..).zip(&self.others) {
-            writeln!(f, "  group {place}: {}, {ordering:?} order, {keys} keys", strategy.traits.name)?;
-            (place * CLIENTS_MAX..).zip(clients).try_for_each(|(index, client)| write_client(f, index, client, in_detail))?;
-            wishes.iter().try_for_each(|planned| writeln!(f, "  {planned}"))?;
+        self.wishes.iter().try_for_each(|change| writeln!(f, "  {change}"))?;
+        for (group_index, Group { strategy, ordering, keys, clients, wishes: planned_changes, .. }) in (1..).zip(&self.others) {
+            writeln!(f, "  group {group_index}: {}, {ordering:?} order, {keys} keys", strategy.traits.name)?;
+            (group_index * CLIENTS_MAX..).zip(clients).try_for_each(|(index, client)| write_client(f, index, client, lists_operations))?;
+            planned_changes.iter().try_for_each(|change| writeln!(f, "  {change}"))?;
         }
         Ok(())
     }
 }
 
-fn write_client(f: &mut fmt::Formatter<'_>, index: usize, client: &Client, in_detail: bool) -> fmt::Result {
-    let kind = if client.session { "session" } else { "no session" };
-    let place = if client.moves { "moving" } else { "staying" };
-    writeln!(f, "  client c{index} at {}, {place}, {kind}: {} operations", client.home, client.operations.len())?;
-    let operations = client.operations.iter().filter(|_| in_detail);
+fn write_client(f: &mut fmt::Formatter<'_>, index: usize, client: &Client, lists_operations: bool) -> fmt::Result {
+    let session_label = if client.session { "session" } else { "no session" };
+    let group_index = if client.moves { "moving" } else { "staying" };
+    writeln!(f, "  client c{index} at {}, {group_index}, {session_label}: {} operations", client.home, client.operations.len())?;
+    let operations = client.operations.iter().filter(|_| lists_operations);
     operations.into_iter().try_for_each(|operation| writeln!(f, "    {operation}"))
 }

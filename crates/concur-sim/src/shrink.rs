@@ -25,28 +25,33 @@ pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
 }
 
 impl Simulator<'_> {
-    /// Like [`shrink`], for this kind.
+    /// Like [`shrink`], for this simulator's kind of state machine.
     pub fn shrink(&self, schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
         let kind = failure_kind(&self.run(schedule))?;
-        let mut shrinker =
-            Shrinker { simulator: *self, best: schedule.clone(), failure_kind: kind, deadline: Instant::now() + budget, runs: 1 };
+        let mut shrinker = Shrinker {
+            simulator: *self,
+            smallest_schedule: schedule.clone(),
+            failure_kind: kind,
+            deadline: Instant::now() + budget,
+            run_count: 1,
+        };
         shrinker.truncate_clients();
         loop {
-            let before = size(&shrinker.best);
+            let size_before = schedule_size(&shrinker.smallest_schedule);
             shrinker.remove_episodes();
             shrinker.remove_groups();
-            for group in 0..=shrinker.best.others.len() {
+            for group in 0..=shrinker.smallest_schedule.others.len() {
                 shrinker.remove_changes(group);
                 shrinker.remove_clients(group);
                 shrinker.remove_operations(group);
             }
             shrinker.simplify_environment();
-            if size(&shrinker.best) == before || shrinker.is_out_of_time() {
+            if schedule_size(&shrinker.smallest_schedule) == size_before || shrinker.is_out_of_time() {
                 break;
             }
         }
-        let (outcome, trace) = self.run_traced(&shrinker.best);
-        Some(ShrinkResult { schedule: shrinker.best, outcome, trace, runs: shrinker.runs })
+        let (outcome, trace) = self.run_traced(&shrinker.smallest_schedule);
+        Some(ShrinkResult { schedule: shrinker.smallest_schedule, outcome, trace, runs: shrinker.run_count })
     }
 }
 
@@ -58,19 +63,19 @@ fn failure_kind(outcome: &Outcome) -> Option<&'static str> {
     }
 }
 
-fn size(schedule: &Schedule) -> (usize, usize, usize, usize) {
+fn schedule_size(schedule: &Schedule) -> (usize, usize, usize, usize) {
     let groups = schedule.groups();
     let changes: usize = groups.iter().map(|group| group.wishes.len()).sum();
     let clients = groups.iter().map(|group| group.clients.len()).sum();
-    (schedule.episodes.len(), groups.len() + changes, clients, schedule.operations())
+    (schedule.episodes.len(), groups.len() + changes, clients, schedule.operation_count())
 }
 
 struct Shrinker<'a> {
     simulator: Simulator<'a>,
-    best: Schedule,
+    smallest_schedule: Schedule,
     failure_kind: &'static str,
     deadline: Instant,
-    runs: u64,
+    run_count: u64,
 }
 
 impl Shrinker<'_> {
@@ -79,27 +84,27 @@ impl Shrinker<'_> {
     }
 
     /// Keeps a smaller schedule if it fails in the same way.
-    fn try_candidate(&mut self, smaller: Schedule) -> bool {
+    fn try_candidate(&mut self, candidate: Schedule) -> bool {
         if self.is_out_of_time() {
             return false;
         }
-        self.runs += 1;
-        let fails = failure_kind(&self.simulator.run(&smaller)) == Some(self.failure_kind);
-        if fails {
-            self.best = smaller;
+        self.run_count += 1;
+        let fails_alike = failure_kind(&self.simulator.run(&candidate)) == Some(self.failure_kind);
+        if fails_alike {
+            self.smallest_schedule = candidate;
         }
-        fails
+        fails_alike
     }
 
     /// Keeps only the first operations of every client. Without this, the other passes may trade an early failure for a late one that
     /// depends on the timing of all operations before it.
     fn truncate_clients(&mut self) {
-        for kept in (0..).map(|power| 1 << power) {
-            let mut smaller = self.best.clone();
-            for group in 0..=smaller.others.len() {
-                smaller.clients_of(group).iter_mut().for_each(|client| client.operations.truncate(kept));
+        for kept_count in (0..).map(|exponent| 1 << exponent) {
+            let mut candidate = self.smallest_schedule.clone();
+            for group in 0..=candidate.others.len() {
+                candidate.clients_mut(group).iter_mut().for_each(|client| client.operations.truncate(kept_count));
             }
-            if size(&smaller) == size(&self.best) || self.try_candidate(smaller) {
+            if schedule_size(&candidate) == schedule_size(&self.smallest_schedule) || self.try_candidate(candidate) {
                 return;
             }
         }
@@ -107,10 +112,10 @@ impl Shrinker<'_> {
 
     fn remove_episodes(&mut self) {
         let mut index = 0;
-        while index < self.best.episodes.len() {
-            let mut smaller = self.best.clone();
-            smaller.episodes.remove(index);
-            if !self.try_candidate(smaller) {
+        while index < self.smallest_schedule.episodes.len() {
+            let mut candidate = self.smallest_schedule.clone();
+            candidate.episodes.remove(index);
+            if !self.try_candidate(candidate) {
                 index += 1;
             }
         }
@@ -119,10 +124,10 @@ impl Shrinker<'_> {
     /// Removes groups other than the first.
     fn remove_groups(&mut self) {
         let mut index = 0;
-        while index < self.best.others.len() {
-            let mut smaller = self.best.clone();
-            smaller.others.remove(index);
-            if !self.try_candidate(smaller) {
+        while index < self.smallest_schedule.others.len() {
+            let mut candidate = self.smallest_schedule.clone();
+            candidate.others.remove(index);
+            if !self.try_candidate(candidate) {
                 index += 1;
             }
         }
@@ -130,10 +135,10 @@ impl Shrinker<'_> {
 
     fn remove_changes(&mut self, group: usize) {
         let mut index = 0;
-        while index < self.best.changes_of(group).len() {
-            let mut smaller = self.best.clone();
-            smaller.changes_of(group).remove(index);
-            if !self.try_candidate(smaller) {
+        while index < self.smallest_schedule.planned_changes_mut(group).len() {
+            let mut candidate = self.smallest_schedule.clone();
+            candidate.planned_changes_mut(group).remove(index);
+            if !self.try_candidate(candidate) {
                 index += 1;
             }
         }
@@ -141,10 +146,10 @@ impl Shrinker<'_> {
 
     fn remove_clients(&mut self, group: usize) {
         let mut index = 0;
-        while index < self.best.clients_of(group).len() && self.best.clients_of(group).len() > 1 {
-            let mut smaller = self.best.clone();
-            smaller.clients_of(group).remove(index);
-            if !self.try_candidate(smaller) {
+        while index < self.smallest_schedule.clients_mut(group).len() && self.smallest_schedule.clients_mut(group).len() > 1 {
+            let mut candidate = self.smallest_schedule.clone();
+            candidate.clients_mut(group).remove(index);
+            if !self.try_candidate(candidate) {
                 index += 1;
             }
         }
@@ -152,16 +157,16 @@ impl Shrinker<'_> {
 
     /// Removes ranges of operations, halving their length each time.
     fn remove_operations(&mut self, group: usize) {
-        for client in 0..self.best.clients_of(group).len() {
-            let mut length = self.best.clients_of(group)[client].operations.len();
+        for client in 0..self.smallest_schedule.clients_mut(group).len() {
+            let mut length = self.smallest_schedule.clients_mut(group)[client].operations.len();
             while length > 0 && !self.is_out_of_time() {
                 let mut start = 0;
-                while start < self.best.clients_of(group)[client].operations.len() {
-                    let mut smaller = self.best.clone();
-                    let operations = &mut smaller.clients_of(group)[client].operations;
+                while start < self.smallest_schedule.clients_mut(group)[client].operations.len() {
+                    let mut candidate = self.smallest_schedule.clone();
+                    let operations = &mut candidate.clients_mut(group)[client].operations;
                     let end = (start + length).min(operations.len());
                     operations.drain(start..end);
-                    if !self.try_candidate(smaller) {
+                    if !self.try_candidate(candidate) {
                         start += length;
                     }
                 }
@@ -183,9 +188,9 @@ impl Shrinker<'_> {
             |schedule| schedule.tuning.absence_max = None,
         ];
         for simplify in simplifications {
-            let mut smaller = self.best.clone();
-            simplify(&mut smaller);
-            self.try_candidate(smaller);
+            let mut candidate = self.smallest_schedule.clone();
+            simplify(&mut candidate);
+            self.try_candidate(candidate);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `Simulator` is the fault simulator for one kind of state machine. Its methods are beside the free functions of the same names.
+//! `Simulator` is the fault simulator for one kind of state machine. Each of its methods is defined in the module of the free function of
+//! the same name.
 
 use crate::kind::Kind;
 use crate::store::StoreKind;
@@ -11,7 +12,7 @@ use crate::store::StoreKind;
 ///
 /// let simulator = Simulator::new(&StoreKind);
 /// let options = Options::new(concur_decision::find("raft").ok_or("no such strategy")?);
-/// assert_eq!(simulator.run(&simulator.draw(&options, 7)).verdict, Verdict::Valid);
+/// assert_eq!(simulator.run(&simulator.generate(&options, 7)).verdict, Verdict::Valid);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The parameters of a sweep.
 #[derive(Debug, Clone)]
 pub struct SweepConfig {
-    /// The options for drawing each schedule.
+    /// The options for generating each schedule.
     pub options: Options,
     /// The first seed.
     pub first: u64,
@@ -98,40 +98,40 @@ pub fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
 }
 
 impl Simulator<'_> {
-    /// Like [`sweep`], for this kind.
+    /// Like [`sweep`], for this simulator's kind of state machine.
     pub fn sweep(&self, config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
-        let started = Instant::now();
-        let (next, done, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let stop = AtomicBool::new(false);
+        let started_at = Instant::now();
+        let (next_index, done_count, failure_count) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let should_stop = AtomicBool::new(false);
         let total = Mutex::new(Sweep::default());
         std::thread::scope(|scope| {
-            let work = || {
-                let mut part = Sweep::default();
-                while !stop.load(Ordering::Relaxed) {
-                    let index = next.fetch_add(1, Ordering::Relaxed);
+            let run_worker = || {
+                let mut worker_sweep = Sweep::default();
+                while !should_stop.load(Ordering::Relaxed) {
+                    let index = next_index.fetch_add(1, Ordering::Relaxed);
                     if index >= config.seeds {
                         break;
                     }
-                    let before = part.failures.len();
-                    part.run_seed(*self, config, config.first + index);
-                    let new = (part.failures.len() - before) as u64;
-                    let failures = failed.fetch_add(new, Ordering::Relaxed) + new;
+                    let failures_before = worker_sweep.failures.len();
+                    worker_sweep.run_seed(*self, config, config.first + index);
+                    let new_failures = (worker_sweep.failures.len() - failures_before) as u64;
+                    let failures = failure_count.fetch_add(new_failures, Ordering::Relaxed) + new_failures;
                     if failures >= config.failures_max as u64 {
-                        stop.store(true, Ordering::Relaxed);
+                        should_stop.store(true, Ordering::Relaxed);
                     }
-                    done.fetch_add(1, Ordering::Relaxed);
+                    done_count.fetch_add(1, Ordering::Relaxed);
                 }
-                total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).join(part);
+                total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).merge(worker_sweep);
             };
-            let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(work)).collect();
+            let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(run_worker)).collect();
             while workers.iter().any(|worker| !worker.is_finished()) {
-                let (done, failures) = (done.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
-                progress(Progress { done, seeds: config.seeds, failures, took: started.elapsed() });
-                std::thread::park_timeout(Duration::from_millis(if done < 50 { 20 } else { 200 }));
+                let (done_count, failures) = (done_count.load(Ordering::Relaxed), failure_count.load(Ordering::Relaxed));
+                progress(Progress { done: done_count, seeds: config.seeds, failures, took: started_at.elapsed() });
+                std::thread::park_timeout(Duration::from_millis(if done_count < 50 { 20 } else { 200 }));
             }
         });
         let mut sweep = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
-        sweep.took = started.elapsed();
+        sweep.took = started_at.elapsed();
         sweep.failures.sort_by_key(|failure| failure.seed);
         sweep
     }
@@ -139,7 +139,7 @@ impl Simulator<'_> {
 
 impl Sweep {
     fn run_seed(&mut self, simulator: Simulator<'_>, config: &SweepConfig, seed: u64) {
-        let schedule = simulator.draw(&config.options, seed);
+        let schedule = simulator.generate(&config.options, seed);
         let outcome = simulator.run(&schedule);
         let runs_twice = config.twice_every > 0 && seed.is_multiple_of(config.twice_every);
         if runs_twice && simulator.run(&schedule).fingerprint != outcome.fingerprint {
@@ -162,7 +162,7 @@ impl Sweep {
         self.failures.extend(Failure::of(simulator, &config.options, seed, verdict));
     }
 
-    fn join(&mut self, other: Sweep) {
+    fn merge(&mut self, other: Sweep) {
         self.coverage.join(&other.coverage);
         self.failures.extend(other.failures);
         self.completed += other.completed;

@@ -24,15 +24,15 @@ impl World<'_> {
         let Some(trace) = &mut self.trace else { return };
         let (at, replica) = (self.now, ReplicaId(node as u8));
         let prefix = group_prefix(group);
-        for &(name, instance) in &out.notes {
-            let what = if group == 0 {
+        for &(name, instance) in &out.trace_notes {
+            let kind = if group == 0 {
                 TraceEventKind::Transition { name, instance }
             } else {
                 TraceEventKind::World { text: format!("{prefix}{name}") }
             };
-            trace.push(TraceEvent { at, replica, what });
+            trace.push(TraceEvent { at, replica, what: kind });
         }
-        for &(epoch, instance, id) in &out.executed {
+        for &(epoch, instance, id) in &out.applied_instances {
             let value = id.map_or("no-op".to_owned(), |id| format!("{id:?}"));
             let epoch_suffix = if epoch == Epoch(0) { String::new() } else { format!(" of epoch {}", epoch.0) };
             trace.push(TraceEvent {
@@ -43,8 +43,8 @@ impl World<'_> {
         }
         for (token, result) in &out.replies {
             let text = match result {
-                Ok(reply) => format!("{prefix}answers request {}: {:?}", token.0, reply.body),
-                Err(refused) => format!("{prefix}rejects request {}: {refused:?}", token.0),
+                Ok(reply) => format!("{prefix}replies to request {}: {:?}", token.0, reply.body),
+                Err(rejection) => format!("{prefix}rejects request {}: {rejection:?}", token.0),
             };
             trace.push(TraceEvent { at, replica, what: TraceEventKind::World { text } });
         }
@@ -53,9 +53,9 @@ impl World<'_> {
     /// Records the arrival of a message.
     pub(crate) fn trace_arrival(&mut self, group: usize, to: usize, from: ReplicaId, bytes: &Bytes) {
         let Some(trace) = &mut self.trace else { return };
-        let message = group_prefix(group) + &describe_message(&self.groups[group].roster, bytes);
+        let message = group_prefix(group) + &describe_message(&self.groups[group].membership, bytes);
         // Member ids change with configurations, and the diagram has one column for each machine.
-        let from = self.groups[group].roster.machine(from).map_or(from, |machine| ReplicaId(machine as u8));
+        let from = self.groups[group].membership.machine_of(from).map_or(from, |machine| ReplicaId(machine as u8));
         trace.push(TraceEvent { at: self.now, replica: ReplicaId(to as u8), what: TraceEventKind::Received { from, message } });
     }
 }

@@ -1,5 +1,7 @@
-//! `World` is the state of a run: its time, event queue, machines, links and groups. A machine hosts a replica of every group that it is a
-//! member of. The other modules act on this state.
+//! `World` is the state of a run: its time, event queue, machines, links and groups. The other modules act on this state.
+//!
+//! A *machine*, or *node*, hosts a replica of every group that it is a member of. Its *boot count* numbers the processes that it has
+//! started, so that events for an earlier process can be ignored. Faults are injected until they are all *healed* at one moment.
 
 pub(crate) mod active_episode;
 pub(crate) mod chase;
@@ -10,10 +12,10 @@ pub(crate) mod events;
 pub(crate) mod group;
 pub(crate) mod links;
 pub(crate) mod local_group;
+pub(crate) mod membership_history;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod recorder;
-pub(crate) mod roster;
 pub(crate) mod stable_leader;
 pub(crate) mod trace;
 
@@ -30,9 +32,9 @@ use crate::world::events::{Event, Queue};
 use crate::world::group::Group;
 use crate::world::links::Links;
 use crate::world::local_group::{LocalGroup, Requester};
+use crate::world::membership_history::initial_incarnation;
 use crate::world::node::Node;
 use crate::world::recorder::Recorder;
-use crate::world::roster::first_incarnation;
 use crate::world::trace::Trace;
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Rng, Time};
 use concur_replica::Output;
@@ -51,43 +53,45 @@ pub(crate) struct World<'a> {
     /// Each episode of the schedule while it is active.
     pub(crate) active_episodes: Vec<Option<ActiveEpisode>>,
     /// The number of new disk incarnations.
-    pub(crate) incarnations: u64,
-    pub(crate) covered: BTreeSet<&'static str>,
+    pub(crate) incarnation_count: u64,
+    pub(crate) coverage: BTreeSet<&'static str>,
     pub(crate) trace: Option<Trace>,
     pub(crate) recorder: Option<Box<Recorder>>,
-    pub(crate) healed: bool,
+    pub(crate) is_healed: bool,
     /// The latest arrival time of a message that was delayed until a restart.
-    pub(crate) late_until: Time,
+    pub(crate) last_delayed_arrival: Time,
     pub(crate) chase: Chase,
     /// The machines that each targeted lost-disk episode has partitioned away.
     pub(crate) disk_loss_partitions: BTreeMap<usize, ReplicaSet>,
     /// The protocols' retention at each periodic check, if sampling is enabled.
     pub(crate) retention_samples: Option<Vec<RetentionSample>>,
     /// When each batch's origin learned of its decision, in time order, if this is enabled.
-    pub(crate) commits: Option<Vec<(Time, BatchId)>>,
+    pub(crate) commit_times: Option<Vec<(Time, BatchId)>>,
     /// Events that arrived for a node while it was paused.
     pub(crate) held_events: Vec<(usize, Event)>,
-    pub(crate) out: Output,
+    pub(crate) step_output: Output,
     pub(crate) machine_records: MachineRecords,
     pub(crate) fingerprint: u64,
-    pub(crate) events: u64,
+    pub(crate) event_count: u64,
     pub(crate) finished_at: Option<Time>,
     /// When all replicas converged, while a preferred leader has yet to take over.
     pub(crate) converged_since: Option<Time>,
-    pub(crate) done: bool,
+    pub(crate) is_done: bool,
 }
 
 impl<'a> World<'a> {
-    pub(crate) fn new(kind: &'a dyn Kind, schedule: &'a Schedule, trace: bool) -> Self {
-        let machines = schedule.machines();
-        let links = Links::new(machines, &schedule.network);
+    pub(crate) fn new(kind: &'a dyn Kind, schedule: &'a Schedule, is_traced: bool) -> Self {
+        let machine_count = schedule.machine_count();
+        let links = Links::new(machine_count, &schedule.network);
         let groups = schedule.groups().into_iter().enumerate();
         let groups: Vec<Group> = groups.map(|(index, spec)| Group::new(kind, index, spec, schedule)).collect();
         let id = |machine: usize| Some(ReplicaId(machine as u8)).filter(|_| machine < schedule.replicas);
-        let state = |machine: usize, group: &Group| LocalGroup::new(id(machine), group.roster.latest().clone());
-        let states = |machine: usize| groups.iter().map(|group| state(machine, group)).collect();
-        let nodes = (0..machines).map(|machine| Node::new(first_incarnation(machine), schedule.first_level(), states(machine))).collect();
-        let covered = BTreeSet::from_iter(schedule.sizes.map(|_| CUSTOM_QUORUM_SIZES));
+        let local_group = |machine: usize, group: &Group| LocalGroup::new(id(machine), group.membership.latest().clone());
+        let local_groups = |machine: usize| groups.iter().map(|group| local_group(machine, group)).collect();
+        let nodes = (0..machine_count)
+            .map(|machine| Node::new(initial_incarnation(machine), schedule.initial_feature_level(), local_groups(machine)))
+            .collect();
+        let coverage = BTreeSet::from_iter(schedule.sizes.map(|_| CUSTOM_QUORUM_SIZES));
         Self {
             kind,
             schedule,
@@ -98,29 +102,29 @@ impl<'a> World<'a> {
             groups,
             links,
             active_episodes: schedule.episodes.iter().map(|_| None).collect(),
-            incarnations: 0,
-            covered,
-            trace: trace.then(Trace::default),
+            incarnation_count: 0,
+            coverage,
+            trace: is_traced.then(Trace::default),
             recorder: None,
-            healed: false,
-            late_until: Time(0),
+            is_healed: false,
+            last_delayed_arrival: Time(0),
             chase: Chase::default(),
             disk_loss_partitions: BTreeMap::new(),
             retention_samples: None,
-            commits: None,
+            commit_times: None,
             held_events: Vec::new(),
-            out: Output::default(),
+            step_output: Output::default(),
             machine_records: MachineRecords::default(),
             fingerprint: schedule.seed,
-            events: 0,
+            event_count: 0,
             finished_at: None,
             converged_since: None,
-            done: false,
+            is_done: false,
         }
     }
 
-    /// Adds the group's name to a violation, if there are several groups.
-    pub(crate) fn tag_group(&self, group: usize, violation: Violation) -> Violation {
+    /// Prefixes a violation with the group's number, if there are several groups.
+    pub(crate) fn add_group_prefix(&self, group: usize, violation: Violation) -> Violation {
         if self.groups.len() > 1 { violation.in_group(group) } else { violation }
     }
 
@@ -134,13 +138,13 @@ impl<'a> World<'a> {
     }
 
     /// Resumes a paused node and delivers its held events.
-    pub(crate) fn resume(&mut self, node: usize) {
-        self.nodes[node].paused = false;
-        if let Some(state) = self.nodes[node].suspended.take() {
-            self.nodes[node].clock.restart(self.now, state);
+    pub(crate) fn resume_node(&mut self, node: usize) {
+        self.nodes[node].is_paused = false;
+        if let Some(clock_reading) = self.nodes[node].suspended_clock.take() {
+            self.nodes[node].clock.restart(self.now, clock_reading);
         }
-        let (own_events, others) = std::mem::take(&mut self.held_events).into_iter().partition(|(to, _)| *to == node);
-        self.held_events = others;
+        let (own_events, other_events) = std::mem::take(&mut self.held_events).into_iter().partition(|(to, _)| *to == node);
+        self.held_events = other_events;
         let own_events: Vec<(usize, Event)> = own_events;
         for (_, event) in own_events {
             self.schedule_at(self.now, event);
@@ -150,9 +154,9 @@ impl<'a> World<'a> {
     /// Removes and returns the operator's requests that are held for a paused node.
     pub(crate) fn take_held_requests(&mut self, node: usize) -> Vec<InflightRequest> {
         let is_operator_request = |(to, event): &mut (usize, Event)| {
-            *to == node && matches!(event, Event::Request { sent, .. } if matches!(sent.requester, Requester::Operator(_)))
+            *to == node && matches!(event, Event::Request { inflight, .. } if matches!(inflight.requester, Requester::Operator(_)))
         };
-        let taken = self.held_events.extract_if(.., is_operator_request);
-        taken.filter_map(|(_, event)| if let Event::Request { sent, .. } = event { Some(*sent) } else { None }).collect()
+        let held_requests = self.held_events.extract_if(.., is_operator_request);
+        held_requests.filter_map(|(_, event)| if let Event::Request { inflight, .. } = event { Some(*inflight) } else { None }).collect()
     }
 }

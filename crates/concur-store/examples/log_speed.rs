@@ -11,17 +11,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if !disk.list()?.is_empty() {
         return Err(format!("{directory} already contains a log").into());
     }
-    let started = Instant::now();
+    let started_at = Instant::now();
     let (mut log, _) = Log::open(disk, LogOptions::default())?;
-    println!("created in {:?}, O_DIRECT {}", started.elapsed(), log.disk().is_direct());
+    println!("created in {:?}, O_DIRECT {}", started_at.elapsed(), log.disk().is_direct());
     for phase in ["first pass", "while recycling"] {
         let mut latencies = Vec::new();
         for _ in 0..40_000 {
-            let commit_started = Instant::now();
+            let commit_started_at = Instant::now();
             log.append(GroupId(1), &[7; 300]);
             log.write()?;
             log.sync()?;
-            latencies.push(commit_started.elapsed());
+            latencies.push(commit_started_at.elapsed());
             if latencies.len() % 5_000 == 0 {
                 log.checkpoint(GroupId(1), [b"everything"]);
             }
@@ -31,9 +31,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{phase}: write and sync p50 {p50:?}, p99 {p99:?}, max {max:?}, {} MiB in use", log.bytes_in_use() >> 20);
     }
     drop(log);
-    let started = Instant::now();
+    let started_at = Instant::now();
     let (_, recovered) = Log::open(FileDisk::open(&directory)?, LogOptions { must_exist: true, ..LogOptions::default() })?;
-    let records = recovered.groups.values().map(Vec::len).sum::<usize>();
-    println!("reopened in {:?} with {records} records", started.elapsed());
+    let record_count = recovered.groups.values().map(Vec::len).sum::<usize>();
+    println!("reopened in {:?} with {record_count} records", started_at.elapsed());
     Ok(())
 }

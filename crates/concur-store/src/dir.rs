@@ -37,13 +37,13 @@ use crate::reserve::free_space_for_startup;
 /// The directory format that this release writes, and the newest that it reads.
 pub const FORMAT_VERSION: u32 = 1;
 
-const FIRST_LINE: &str = "concur data directory";
+const HEADER_LINE: &str = "concur data directory";
 /// The number of identity lines that every release writes.
-const IDENTITY_LINES: usize = 9;
-/// The known markers: the newest log segment is recorded; applied state exists; and, for the server, whether this disk joined a cluster and
-/// the checksum of the System's description. Other markers are dropped, since this release would not keep them up to date.
-pub const MARKERS: [&str; 4] = [NAMES_MARKER, STATE_MARKER, "joined", "system"];
-const NAMES_MARKER: &str = "names";
+const IDENTITY_LINE_COUNT: usize = 9;
+/// The known markers: the newest log segment is recorded; applied state exists; and, for the server, whether this member joined a cluster
+/// and the checksum of the stored cluster configuration. Other markers are dropped, since this release would not keep them up to date.
+pub const MARKERS: [&str; 4] = [NEWEST_SEGMENT_MARKER, STATE_MARKER, "joined", "system"];
+const NEWEST_SEGMENT_MARKER: &str = "names";
 const STATE_MARKER: &str = "state";
 const NAME_BYTES_MAX: usize = 255;
 /// The maximum size of an identity file. Concur never writes a larger one.
@@ -62,7 +62,7 @@ pub struct Owner {
     pub incarnation: u64,
     /// A random number for a new directory, which seeds the log's checksums.
     pub salt: u64,
-    /// The feature level of the groups that are founded with a new directory.
+    /// The feature level of the groups that are bootstrapped with a new directory.
     pub feature_level: u32,
 }
 
@@ -186,23 +186,23 @@ impl DataDir {
         Self::open_with_init(root, owner, |_| Ok(()))
     }
 
-    /// Like [`open`](Self::open). For a new directory, `first` writes the files that must exist before the identity does.
+    /// Like [`open`](Self::open). For a new directory, `write_initial_files` writes the files that must exist before the identity does.
     pub fn open_with_init(
         root: impl Into<PathBuf>,
         owner: &Owner,
-        first: impl FnOnce(&Path) -> io::Result<()>,
+        write_initial_files: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<DataDir, DirError> {
         let root = root.into();
         check_name(&owner.name)?;
         create_directory(&root)?;
-        let lock = lock(&root)?;
+        let lock = lock_directory(&root)?;
         free_space_for_startup(&root)?;
         let path = root.join("identity");
         let (identity, markers) = match read_identity(&path)? {
-            Some((found, markers)) => (check_owner(&root, owner, found)?, markers),
+            Some((stored_identity, markers)) => (check_owner(&root, owner, stored_identity)?, markers),
             None => {
                 let identity = new_identity(&root, owner)?;
-                first(&root).map_err(io_error("begin", &root))?;
+                write_initial_files(&root).map_err(io_error("initialise", &root))?;
                 (identity, BTreeMap::new())
             }
         };
@@ -217,9 +217,9 @@ impl DataDir {
         mut markers: BTreeMap<&'static str, String>,
         lock: File,
     ) -> Result<DataDir, DirError> {
-        if markers.insert(NAMES_MARKER, "kept".into()).is_none() {
+        if markers.insert(NEWEST_SEGMENT_MARKER, "kept".into()).is_none() {
             // An older release may have created newer segments since the newest one was recorded.
-            remove_newest_markers(&root).map_err(io_error("clean", &root))?;
+            remove_newest_markers(&root).map_err(io_error("remove the segment markers in", &root))?;
         }
         identity.boot_count += 1;
         let dir = DataDir { root, identity, markers, _lock: lock };
@@ -236,13 +236,13 @@ impl DataDir {
     pub fn open_existing(root: impl Into<PathBuf>) -> Result<DataDir, DirError> {
         let root = root.into();
         let path = root.join("identity");
-        let missing = || DirError::Missing { path: root.clone() };
+        let missing_error = || DirError::Missing { path: root.clone() };
         if !path.exists() {
-            return Err(missing());
+            return Err(missing_error());
         }
-        let lock = lock(&root)?;
+        let lock = lock_directory(&root)?;
         free_space_for_startup(&root)?;
-        let (identity, markers) = read_identity(&path)?.ok_or_else(missing)?;
+        let (identity, markers) = read_identity(&path)?.ok_or_else(missing_error)?;
         Self::record_boot(root, identity, markers, lock)
     }
 
@@ -258,14 +258,15 @@ impl DataDir {
 
     /// Finds a data file that other OS users can read. Older releases left the mode to the umask.
     pub fn find_exposed_file(&self) -> Option<PathBuf> {
-        let mode = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
+        let mode_of = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
         // To read the file, a class of users also needs search permission on the directories.
-        let readers =
-            |directories: &[&Path], file: &Path| directories.iter().fold(mode(file) >> 2 & 0o011, |classes, path| classes & mode(path));
-        let log = self.log_directory();
-        let mut segments = fs::read_dir(&log).into_iter().flatten().flatten().map(|entry| entry.path());
-        let state = Some(self.state_file()).filter(|file| readers(&[&self.root], file) != 0);
-        state.or_else(|| segments.find(|file| readers(&[&self.root, &log], file) != 0))
+        let reader_classes = |directories: &[&Path], file: &Path| {
+            directories.iter().fold(mode_of(file) >> 2 & 0o011, |classes, path| classes & mode_of(path))
+        };
+        let log_directory = self.log_directory();
+        let mut segments = fs::read_dir(&log_directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let exposed_state_file = Some(self.state_file()).filter(|file| reader_classes(&[&self.root], file) != 0);
+        exposed_state_file.or_else(|| segments.find(|file| reader_classes(&[&self.root, &log_directory], file) != 0))
     }
 
     /// The directory of the log's segments.
@@ -309,34 +310,34 @@ impl DataDir {
     }
 
     /// Sets one of the [markers](MARKERS) durably.
-    pub fn set_marker(&mut self, what: &'static str, value: &str) -> Result<(), DirError> {
-        assert!(MARKERS.contains(&what), "{what} is not a known marker, so it would not be read back");
+    pub fn set_marker(&mut self, name: &'static str, value: &str) -> Result<(), DirError> {
+        assert!(MARKERS.contains(&name), "{name} is not a known marker, so it would not be read back");
         assert!(!value.contains('\n'), "a marker must be one line");
-        if self.marker(what) == Some(value) {
+        if self.marker(name) == Some(value) {
             return Ok(());
         }
-        let previous = self.markers.insert(what, value.to_owned());
-        let written = self.write_identity();
-        if written.is_err() {
+        let previous_value = self.markers.insert(name, value.to_owned());
+        let write_result = self.write_identity();
+        if write_result.is_err() {
             // Roll back, so that the next call retries the write.
-            match previous {
-                Some(previous) => drop(self.markers.insert(what, previous)),
-                None => drop(self.markers.remove(what)),
+            match previous_value {
+                Some(previous_value) => drop(self.markers.insert(name, previous_value)),
+                None => drop(self.markers.remove(name)),
             }
         }
-        written
+        write_result
     }
 
     /// The value of a marker; `None` if it is not set.
-    pub fn marker(&self, what: &str) -> Option<&str> {
-        self.markers.get(what).map(String::as_str)
+    pub fn marker(&self, name: &str) -> Option<&str> {
+        self.markers.get(name).map(String::as_str)
     }
 
     /// Whether applied state existed and is now missing or empty. If an older release set no marker, a
-    /// [truncated](crate::log::RecoveredLog::truncated) log proves that it existed.
-    pub fn is_state_lost(&self, log_truncated: bool) -> bool {
-        let empty = fs::metadata(self.state_file()).map_or(true, |metadata| metadata.len() == 0);
-        empty && (self.marker(STATE_MARKER).is_some() || log_truncated)
+    /// [truncated](crate::log::RecoveredLog::is_truncated) log proves that it existed.
+    pub fn is_state_lost(&self, is_log_truncated: bool) -> bool {
+        let is_state_empty = fs::metadata(self.state_file()).map_or(true, |metadata| metadata.len() == 0);
+        is_state_empty && (self.marker(STATE_MARKER).is_some() || is_log_truncated)
     }
 
     fn write_identity(&self) -> Result<(), DirError> {
@@ -347,12 +348,12 @@ impl DataDir {
 
 /// Writes a small file atomically: after a crash it holds its old content or `bytes`.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = create_private_file(&temporary)?;
+    let temporary_path = path.with_extension("tmp");
+    let mut file = create_private_file(&temporary_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
-    fs::rename(&temporary, path)?;
+    fs::rename(&temporary_path, path)?;
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
@@ -368,8 +369,8 @@ pub fn read_checksummed(path: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let verified = contents.split_first_chunk().filter(|(checksum, bytes)| crc32fast::hash(bytes).to_le_bytes() == **checksum);
-    let (_, bytes) = verified.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))?;
+    let checksum_and_bytes = contents.split_first_chunk().filter(|(checksum, bytes)| crc32fast::hash(bytes).to_le_bytes() == **checksum);
+    let (_, bytes) = checksum_and_bytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))?;
     Ok(Some(bytes.to_vec()))
 }
 
@@ -390,10 +391,10 @@ fn create_directory(path: &Path) -> Result<(), DirError> {
     sync_directory(parent).map_err(io_error("sync", parent))
 }
 
-fn lock(root: &Path) -> Result<File, DirError> {
+fn lock_directory(root: &Path) -> Result<File, DirError> {
     let path = root.join("lock");
-    let opened = private_options().create(true).truncate(false).write(true).open(&path);
-    let file = opened.map_err(io_error("open", &path))?;
+    let open_result = private_options().create(true).truncate(false).write(true).open(&path);
+    let file = open_result.map_err(io_error("open", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(DirError::Locked { path: root.to_owned() }),
@@ -437,12 +438,12 @@ fn new_identity(root: &Path, owner: &Owner) -> Result<Identity, DirError> {
 fn encode_identity(identity: &Identity, markers: &BTreeMap<&'static str, String>) -> String {
     let Identity { cluster, node, name, incarnation, boot_count, salt, has_log, feature_level } = identity;
     let mut text = format!(
-        "{FIRST_LINE}\nformat {FORMAT_VERSION}\ncluster {cluster:016x}\nnode {node:016x}\nname {name}\nincarnation {incarnation}\n\
+        "{HEADER_LINE}\nformat {FORMAT_VERSION}\ncluster {cluster:016x}\nnode {node:016x}\nname {name}\nincarnation {incarnation}\n\
          boots {boot_count}\nsalt {salt:016x}\nlog {has_log}\n"
     );
-    // The first release had no feature levels.
+    // Feature level 0 has no `level` line.
     text.extend((*feature_level > 0).then(|| format!("level {feature_level}\n")));
-    text.extend(markers.iter().map(|(what, value)| format!("{what} {value}\n")));
+    text.extend(markers.iter().map(|(marker_name, value)| format!("{marker_name} {value}\n")));
     let checksum = crc32fast::hash(text.as_bytes());
     format!("{text}checksum {checksum:08x}\n")
 }
@@ -455,26 +456,27 @@ fn read_identity(path: &Path) -> Result<Option<(Identity, BTreeMap<&'static str,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("read", path)(error)),
     };
-    let damaged = |what| DirError::Damaged { path: path.to_owned(), what };
+    let damaged_error = |what| DirError::Damaged { path: path.to_owned(), what };
     if metadata.len() > IDENTITY_BYTES_MAX {
-        return Err(damaged("it is too large"));
+        return Err(damaged_error("it is too large"));
     }
     let bytes = fs::read(path).map_err(io_error("read", path))?;
-    let text = String::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| damaged_error("it is not text"))?;
     // In every version the last line is a checksum of all lines before it, and the second line is the format.
-    let (text, checksum) = text.rsplit_once("checksum ").ok_or_else(|| damaged("it has no checksum"))?;
+    let (text, checksum) = text.rsplit_once("checksum ").ok_or_else(|| damaged_error("it has no checksum"))?;
     if checksum != format!("{:08x}\n", crc32fast::hash(text.as_bytes())) {
-        return Err(damaged("checksum mismatch"));
+        return Err(damaged_error("checksum mismatch"));
     }
     let mut lines = text.lines();
     let mut line = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
-    line(FIRST_LINE).ok_or_else(|| damaged("its first line is not an identity header"))?;
-    let found = line("format ").and_then(|found| found.parse().ok()).ok_or_else(|| damaged("it has no format version"))?;
-    if found > FORMAT_VERSION {
+    line(HEADER_LINE).ok_or_else(|| damaged_error("its first line is not an identity header"))?;
+    let format_version =
+        line("format ").and_then(|format_version| format_version.parse().ok()).ok_or_else(|| damaged_error("it has no format version"))?;
+    if format_version > FORMAT_VERSION {
         let path = path.parent().unwrap_or(path).to_owned();
-        return Err(DirError::NewerFormat { path, found });
+        return Err(DirError::NewerFormat { path, found: format_version });
     }
-    let fields = || -> Option<Identity> {
+    let parsed_identity = || -> Option<Identity> {
         Some(Identity {
             cluster: u64::from_str_radix(line("cluster ")?, 16).ok()?,
             node: u64::from_str_radix(line("node ")?, 16).ok()?,
@@ -487,12 +489,12 @@ fn read_identity(path: &Path) -> Result<Option<(Identity, BTreeMap<&'static str,
             feature_level: line("level ").and_then(|level| level.parse().ok()).unwrap_or(0),
         })
     }();
-    let identity = fields.ok_or_else(|| damaged("a line is missing"))?;
+    let identity = parsed_identity.ok_or_else(|| damaged_error("a line is missing"))?;
     let parse_marker = |line: &str| {
         let (what, value) = line.split_once(' ')?;
-        Some((*MARKERS.iter().find(|known| **known == what)?, value.to_owned()))
+        Some((*MARKERS.iter().find(|known_marker| **known_marker == what)?, value.to_owned()))
     };
-    Ok(Some((identity, text.lines().skip(IDENTITY_LINES).filter_map(parse_marker).collect())))
+    Ok(Some((identity, text.lines().skip(IDENTITY_LINE_COUNT).filter_map(parse_marker).collect())))
 }
 
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
@@ -512,8 +514,8 @@ mod tests {
     fn open_counts_boots_and_keeps_the_identity() {
         let scratch = tempfile::tempdir().unwrap();
         for boot_count in 1..=3 {
-            let later = Owner { incarnation: 30 + boot_count, name: format!("n{boot_count}"), salt: boot_count, ..owner() };
-            let dir = DataDir::open(scratch.path().join("a/b"), &later).expect("opens");
+            let later_owner = Owner { incarnation: 30 + boot_count, name: format!("n{boot_count}"), salt: boot_count, ..owner() };
+            let dir = DataDir::open(scratch.path().join("a/b"), &later_owner).expect("the data directory opens");
             let expected =
                 Identity { cluster: 1, node: 2, name: "n1".into(), incarnation: 31, boot_count, salt: 1, has_log: false, feature_level: 1 };
             assert_eq!(dir.identity(), &expected);
@@ -523,20 +525,20 @@ mod tests {
     #[test]
     fn open_rejects_a_locked_directory() {
         let scratch = tempfile::tempdir().unwrap();
-        let first = DataDir::open(scratch.path(), &owner()).expect("opens");
-        let error = DataDir::open(scratch.path(), &owner()).expect_err("it is locked");
+        let first = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
+        let error = DataDir::open(scratch.path(), &owner()).expect_err("the directory is locked");
         assert!(matches!(&error, DirError::Locked { path } if path == scratch.path()), "{error}");
         drop(first);
-        let boots = DataDir::open(scratch.path(), &owner()).expect("the lock is released").identity().boot_count;
-        assert_eq!(boots, 2, "a rejected open does not count as a boot");
+        let boot_count = DataDir::open(scratch.path(), &owner()).expect("the lock is released").identity().boot_count;
+        assert_eq!(boot_count, 2, "a rejected open does not count as a boot");
     }
 
     #[test]
     fn open_rejects_another_nodes_directory() {
         let scratch = tempfile::tempdir().unwrap();
-        drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
+        drop(DataDir::open(scratch.path(), &owner()).expect("the data directory opens"));
         for other_owner in [Owner { node: 3, ..owner() }, Owner { cluster: 9, ..owner() }] {
-            let error = DataDir::open(scratch.path(), &other_owner).expect_err("it belongs to another node");
+            let error = DataDir::open(scratch.path(), &other_owner).expect_err("the directory belongs to another node");
             assert!(matches!(error, DirError::WrongOwner { found_node: 2, found_cluster: 1, .. }), "{error}");
         }
     }
@@ -544,55 +546,55 @@ mod tests {
     #[test]
     fn identity_with_any_changed_byte_is_damaged() {
         let scratch = tempfile::tempdir().unwrap();
-        drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
+        drop(DataDir::open(scratch.path(), &owner()).expect("the data directory opens"));
         let path = scratch.path().join("identity");
-        let contents = fs::read(&path).expect("reads");
-        for at in 0..contents.len() {
-            let mut corrupted = contents.clone();
-            corrupted[at] ^= 1;
-            fs::write(&path, &corrupted).expect("writes");
-            let error = DataDir::open(scratch.path(), &owner()).expect_err("it is damaged");
-            assert!(matches!(error, DirError::Damaged { .. }), "byte {at}: {error}");
+        let contents = fs::read(&path).expect("the read succeeds");
+        for offset in 0..contents.len() {
+            let mut corrupted_contents = contents.clone();
+            corrupted_contents[offset] ^= 1;
+            fs::write(&path, &corrupted_contents).expect("the write succeeds");
+            let error = DataDir::open(scratch.path(), &owner()).expect_err("the identity is damaged");
+            assert!(matches!(error, DirError::Damaged { .. }), "byte {offset}: {error}");
         }
-        fs::write(&path, &contents[..contents.len() / 2]).expect("writes");
+        fs::write(&path, &contents[..contents.len() / 2]).expect("the write succeeds");
         assert!(matches!(DataDir::open(scratch.path(), &owner()), Err(DirError::Damaged { .. })));
     }
 
     #[test]
     fn missing_identity_beside_a_log_is_damage() {
         let scratch = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
-        fs::write(dir.log_directory().join("0000000000000000.wal"), b"x").expect("writes");
+        let dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
+        fs::write(dir.log_directory().join("0000000000000000.wal"), b"x").expect("the write succeeds");
         drop(dir);
-        fs::remove_file(scratch.path().join("identity")).expect("removes");
+        fs::remove_file(scratch.path().join("identity")).expect("the removal succeeds");
         assert!(matches!(DataDir::open(scratch.path(), &owner()), Err(DirError::Damaged { .. })));
     }
 
     #[test]
     fn markers_persist_until_an_older_release_rewrites_the_identity() {
         let scratch = tempfile::tempdir().unwrap();
-        let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
+        let mut dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
         assert_eq!((dir.marker("joined"), dir.is_state_lost(false), dir.is_state_lost(true)), (None, false, true));
-        dir.set_marker("joined", "a word and another").expect("writes");
-        dir.mark_state_created().expect("writes");
+        dir.set_marker("joined", "a word and another").expect("the write succeeds");
+        dir.mark_state_created().expect("the write succeeds");
         drop(dir);
-        let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
+        let dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
         assert_eq!((dir.marker("joined"), dir.is_state_lost(false)), (Some("a word and another"), true));
-        let mut disk = dir.log_disk().expect("opens");
-        assert_eq!(disk.recorded_newest().expect("reads"), None);
-        disk.record_newest(7).expect("names");
-        disk.record_newest(9).expect("names");
-        assert_eq!(dir.log_disk().expect("opens").recorded_newest().expect("reads"), Some(9));
+        let mut disk = dir.log_disk().expect("the data directory opens");
+        assert_eq!(disk.recorded_newest().expect("the read succeeds"), None);
+        disk.record_newest(7).expect("the newest segment is recorded");
+        disk.record_newest(9).expect("the newest segment is recorded");
+        assert_eq!(dir.log_disk().expect("the data directory opens").recorded_newest().expect("the read succeeds"), Some(9));
 
-        // Simulate the first release, which writes only the lines that it knows.
-        let first = encode_identity(&Identity { feature_level: 0, ..dir.identity().clone() }, &BTreeMap::new());
-        assert_eq!(first.lines().count(), IDENTITY_LINES + 1);
+        // Simulate a release at feature level 0, which writes only the fixed lines.
+        let identity_without_markers = encode_identity(&Identity { feature_level: 0, ..dir.identity().clone() }, &BTreeMap::new());
+        assert_eq!(identity_without_markers.lines().count(), IDENTITY_LINE_COUNT + 1);
         drop(dir);
-        fs::write(scratch.path().join("identity"), first).expect("writes");
-        let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
+        fs::write(scratch.path().join("identity"), identity_without_markers).expect("the write succeeds");
+        let dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
         assert_eq!((dir.marker("joined"), dir.is_state_lost(false), dir.identity().feature_level), (None, false, 0));
         assert_eq!(
-            dir.log_disk().expect("opens").recorded_newest().expect("reads"),
+            dir.log_disk().expect("the data directory opens").recorded_newest().expect("the read succeeds"),
             None,
             "the older release may have created newer segments"
         );
@@ -601,21 +603,21 @@ mod tests {
     #[test]
     fn open_rejects_a_newer_format() {
         let scratch = tempfile::tempdir().unwrap();
-        let text = format!("{FIRST_LINE}\nformat 2\nsomething else\n");
+        let text = format!("{HEADER_LINE}\nformat 2\nsomething else\n");
         let checksum = crc32fast::hash(text.as_bytes());
-        fs::write(scratch.path().join("identity"), format!("{text}checksum {checksum:08x}\n")).expect("writes");
-        let error = DataDir::open(scratch.path(), &owner()).expect_err("it is newer");
+        fs::write(scratch.path().join("identity"), format!("{text}checksum {checksum:08x}\n")).expect("the write succeeds");
+        let error = DataDir::open(scratch.path(), &owner()).expect_err("the directory has a newer format");
         assert!(matches!(error, DirError::NewerFormat { found: 2, .. }), "{error}");
     }
 
     #[test]
     fn marked_log_must_exist() {
         let scratch = tempfile::tempdir().unwrap();
-        let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
+        let mut dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
         assert!(!dir.log_options().must_exist);
-        dir.mark_log_created().expect("writes");
+        dir.mark_log_created().expect("the write succeeds");
         drop(dir);
-        let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
+        let dir = DataDir::open(scratch.path(), &owner()).expect("the data directory opens");
         assert!(dir.log_options().must_exist);
         assert_eq!((dir.log_options().identity.node, dir.log_options().salt), (2, 4));
     }

@@ -61,7 +61,7 @@ pub struct EngineError {
 impl EngineError {
     const READ_OPERATION: &str = "read its file";
 
-    fn damaged(reason: &str) -> Self {
+    fn from_corruption(reason: &str) -> Self {
         let message = format!(
             "it is damaged: {reason}. Move the data directory away, replace the disk if it reports errors, and let the node rejoin with \
              an empty directory: it is rebuilt from its peers"
@@ -82,12 +82,12 @@ pub trait Engine: Send {
         Ok(())
     }
 
-    /// Applies writes in order, in one transaction. Readers see them when this returns. They survive a crash if `durable` is set, or after
-    /// a later call that sets it. An empty slice makes earlier writes durable.
-    fn apply(&mut self, writes: &[GroupWrite], durable: bool) -> Result<(), EngineError>;
+    /// Applies writes in order, in one transaction. Readers see them when this returns. They survive a crash if `is_durable` is set, or
+    /// after a later call that sets it. An empty slice makes earlier writes durable.
+    fn apply(&mut self, writes: &[GroupWrite], is_durable: bool) -> Result<(), EngineError>;
 
     /// Replaces the group's state with the entries of `write`, in one transaction. Removes all other keys and does not rewrite unchanged
-    /// entries. Durability is that of [`apply`](Self::apply) without `durable`.
+    /// entries. Durability is that of [`apply`](Self::apply) without `is_durable`.
     fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError>;
 
     /// Updates the [stored index](concur_core::StateMachine::index_changes) of the group's current state, if this engine keeps one.
@@ -95,8 +95,8 @@ pub trait Engine: Send {
         Ok(())
     }
 
-    /// Converts another portion of the file to the newest format, until it [is packed](EngineReader::is_packed). Older releases reject the
-    /// file after the first call.
+    /// Converts another portion of the file to the newest format, until it [is packed](EngineReader::is_packed). Releases that read only
+    /// format 1 reject the file after the first call.
     fn pack(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
@@ -137,8 +137,8 @@ pub trait Engine: Send {
         None
     }
 
-    /// Sets whether the engine has a backlog or a waiter. In urgent mode it does not pause between writes.
-    fn set_urgent(&mut self, _urgent: bool) {}
+    /// Turns *urgent mode* on or off. It is for an engine that has a backlog or is being waited for, and removes the pauses between writes.
+    fn set_urgent(&mut self, _is_urgent: bool) {}
 
     /// The longest sync since the previous call, if the engine measures syncs.
     fn take_slowest_sync(&mut self) -> Option<Duration> {
@@ -191,10 +191,10 @@ pub struct StateView {
     /// The applied position of the state.
     pub mark: Bytes,
     make_iterator: Box<dyn Fn() -> Result<Entries, EngineError> + Send>,
-    scan: Option<ScanFn>,
+    scan: Option<ScanCallback>,
 }
 
-type ScanFn = Box<dyn Fn(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> + Send>;
+type ScanCallback = Box<dyn Fn(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> + Send>;
 
 impl StateView {
     fn new(mark: Bytes, make_iterator: impl Fn() -> Result<Entries, EngineError> + Send + 'static) -> Self {

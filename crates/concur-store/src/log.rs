@@ -43,7 +43,7 @@
 //! **Failure.** A failed write or sync poisons the log: every later call returns the same error. Nothing is retried, because the on-disk
 //! state after a failed sync is unknown.
 //!
-//! **Not here.** The log has no clock and no thread, and never writes or syncs on its own initiative. It does not index records; they are
+//! **Out of scope.** The log has no clock and no thread, and never writes or syncs on its own initiative. It does not index records; they are
 //! read once, on open. It does not repair damage; a node is rebuilt from its peers. It cannot detect that an older copy of the whole disk
 //! was restored; peers can, because they remember each other's incarnations and boot counts.
 
@@ -68,7 +68,7 @@ pub use self::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 pub use self::error::{Damage, LogError};
 pub use self::file_disk::FileDisk;
 use self::format::{
-    CONTINUED_FLAG, ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, MORE_FLAG, RECORD_HEADER_BYTES, RecordKind, SegmentHeader,
+    CONTINUATION_FLAG, ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, MORE_FRAGMENTS_FLAG, RECORD_HEADER_BYTES, RecordKind, SegmentHeader,
     decode_record, record_header,
 };
 pub use self::format::{FORMAT_VERSION, LogIdentity};
@@ -100,7 +100,7 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// How many spare segments to keep ready, at least one. One is used when the current segment is full; the others are the reserve for a
     /// full disk.
-    pub spares: usize,
+    pub spare_count: usize,
     /// A random number for a new log; an existing one keeps its own.
     pub salt: u64,
     /// The bytes of a checkpoint written per step, or twice the bytes appended for the group since the last step if that is more.
@@ -114,7 +114,7 @@ impl Default for LogOptions {
         LogOptions {
             identity: LogIdentity::default(),
             segment_bytes: SEGMENT_BYTES_DEFAULT,
-            spares: 2,
+            spare_count: 2,
             salt: 0,
             checkpoint_step_bytes: 256 << 10,
             must_exist: false,
@@ -137,9 +137,9 @@ struct PendingCheckpoint {
     group: GroupId,
     start: u64,
     /// The checkpoint's records that are not yet buffered.
-    remaining: Box<dyn Iterator<Item = Bytes>>,
+    remaining_records: Box<dyn Iterator<Item = Bytes>>,
     /// Records appended for the group since the checkpoint began, which are not yet copied into it.
-    appended: VecDeque<Bytes>,
+    appended_records: VecDeque<Bytes>,
     /// How many bytes were appended for the group since the last step.
     appended_bytes: usize,
     /// The size of the checkpoint so far.
@@ -155,7 +155,7 @@ impl std::fmt::Debug for PendingCheckpoint {
 /// The write-ahead log. See the [module documentation](self).
 ///
 /// Invariants between calls: no position is written twice in a run; positions, runs and floors never decrease; the live segments have
-/// consecutive numbers; `synced` ≤ `tail`; and a record is durable only after a sync that began after its write.
+/// consecutive numbers; `synced_position` ≤ `tail_position`; and a record is durable only after a sync that began after its write.
 #[derive(Debug)]
 pub struct Log<D: Disk> {
     disk: D,
@@ -163,31 +163,31 @@ pub struct Log<D: Disk> {
     segment_bytes: u64,
     salt: u64,
     /// The run number, which each open increments.
-    run: u64,
+    run_number: u64,
     /// The segments with content, oldest first. The last one is being written.
     live_segments: VecDeque<u64>,
     /// The ready spare segments, and their target number.
     spares: BTreeSet<u64>,
-    spares_target: usize,
+    spare_count_target: usize,
     /// A spare that the disk is preparing.
-    preparing: Option<u64>,
+    preparing_spare: Option<u64>,
     /// The number of the most recent spare.
     last_spare: u64,
     /// Whether creating a spare failed for lack of disk space.
-    out_of_space: bool,
+    is_out_of_space: bool,
     /// The position of the next frame, or the end of a full segment.
-    tail: u64,
+    tail_position: u64,
     /// The segments written since the last sync.
     dirty_segments: BTreeSet<u64>,
     /// Everything below this position is durable.
-    synced: u64,
+    synced_position: u64,
     /// The `synced_through` of the last frame.
-    attested: u64,
+    attested_position: u64,
     /// The end of the last frame that holds records.
     content_end: u64,
     /// The floor in the last written frame, and the durable one.
-    floor_written: u64,
-    floor_durable: u64,
+    written_floor: u64,
+    durable_floor: u64,
     /// The first position that each group needs.
     retained_from: BTreeMap<GroupId, u64>,
     /// The checkpoint in progress, and its step size.
@@ -196,10 +196,10 @@ pub struct Log<D: Disk> {
     /// The group and size of the last completed checkpoint, until they are taken.
     completed_checkpoint: Option<(GroupId, u64)>,
     /// The truncation points that are buffered, and those that are written but not synced, in order.
-    truncations_pending: Vec<TruncationPoint>,
-    truncations_written: Vec<TruncationPoint>,
+    pending_truncations: Vec<TruncationPoint>,
+    written_truncations: Vec<TruncationPoint>,
     /// The next frame: space for its header, then the records.
-    pending: AlignedBuffer,
+    pending_frame: AlignedBuffer,
     /// The error that poisoned the log.
     failure: Option<LogError>,
 }
@@ -213,27 +213,28 @@ impl<D: Disk> Log<D> {
     /// Adds a record to the next [`write`](Log::write).
     pub fn append(&mut self, group: GroupId, record: &[u8]) {
         self.retain_group(group);
-        self.push(group, RecordKind::Record, record);
+        self.buffer_record(group, RecordKind::Record, record);
         if let Some(checkpoint) = self.pending_checkpoint.as_mut().filter(|checkpoint| checkpoint.group == group) {
-            checkpoint.appended.push_back(Bytes::copy_from_slice(record));
+            checkpoint.appended_records.push_back(Bytes::copy_from_slice(record));
             checkpoint.appended_bytes += record.len();
         }
     }
 
     /// Starts a checkpoint: once all `records` are durable, they replace all earlier records of `group`. Each [`write`](Log::write) writes
     /// one step of them. Only one checkpoint is in progress at a time; starting another writes the rest of the previous one at once.
-    pub fn checkpoint(&mut self, group: GroupId, record_bytes: impl IntoIterator<Item = impl AsRef<[u8]>>) {
-        let record_bytes: Vec<Bytes> = record_bytes.into_iter().map(|record| Bytes::copy_from_slice(record.as_ref())).collect();
-        self.checkpoint_lazily(group, record_bytes.into_iter());
+    pub fn checkpoint(&mut self, group: GroupId, records: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+        let records: Vec<Bytes> = records.into_iter().map(|record| Bytes::copy_from_slice(record.as_ref())).collect();
+        self.checkpoint_lazily(group, records.into_iter());
     }
 
     /// Like [`checkpoint`](Log::checkpoint), but produces the records on demand.
-    pub fn checkpoint_lazily(&mut self, group: GroupId, record_bytes: impl Iterator<Item = Bytes> + 'static) {
+    pub fn checkpoint_lazily(&mut self, group: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
         self.continue_checkpoint(usize::MAX);
         self.retain_group(group);
-        self.push(group, RecordKind::CheckpointBegin, &[]);
-        let (remaining, appended) = (Box::new(record_bytes), VecDeque::new());
-        self.pending_checkpoint = Some(PendingCheckpoint { group, start: self.tail, remaining, appended, appended_bytes: 0, bytes: 0 });
+        self.buffer_record(group, RecordKind::CheckpointBegin, &[]);
+        let (remaining_records, appended_records) = (Box::new(records), VecDeque::new());
+        self.pending_checkpoint =
+            Some(PendingCheckpoint { group, start: self.tail_position, remaining_records, appended_records, appended_bytes: 0, bytes: 0 });
     }
 
     /// Whether a checkpoint is still being written.
@@ -253,8 +254,8 @@ impl<D: Disk> Log<D> {
         let step_bytes = step_bytes.max(2 * std::mem::take(&mut checkpoint.appended_bytes));
         let mut bytes = 0;
         while bytes < step_bytes {
-            let Some(record) = checkpoint.remaining.next().or_else(|| checkpoint.appended.pop_front()) else { break };
-            self.push(group, RecordKind::CheckpointRecord, &record);
+            let Some(record) = checkpoint.remaining_records.next().or_else(|| checkpoint.appended_records.pop_front()) else { break };
+            self.buffer_record(group, RecordKind::CheckpointRecord, &record);
             bytes += record.len();
         }
         checkpoint.bytes += bytes as u64;
@@ -263,20 +264,20 @@ impl<D: Disk> Log<D> {
             return;
         }
         self.completed_checkpoint = Some((group, checkpoint.bytes));
-        self.push(group, RecordKind::CheckpointEnd, &[]);
-        self.truncations_pending.push(TruncationPoint { group, start: checkpoint.start, is_removed: false });
+        self.buffer_record(group, RecordKind::CheckpointEnd, &[]);
+        self.pending_truncations.push(TruncationPoint { group, start: checkpoint.start, is_removed: false });
     }
 
     /// Records that a group was removed, so none of its records are needed any more.
     pub fn remove_group(&mut self, group: GroupId) {
         self.pending_checkpoint.take_if(|checkpoint| checkpoint.group == group);
-        self.push(group, RecordKind::RemoveGroup, &[]);
-        self.truncations_pending.push(TruncationPoint { group, start: self.tail, is_removed: true });
+        self.buffer_record(group, RecordKind::RemoveGroup, &[]);
+        self.pending_truncations.push(TruncationPoint { group, start: self.tail_position, is_removed: true });
     }
 
     /// The bytes buffered for the next [`write`](Log::write), excluding the next checkpoint step. The owner bounds them by calling `write`.
     pub fn pending_bytes(&self) -> usize {
-        self.pending.len().saturating_sub(FRAME_HEADER_BYTES)
+        self.pending_frame.len().saturating_sub(FRAME_HEADER_BYTES)
     }
 
     /// Writes the buffered records as one frame, or as several at a segment boundary. Returns the position after them, which is not durable
@@ -289,8 +290,8 @@ impl<D: Disk> Log<D> {
         while self.pending_bytes() > 0 {
             self.write_frame()?;
         }
-        self.truncations_written.append(&mut self.truncations_pending);
-        Ok(Position(self.tail))
+        self.written_truncations.append(&mut self.pending_truncations);
+        Ok(Position(self.tail_position))
     }
 
     /// Makes the written frames durable, and returns the durable position.
@@ -300,9 +301,9 @@ impl<D: Disk> Log<D> {
             self.disk.sync(segment).map_err(|error| self.poison("sync", segment, &error))?;
             self.dirty_segments.pop_first();
         }
-        self.synced = self.tail;
-        self.floor_durable = self.floor_written;
-        for TruncationPoint { group, start, is_removed } in std::mem::take(&mut self.truncations_written) {
+        self.synced_position = self.tail_position;
+        self.durable_floor = self.written_floor;
+        for TruncationPoint { group, start, is_removed } in std::mem::take(&mut self.written_truncations) {
             match is_removed {
                 true => self.retained_from.remove(&group),
                 false => self.retained_from.insert(group, start),
@@ -310,34 +311,34 @@ impl<D: Disk> Log<D> {
         }
         self.release_segments()?;
         self.fill_spares()?;
-        Ok(Position(self.synced))
+        Ok(Position(self.synced_position))
     }
 
     /// Writes an empty frame if the last records are durable but not attested by a later frame. Call this when idle. It does not sync.
     /// Returns whether it wrote a frame.
     pub fn attest(&mut self) -> Result<bool, LogError> {
         self.check_not_poisoned()?;
-        if self.attested >= self.content_end || self.synced < self.content_end || self.pending_bytes() > 0 {
+        if self.attested_position >= self.content_end || self.synced_position < self.content_end || self.pending_bytes() > 0 {
             return Ok(false);
         }
-        self.pending.resize(FRAME_HEADER_BYTES);
+        self.pending_frame.resize(FRAME_HEADER_BYTES);
         self.write_frame()?;
         Ok(true)
     }
 
     /// The position below which everything is durable.
-    pub fn synced(&self) -> Position {
-        Position(self.synced)
+    pub fn synced_position(&self) -> Position {
+        Position(self.synced_position)
     }
 
     /// The position below which everything is written.
-    pub fn written(&self) -> Position {
-        Position(self.tail)
+    pub fn written_position(&self) -> Position {
+        Position(self.tail_position)
     }
 
     /// The run number: how many times the log was opened.
-    pub fn run(&self) -> u64 {
-        self.run
+    pub fn run_number(&self) -> u64 {
+        self.run_number
     }
 
     /// The total size of the live segments, excluding spares.
@@ -351,20 +352,20 @@ impl<D: Disk> Log<D> {
     }
 
     /// The group that retains the oldest position; checkpointing it frees the most space. `None` if no group has records.
-    pub fn oldest_retained(&self) -> Option<(GroupId, Position)> {
-        self.retained_from.iter().min_by_key(|(_, at)| **at).map(|(group, at)| (*group, Position(*at)))
+    pub fn oldest_retaining_group(&self) -> Option<(GroupId, Position)> {
+        self.retained_from.iter().min_by_key(|(_, position)| **position).map(|(group, position)| (*group, Position(*position)))
     }
 
     /// Whether the disk has no space for another spare segment. The remaining spares are for checkpoints and protocol records, so the owner
     /// must reject client writes.
     pub fn is_full(&self) -> bool {
-        self.out_of_space && self.spares.len() < self.spares_target
+        self.is_out_of_space && self.spares.len() < self.spare_count_target
     }
 
     /// Retries creating spare segments after the disk was full. Returns whether the log is no longer full.
     pub fn refill_spares(&mut self) -> Result<bool, LogError> {
         self.check_not_poisoned()?;
-        self.out_of_space = false;
+        self.is_out_of_space = false;
         self.fill_spares()?;
         Ok(!self.is_full())
     }
@@ -404,103 +405,104 @@ impl<D: Disk> Log<D> {
 
     /// Retains a group's records from the current position on, unless it already has earlier ones.
     fn retain_group(&mut self, group: GroupId) {
-        self.retained_from.entry(group).or_insert(self.tail);
-        for truncation in self.truncations_pending.iter_mut().chain(&mut self.truncations_written) {
+        self.retained_from.entry(group).or_insert(self.tail_position);
+        for truncation in self.pending_truncations.iter_mut().chain(&mut self.written_truncations) {
             truncation.is_removed &= truncation.group != group;
         }
     }
 
-    fn push(&mut self, group: GroupId, kind: RecordKind, content: &[u8]) {
+    fn buffer_record(&mut self, group: GroupId, kind: RecordKind, content: &[u8]) {
         if self.failure.is_some() {
             return;
         }
-        if self.pending.is_empty() {
-            self.pending.resize(FRAME_HEADER_BYTES);
+        if self.pending_frame.is_empty() {
+            self.pending_frame.resize(FRAME_HEADER_BYTES);
         }
-        self.pending.extend_from_slice(&record_header(group, kind.code(), content.len()));
-        self.pending.extend_from_slice(content);
+        self.pending_frame.extend_from_slice(&record_header(group, kind.code(), content.len()));
+        self.pending_frame.extend_from_slice(content);
     }
 
     /// Writes one frame with all buffered records, or as many as fit into the segment.
     fn write_frame(&mut self) -> Result<(), LogError> {
-        if self.tail.is_multiple_of(self.segment_bytes) {
+        if self.tail_position.is_multiple_of(self.segment_bytes) {
             self.begin_segment()?;
         }
-        let available = (self.segment_bytes - self.tail % self.segment_bytes) as usize;
-        let rest = if self.pending.len() > available { self.split_frame(available) } else { AlignedBuffer::default() };
+        let available_bytes = (self.segment_bytes - self.tail_position % self.segment_bytes) as usize;
+        let next_frame =
+            if self.pending_frame.len() > available_bytes { self.split_frame(available_bytes) } else { AlignedBuffer::default() };
         let record_bytes = self.pending_bytes();
-        let floor = self.retained_from.values().copied().min().unwrap_or(self.synced);
-        let segment = self.tail / self.segment_bytes;
+        let floor = self.retained_from.values().copied().min().unwrap_or(self.synced_position);
+        let segment = self.tail_position / self.segment_bytes;
         let seed = ChecksumSeed::new(self.salt, segment);
-        FrameHeader::encode(self.pending.as_mut_slice(), seed, self.tail, self.run, self.synced, floor);
-        self.pending.resize(self.pending.len().next_multiple_of(BLOCK_BYTES));
+        FrameHeader::encode(self.pending_frame.as_mut_slice(), seed, self.tail_position, self.run_number, self.synced_position, floor);
+        self.pending_frame.resize(self.pending_frame.len().next_multiple_of(BLOCK_BYTES));
         self.dirty_segments.insert(segment);
-        let offset = self.tail % self.segment_bytes;
-        if let Err(error) = self.disk.write(segment, offset, self.pending.as_slice()) {
+        let offset = self.tail_position % self.segment_bytes;
+        if let Err(error) = self.disk.write(segment, offset, self.pending_frame.as_slice()) {
             return Err(self.poison("write", segment, &error));
         }
-        self.tail += self.pending.len() as u64;
-        self.attested = self.synced;
-        self.floor_written = floor;
+        self.tail_position += self.pending_frame.len() as u64;
+        self.attested_position = self.synced_position;
+        self.written_floor = floor;
         if record_bytes > 0 {
-            self.content_end = self.tail;
+            self.content_end = self.tail_position;
         }
-        if rest.is_empty() && self.pending.capacity() <= RETAINED_BUFFER_BYTES_MAX {
-            self.pending.resize(0);
+        if next_frame.is_empty() && self.pending_frame.capacity() <= RETAINED_BUFFER_BYTES_MAX {
+            self.pending_frame.resize(0);
         } else {
-            self.pending = rest;
+            self.pending_frame = next_frame;
         }
         Ok(())
     }
 
-    /// Shortens the pending frame to `available` bytes, splitting a record if necessary, and returns the rest as another frame.
-    fn split_frame(&mut self, available: usize) -> AlignedBuffer {
-        let bytes = self.pending.as_mut_slice();
-        let mut at = FRAME_HEADER_BYTES;
+    /// Shortens the pending frame to `available_bytes`, splitting a record if necessary, and returns the rest as another frame.
+    fn split_frame(&mut self, available_bytes: usize) -> AlignedBuffer {
+        let bytes = self.pending_frame.as_mut_slice();
+        let mut offset = FRAME_HEADER_BYTES;
         let record = loop {
-            let record = decode_record(bytes, at).expect("pending records were encoded here");
-            if record.content.end > available {
+            let record = decode_record(bytes, offset).expect("pending records were encoded here");
+            if record.content.end > available_bytes {
                 break record;
             }
-            at = record.content.end;
+            offset = record.content.end;
         };
-        let mut rest = AlignedBuffer::default();
-        rest.resize(FRAME_HEADER_BYTES);
+        let mut next_frame = AlignedBuffer::default();
+        next_frame.resize(FRAME_HEADER_BYTES);
         // An empty fragment would be useless, so the record starts in the next frame instead.
-        let fitting_bytes = available.saturating_sub(record.content.start).min(record.content.len());
+        let fitting_bytes = available_bytes.saturating_sub(record.content.start).min(record.content.len());
         if fitting_bytes == 0 {
-            rest.extend_from_slice(&bytes[at..]);
-            self.pending.resize(at);
-            return rest;
+            next_frame.extend_from_slice(&bytes[offset..]);
+            self.pending_frame.resize(offset);
+            return next_frame;
         }
-        let first = record_header(record.group, record.code | MORE_FLAG, fitting_bytes);
-        bytes[at..at + RECORD_HEADER_BYTES].copy_from_slice(&first);
-        let second = record_header(record.group, record.code | CONTINUED_FLAG, record.content.len() - fitting_bytes);
-        rest.extend_from_slice(&second);
-        rest.extend_from_slice(&bytes[record.content.start + fitting_bytes..]);
-        self.pending.resize(available);
-        rest
+        let first_header = record_header(record.group, record.code | MORE_FRAGMENTS_FLAG, fitting_bytes);
+        bytes[offset..offset + RECORD_HEADER_BYTES].copy_from_slice(&first_header);
+        let second_header = record_header(record.group, record.code | CONTINUATION_FLAG, record.content.len() - fitting_bytes);
+        next_frame.extend_from_slice(&second_header);
+        next_frame.extend_from_slice(&bytes[record.content.start + fitting_bytes..]);
+        self.pending_frame.resize(available_bytes);
+        next_frame
     }
 
     /// Makes a spare segment the current one. Its header is synced before it is renamed.
     fn begin_segment(&mut self) -> Result<(), LogError> {
         let spare = self.take_spare()?;
-        let segment = self.tail / self.segment_bytes;
+        let segment = self.tail_position / self.segment_bytes;
         let header = SegmentHeader {
             segment,
             segment_bytes: self.segment_bytes,
             identity: self.identity,
             salt: self.salt,
-            synced_through: self.synced,
+            synced_through: self.synced_position,
         };
         let mut block = AlignedBuffer::default();
         block.resize(BLOCK_BYTES);
         header.encode(block.as_mut_slice());
-        let initialised = self.disk.write(spare, 0, block.as_slice()).and_then(|()| self.disk.sync(spare));
-        let renamed = initialised.and_then(|()| self.disk.rename(spare, segment));
-        renamed.and_then(|()| self.disk.record_newest(segment)).map_err(|error| self.poison("begin", segment, &error))?;
+        let initialise_result = self.disk.write(spare, 0, block.as_slice()).and_then(|()| self.disk.sync(spare));
+        let rename_result = initialise_result.and_then(|()| self.disk.rename(spare, segment));
+        rename_result.and_then(|()| self.disk.record_newest(segment)).map_err(|error| self.poison("begin", segment, &error))?;
         self.live_segments.push_back(segment);
-        self.tail += BLOCK_BYTES as u64;
+        self.tail_position += BLOCK_BYTES as u64;
         self.fill_spares()
     }
 
@@ -510,11 +512,11 @@ impl<D: Disk> Log<D> {
         if let Some(spare) = self.spares.pop_first() {
             return Ok(spare);
         }
-        if self.preparing.is_none() {
-            self.out_of_space = false;
+        if self.preparing_spare.is_none() {
+            self.is_out_of_space = false;
             self.fill_spares()?;
         }
-        if let Some(spare) = self.preparing {
+        if let Some(spare) = self.preparing_spare {
             self.poll_spare(spare, true)?;
         }
         self.spares.pop_first().ok_or(LogError::Full { needed_bytes: self.segment_bytes })
@@ -523,30 +525,30 @@ impl<D: Disk> Log<D> {
     /// Prepares spares, one at a time, until there are enough or the disk is full.
     fn fill_spares(&mut self) -> Result<(), LogError> {
         loop {
-            if let Some(spare) = self.preparing {
+            if let Some(spare) = self.preparing_spare {
                 self.poll_spare(spare, false)?;
             }
-            if self.preparing.is_some() || self.out_of_space || self.spares.len() >= self.spares_target {
+            if self.preparing_spare.is_some() || self.is_out_of_space || self.spares.len() >= self.spare_count_target {
                 return Ok(());
             }
             let spare = self.next_spare();
             match self.disk.prepare(spare, self.segment_bytes) {
-                Ok(()) => self.preparing = Some(spare),
+                Ok(()) => self.preparing_spare = Some(spare),
                 Err(error) => self.handle_spare_error(spare, &error)?,
             }
         }
     }
 
-    fn poll_spare(&mut self, spare: u64, wait: bool) -> Result<(), LogError> {
-        match self.disk.poll_ready(spare, wait) {
+    fn poll_spare(&mut self, spare: u64, should_wait: bool) -> Result<(), LogError> {
+        match self.disk.poll_ready(spare, should_wait) {
             Ok(true) => {
-                self.preparing = None;
+                self.preparing_spare = None;
                 self.spares.insert(spare);
                 Ok(())
             }
             Ok(false) => Ok(()),
             Err(error) => {
-                self.preparing = None;
+                self.preparing_spare = None;
                 self.handle_spare_error(spare, &error)
             }
         }
@@ -556,7 +558,7 @@ impl<D: Disk> Log<D> {
         if !is_out_of_space(error) {
             return Err(self.poison("create", spare, error));
         }
-        self.out_of_space = true;
+        self.is_out_of_space = true;
         Ok(())
     }
 
@@ -567,7 +569,7 @@ impl<D: Disk> Log<D> {
 
     /// Frees the segments that no group needs any more, oldest first, so that the others stay consecutive.
     fn release_segments(&mut self) -> Result<(), LogError> {
-        while self.live_segments.len() > 1 && (self.live_segments[0] + 1) * self.segment_bytes <= self.floor_durable {
+        while self.live_segments.len() > 1 && (self.live_segments[0] + 1) * self.segment_bytes <= self.durable_floor {
             let segment = self.live_segments[0];
             self.recycle_segment(segment)?;
             self.live_segments.pop_front();
@@ -577,7 +579,7 @@ impl<D: Disk> Log<D> {
 
     /// Turns a segment into a spare, or removes it if there are too many. Surplus spares save creating new ones later.
     fn recycle_segment(&mut self, segment: u64) -> Result<(), LogError> {
-        if self.spares.len() >= self.spares_target + EXTRA_SPARES_MAX {
+        if self.spares.len() >= self.spare_count_target + EXTRA_SPARES_MAX {
             return self.disk.remove(segment).map_err(|error| self.poison("remove", segment, &error));
         }
         let spare = self.next_spare();

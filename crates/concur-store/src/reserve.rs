@@ -16,7 +16,7 @@ const STARTUP_RESERVE_BYTES: u64 = 2 << 20;
 impl DataDir {
     /// The free disk space available to this process.
     pub fn free_bytes(&self) -> Result<u64, DirError> {
-        let stat = rustix::fs::statvfs(self.root()).map_err(|error| io_error("measure", self.root())(error.into()))?;
+        let stat = rustix::fs::statvfs(self.root()).map_err(|error| io_error("measure the free space of", self.root())(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -24,17 +24,17 @@ impl DataDir {
     /// only the startup reserve, capped at that half. Returns whether the full amount is reserved.
     pub fn ensure_reserve(&self, bytes: u64) -> Result<bool, DirError> {
         let path = self.root().join("reserve");
-        let reserved = fs::metadata(&path).map_or(0, |metadata| metadata.len());
-        let free = self.free_bytes()? + reserved;
-        let target = if free / 2 >= bytes { bytes } else { STARTUP_RESERVE_BYTES.min(free / 2).min(bytes) };
-        if reserved >= target {
-            return Ok(reserved >= bytes);
+        let reserved_bytes = fs::metadata(&path).map_or(0, |metadata| metadata.len());
+        let available_bytes = self.free_bytes()? + reserved_bytes;
+        let target_bytes = if available_bytes / 2 >= bytes { bytes } else { STARTUP_RESERVE_BYTES.min(available_bytes / 2).min(bytes) };
+        if reserved_bytes >= target_bytes {
+            return Ok(reserved_bytes >= bytes);
         }
-        let created = create_private_file(&path).and_then(|file| allocate(&file, target).and_then(|()| file.sync_all()));
-        match created {
-            Ok(()) => sync_directory(self.root()).map(|()| target == bytes).map_err(io_error("sync", self.root())),
+        let create_result = create_private_file(&path).and_then(|file| allocate(&file, target_bytes).and_then(|()| file.sync_all()));
+        match create_result {
+            Ok(()) => sync_directory(self.root()).map(|()| target_bytes == bytes).map_err(io_error("sync", self.root())),
             Err(error) if is_out_of_space(&error) => remove_reserve(self.root()).map(|_| false),
-            Err(error) => Err(io_error("fill", &path)(error)),
+            Err(error) => Err(io_error("allocate", &path)(error)),
         }
     }
 
@@ -44,15 +44,15 @@ impl DataDir {
         if fs::metadata(&path).map_or(0, |metadata| metadata.len()) <= STARTUP_RESERVE_BYTES {
             return Ok(false);
         }
-        let truncated =
+        let truncate_result =
             File::options().write(true).open(&path).and_then(|file| file.set_len(STARTUP_RESERVE_BYTES).and_then(|()| file.sync_all()));
-        truncated.map(|()| true).map_err(io_error("shorten", &path))
+        truncate_result.map(|()| true).map_err(io_error("truncate", &path))
     }
 }
 
 /// Releases the whole reserve before a directory is opened, if there is too little free space for startup.
 pub(crate) fn free_space_for_startup(root: &Path) -> Result<(), DirError> {
-    let stat = rustix::fs::statvfs(root).map_err(|error| io_error("measure", root)(error.into()))?;
+    let stat = rustix::fs::statvfs(root).map_err(|error| io_error("measure the free space of", root)(error.into()))?;
     if stat.f_bavail.saturating_mul(stat.f_frsize) < STARTUP_RESERVE_BYTES { remove_reserve(root).map(drop) } else { Ok(()) }
 }
 
@@ -71,7 +71,7 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::INVAL) => {
             io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut &*file).map(drop)
         }
-        allocated => Ok(allocated?),
+        result => Ok(result?),
     }
 }
 
@@ -85,15 +85,15 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let dir =
             DataDir::open(scratch.path(), &Owner { cluster: 1, node: 2, name: "n2".into(), incarnation: 30, salt: 4, feature_level: 1 })
-                .expect("opens");
-        assert!(dir.free_bytes().expect("measures") > 0);
-        let reserved = || fs::metadata(scratch.path().join("reserve")).map_or(0, |metadata| metadata.len());
-        assert!(dir.ensure_reserve(4 << 20).expect("keeps"));
-        assert_eq!(reserved(), 4 << 20);
-        assert!(dir.release_reserve().expect("releases"));
-        assert_eq!(reserved(), STARTUP_RESERVE_BYTES, "the startup reserve remains");
-        assert!(!dir.release_reserve().expect("nothing left"));
+                .expect("the data directory opens");
+        assert!(dir.free_bytes().expect("the free space can be read") > 0);
+        let reserved_bytes = || fs::metadata(scratch.path().join("reserve")).map_or(0, |metadata| metadata.len());
+        assert!(dir.ensure_reserve(4 << 20).expect("the reserve is created"));
+        assert_eq!(reserved_bytes(), 4 << 20);
+        assert!(dir.release_reserve().expect("the reserve is released"));
+        assert_eq!(reserved_bytes(), STARTUP_RESERVE_BYTES, "the startup reserve remains");
+        assert!(!dir.release_reserve().expect("releasing twice is not an error"));
         assert!(!dir.ensure_reserve(u64::MAX).expect("lack of space is not an error"));
-        assert_eq!(reserved(), STARTUP_RESERVE_BYTES);
+        assert_eq!(reserved_bytes(), STARTUP_RESERVE_BYTES);
     }
 }

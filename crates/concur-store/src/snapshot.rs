@@ -15,7 +15,7 @@
 //! Lengths are little-endian. The reader does not trust them: it allocates memory as bytes arrive, up to the maximum chunk size. It returns
 //! a chunk's entries only after it has verified the whole chunk.
 //!
-//! Not here: compression, encryption and random access.
+//! Out of scope: compression, encryption and random access.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -80,7 +80,7 @@ pub enum SnapshotError {
     /// An entry or mark is too large.
     #[error("{what} of {bytes} bytes is too large for a snapshot (limit {bytes_max} bytes)")]
     TooLarge {
-        /// The part that is too large.
+        /// What is too large: an entry or a mark.
         what: &'static str,
         /// Its size.
         bytes: usize,
@@ -95,8 +95,8 @@ pub struct SnapshotWriter<W: Write> {
     stream: W,
     chunk: Vec<u8>,
     crc: u32,
-    entries: u64,
-    bytes: u64,
+    entry_count: u64,
+    entry_bytes: u64,
 }
 
 impl<W: Write> SnapshotWriter<W> {
@@ -115,7 +115,7 @@ impl<W: Write> SnapshotWriter<W> {
         let crc = header_crc(&bytes[..HEADER_BYTES], &header.mark);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         stream.write_all(&bytes)?;
-        Ok(SnapshotWriter { stream, chunk: Vec::new(), crc, entries: 0, bytes: 0 })
+        Ok(SnapshotWriter { stream, chunk: Vec::new(), crc, entry_count: 0, entry_bytes: 0 })
     }
 
     /// Adds an entry.
@@ -128,8 +128,8 @@ impl<W: Write> SnapshotWriter<W> {
             self.chunk.extend_from_slice(&(field.len() as u32).to_le_bytes());
             self.chunk.extend_from_slice(field);
         }
-        self.entries += 1;
-        self.bytes += (key.len() + value.len()) as u64;
+        self.entry_count += 1;
+        self.entry_bytes += (key.len() + value.len()) as u64;
         Ok(())
     }
 
@@ -138,8 +138,8 @@ impl<W: Write> SnapshotWriter<W> {
         if !self.chunk.is_empty() {
             self.flush_chunk(ENTRIES_CHUNK)?;
         }
-        self.chunk.extend_from_slice(&self.entries.to_le_bytes());
-        self.chunk.extend_from_slice(&self.bytes.to_le_bytes());
+        self.chunk.extend_from_slice(&self.entry_count.to_le_bytes());
+        self.chunk.extend_from_slice(&self.entry_bytes.to_le_bytes());
         self.flush_chunk(END_CHUNK)?;
         self.stream.flush()?;
         Ok(self.stream)
@@ -163,24 +163,24 @@ pub struct SnapshotReader<R: Read> {
     stream: R,
     header: SnapshotHeader,
     /// The rest of the current chunk.
-    rest: Bytes,
+    chunk_remainder: Bytes,
     crc: u32,
-    chunk: u64,
-    entries: u64,
-    bytes: u64,
+    chunk_number: u64,
+    entry_count: u64,
+    entry_bytes: u64,
     /// Whether the end was reached or an error returned.
-    finished: bool,
+    is_finished: bool,
 }
 
 impl<R: Read> SnapshotReader<R> {
     /// Reads and checks the header.
     pub fn new(mut stream: R) -> Result<Self, SnapshotError> {
-        let damaged = |what| SnapshotError::Damaged { chunk: 0, what };
-        let mut fixed = [0; HEADER_BYTES];
-        stream.read_exact(&mut fixed)?;
-        let mut fields = &fixed[..];
+        let damaged_error = |what| SnapshotError::Damaged { chunk: 0, what };
+        let mut fixed_header = [0; HEADER_BYTES];
+        stream.read_exact(&mut fixed_header)?;
+        let mut fields = &fixed_header[..];
         if fields.copy_to_bytes(8) != MAGIC[..] {
-            return Err(damaged("it is not a snapshot"));
+            return Err(damaged_error("it is not a snapshot"));
         }
         let (version, crc) = (fields.get_u32_le(), fields.get_u32_le());
         if version > FORMAT_VERSION {
@@ -189,14 +189,23 @@ impl<R: Read> SnapshotReader<R> {
         let (cluster, node, group) = (fields.get_u64_le(), fields.get_u64_le(), GroupId(fields.get_u64_le()));
         let mark_bytes = fields.get_u32_le() as usize;
         if mark_bytes > MARK_BYTES_MAX {
-            return Err(damaged("its mark is too long"));
+            return Err(damaged_error("its mark is too long"));
         }
         let mark = read_bytes(&mut stream, mark_bytes)?;
-        if header_crc(&fixed, &mark) != crc {
-            return Err(damaged("header checksum mismatch"));
+        if header_crc(&fixed_header, &mark) != crc {
+            return Err(damaged_error("header checksum mismatch"));
         }
         let header = SnapshotHeader { cluster, node, group, mark: mark.into() };
-        Ok(SnapshotReader { stream, header, rest: Bytes::new(), crc, chunk: 0, entries: 0, bytes: 0, finished: false })
+        Ok(SnapshotReader {
+            stream,
+            header,
+            chunk_remainder: Bytes::new(),
+            crc,
+            chunk_number: 0,
+            entry_count: 0,
+            entry_bytes: 0,
+            is_finished: false,
+        })
     }
 
     /// The header.
@@ -204,54 +213,54 @@ impl<R: Read> SnapshotReader<R> {
         &self.header
     }
 
-    fn advance(&mut self) -> Result<Option<(Bytes, Bytes)>, SnapshotError> {
-        while self.rest.is_empty() {
+    fn read_entry(&mut self) -> Result<Option<(Bytes, Bytes)>, SnapshotError> {
+        while self.chunk_remainder.is_empty() {
             if self.read_chunk()? {
                 return Ok(None);
             }
         }
         let (key, value) = match (self.take_field(), self.take_field()) {
             (Some(key), Some(value)) => (key, value),
-            _ => return Err(self.damaged("an entry extends past the end of its chunk")),
+            _ => return Err(self.damaged_error("an entry extends past the end of its chunk")),
         };
-        self.entries += 1;
-        self.bytes += (key.len() + value.len()) as u64;
+        self.entry_count += 1;
+        self.entry_bytes += (key.len() + value.len()) as u64;
         Ok(Some((key, value)))
     }
 
     /// Reads the next chunk; returns whether it was the last.
     fn read_chunk(&mut self) -> Result<bool, SnapshotError> {
-        self.chunk += 1;
+        self.chunk_number += 1;
         let mut header = [0; CHUNK_HEADER_BYTES];
         self.stream.read_exact(&mut header)?;
         let (kind, mut fields) = (header[0], &header[1..]);
         let (bytes, crc) = (fields.get_u32_le() as usize, fields.get_u32_le());
         if bytes > CHUNK_BYTES_MAX {
-            return Err(self.damaged("the chunk is too long"));
+            return Err(self.damaged_error("the chunk is too long"));
         }
         let content = read_bytes(&mut self.stream, bytes)?;
         self.crc = chunk_crc(self.crc, kind, &content);
         if self.crc != crc {
-            return Err(self.damaged("checksum mismatch"));
+            return Err(self.damaged_error("checksum mismatch"));
         }
         match kind {
             ENTRIES_CHUNK => {
-                self.rest = content.into();
+                self.chunk_remainder = content.into();
                 Ok(false)
             }
-            END_CHUNK if content[..] == [self.entries.to_le_bytes(), self.bytes.to_le_bytes()].concat() => Ok(true),
-            END_CHUNK => Err(self.damaged("the totals do not match the entries")),
-            _ => Err(self.damaged("unknown chunk kind")),
+            END_CHUNK if content[..] == [self.entry_count.to_le_bytes(), self.entry_bytes.to_le_bytes()].concat() => Ok(true),
+            END_CHUNK => Err(self.damaged_error("the totals do not match the entries")),
+            _ => Err(self.damaged_error("unknown chunk kind")),
         }
     }
 
     fn take_field(&mut self) -> Option<Bytes> {
-        let bytes = self.rest.try_get_u32_le().ok()? as usize;
-        (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
+        let bytes = self.chunk_remainder.try_get_u32_le().ok()? as usize;
+        (bytes <= self.chunk_remainder.len()).then(|| self.chunk_remainder.split_to(bytes))
     }
 
-    fn damaged(&self, what: &'static str) -> SnapshotError {
-        SnapshotError::Damaged { chunk: self.chunk, what }
+    fn damaged_error(&self, what: &'static str) -> SnapshotError {
+        SnapshotError::Damaged { chunk: self.chunk_number, what }
     }
 }
 
@@ -259,11 +268,11 @@ impl<R: Read> Iterator for SnapshotReader<R> {
     type Item = Result<(Bytes, Bytes), SnapshotError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.finished {
+        if self.is_finished {
             return None;
         }
-        let next = self.advance().transpose();
-        self.finished = !matches!(next, Some(Ok(_)));
+        let next = self.read_entry().transpose();
+        self.is_finished = !matches!(next, Some(Ok(_)));
         next
     }
 }
@@ -283,10 +292,10 @@ fn check_size(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), 
     if bytes > bytes_max { Err(SnapshotError::TooLarge { what, bytes, bytes_max }) } else { Ok(()) }
 }
 
-fn header_crc(fixed: &[u8], mark: &[u8]) -> u32 {
+fn header_crc(fixed_header: &[u8], mark: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&fixed[8..12]);
-    crc.update(&fixed[16..]);
+    crc.update(&fixed_header[8..12]);
+    crc.update(&fixed_header[16..]);
     crc.update(mark);
     crc.finalize()
 }
@@ -318,10 +327,10 @@ mod tests {
         (0..count).map(|i| (Bytes::from(format!("key {i}")), Bytes::from(vec![i as u8; value_bytes + i]))).collect()
     }
 
-    fn snapshot(entries: &[(Bytes, Bytes)]) -> Vec<u8> {
-        let mut writer = SnapshotWriter::new(Vec::new(), &header()).expect("begins");
-        entries.iter().for_each(|(key, value)| writer.write_entry(key, value).expect("writes"));
-        writer.finish().expect("ends")
+    fn encode_snapshot(entries: &[(Bytes, Bytes)]) -> Vec<u8> {
+        let mut writer = SnapshotWriter::new(Vec::new(), &header()).expect("the header is written");
+        entries.iter().for_each(|(key, value)| writer.write_entry(key, value).expect("the write succeeds"));
+        writer.finish().expect("the snapshot is finished")
     }
 
     fn read(bytes: &[u8]) -> Result<Vec<(Bytes, Bytes)>, SnapshotError> {
@@ -333,46 +342,49 @@ mod tests {
     #[test]
     fn snapshot_round_trips() {
         for (count, value_bytes) in [(0, 0), (1, 0), (3, 200_000), (5_000, 30)] {
-            let written = entries(count, value_bytes);
-            assert_eq!(read(&snapshot(&written)).expect("reads"), written);
+            let written_entries = entries(count, value_bytes);
+            assert_eq!(read(&encode_snapshot(&written_entries)).expect("the read succeeds"), written_entries);
         }
     }
 
     #[test]
     fn reader_rejects_corruption_and_truncation() {
-        let intact = snapshot(&entries(20, 40));
-        for at in 0..intact.len() {
-            let mut corrupted = intact.clone();
-            corrupted[at] ^= 0x40;
-            assert!(read(&corrupted).is_err(), "byte {at}");
-            assert!(matches!(read(&intact[..at]), Err(SnapshotError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof), "end {at}");
+        let intact_bytes = encode_snapshot(&entries(20, 40));
+        for offset in 0..intact_bytes.len() {
+            let mut corrupted_bytes = intact_bytes.clone();
+            corrupted_bytes[offset] ^= 0x40;
+            assert!(read(&corrupted_bytes).is_err(), "a flipped bit at offset {offset} is detected");
+            assert!(
+                matches!(read(&intact_bytes[..offset]), Err(SnapshotError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof),
+                "truncation at offset {offset} is detected"
+            );
         }
     }
 
     #[test]
     fn reader_rejects_missing_and_moved_chunks() {
-        let written = entries(3, CHUNK_BYTES);
-        let intact = snapshot(&written);
-        let first = HEADER_BYTES + 4;
-        let second = first + CHUNK_HEADER_BYTES + 8 + written[0].0.len() + written[0].1.len();
-        let without = [&intact[..first], &intact[second..]].concat();
-        assert!(matches!(read(&without), Err(SnapshotError::Damaged { chunk: 1, .. })));
+        let written_entries = entries(3, CHUNK_BYTES);
+        let intact_bytes = encode_snapshot(&written_entries);
+        let first_chunk_offset = HEADER_BYTES + 4;
+        let second_chunk_offset = first_chunk_offset + CHUNK_HEADER_BYTES + 8 + written_entries[0].0.len() + written_entries[0].1.len();
+        let without_first_chunk = [&intact_bytes[..first_chunk_offset], &intact_bytes[second_chunk_offset..]].concat();
+        assert!(matches!(read(&without_first_chunk), Err(SnapshotError::Damaged { chunk: 1, .. })));
     }
 
     #[test]
     fn reader_allocates_only_for_received_bytes() {
-        let mut corrupted = snapshot(&entries(1, 10));
-        corrupted[40..44].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(matches!(read(&corrupted), Err(SnapshotError::Damaged { chunk: 0, .. })));
-        let mut corrupted = snapshot(&entries(1, 10));
-        corrupted[49..53].copy_from_slice(&(CHUNK_BYTES_MAX as u32).to_le_bytes());
-        assert!(matches!(read(&corrupted), Err(SnapshotError::Io(_))));
+        let mut corrupted_bytes = encode_snapshot(&entries(1, 10));
+        corrupted_bytes[40..44].copy_from_slice(&u32::MAX.to_le_bytes());
+        assert!(matches!(read(&corrupted_bytes), Err(SnapshotError::Damaged { chunk: 0, .. })));
+        let mut corrupted_bytes = encode_snapshot(&entries(1, 10));
+        corrupted_bytes[49..53].copy_from_slice(&(CHUNK_BYTES_MAX as u32).to_le_bytes());
+        assert!(matches!(read(&corrupted_bytes), Err(SnapshotError::Io(_))));
     }
 
     #[test]
     fn newer_format_is_rejected() {
-        let mut newer = snapshot(&[]);
-        newer[8] = 2;
-        assert!(matches!(read(&newer), Err(SnapshotError::NewerFormat { found: 2 })));
+        let mut newer_bytes = encode_snapshot(&[]);
+        newer_bytes[8] = 2;
+        assert!(matches!(read(&newer_bytes), Err(SnapshotError::NewerFormat { found: 2 })));
     }
 }

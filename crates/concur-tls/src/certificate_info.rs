@@ -30,7 +30,7 @@ fn parse(certificate: &CertificateDer<'_>) -> Option<Certificate> {
 /// Returns the subject's common name, if it is valid text. As in etcd, the last of several wins.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(certificate)?;
-    let attribute = certificate.tbs_certificate().subject().iter().filter(|part| part.oid == COMMON_NAME).last()?;
+    let attribute = certificate.tbs_certificate().subject().iter().filter(|candidate| candidate.oid == COMMON_NAME).last()?;
     let text = decode_string(&attribute.value)?;
     (!text.is_empty() && text.len() <= NAME_BYTES_MAX && !text.contains(char::is_control)).then_some(text)
 }
@@ -50,7 +50,7 @@ fn decode_string(value: &Any) -> Option<String> {
 }
 
 /// Returns the serial number.
-pub(crate) fn serial(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+pub(crate) fn serial_number(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     parse(certificate).map(|certificate| certificate.tbs_certificate().serial_number().as_bytes().to_vec())
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn issuer(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 }
 
 /// Returns an error message if the certificate's key is too weak.
-pub(crate) fn weak_key(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn weak_key_error(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(certificate)?;
     let (body, key) = (certificate.tbs_certificate(), certificate.tbs_certificate().subject_public_key_info());
     if key.algorithm.oid != RSA {
@@ -92,7 +92,7 @@ pub(crate) fn weak_key(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// Returns an error message if the certificate's signature algorithm is broken.
-pub(crate) fn weak_signature(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn weak_signature_error(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(certificate)?;
     let (_, hash) = WEAK_SIGNATURE_ALGORITHMS.iter().find(|(oid, _)| *oid == certificate.signature_algorithm().oid)?;
     let subject = certificate.tbs_certificate().subject();
@@ -104,9 +104,9 @@ pub(crate) fn validity_error(certificate: &CertificateDer<'_>, now: SystemTime) 
     let certificate = parse(certificate)?;
     let validity = certificate.tbs_certificate().validity();
     let now = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let (from, to) = (validity.not_before.to_unix_duration(), validity.not_after.to_unix_duration());
-    if now > to {
+    let (not_before, not_after) = (validity.not_before.to_unix_duration(), validity.not_after.to_unix_duration());
+    if now > not_after {
         return Some(format!("expired on {}", validity.not_after));
     }
-    (now < from).then(|| format!("is not valid before {}", validity.not_before))
+    (now < not_before).then(|| format!("is not valid before {}", validity.not_before))
 }

@@ -20,7 +20,8 @@ pub(crate) fn provider() -> CryptoProvider {
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let concat = |ring_algorithms: Algorithms, added: Algorithms| -> Algorithms { [ring_algorithms, added].concat().leak() };
+    let concat =
+        |ring_algorithms: Algorithms, extra_algorithms: Algorithms| -> Algorithms { [ring_algorithms, extra_algorithms].concat().leak() };
     let ring_algorithms = ring::default_provider().signature_verification_algorithms;
     // In TLS 1.2, these schemes specify only the hash, not the curve.
     let mapping = ring_algorithms.mapping.iter().map(|(scheme, algorithms)| match scheme {
@@ -50,9 +51,9 @@ struct P521Verifier {
 }
 
 impl P521Verifier {
-    fn verify(&self, public_key: &[u8], message: &[u8], signed: &[u8]) -> Result<(), signature::Error> {
-        let (key, signed) = (VerifyingKey::from_sec1_bytes(public_key)?, Signature::from_der(signed)?);
-        key.verify_prehash(&(self.hash)(message), &signed)
+    fn verify(&self, public_key: &[u8], message: &[u8], signature_der: &[u8]) -> Result<(), signature::Error> {
+        let (key, signature_der) = (VerifyingKey::from_sec1_bytes(public_key)?, Signature::from_der(signature_der)?);
+        key.verify_prehash(&(self.hash)(message), &signature_der)
     }
 }
 
@@ -98,8 +99,8 @@ impl KeyProvider for KeyLoader {
 struct P521Key(Arc<SigningKey>);
 
 impl rustls::sign::SigningKey for P521Key {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&self.scheme()).then(|| Box::new(Self(self.0.clone())) as _)
+    fn choose_scheme(&self, offered_schemes: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered_schemes.contains(&self.scheme()).then(|| Box::new(Self(self.0.clone())) as _)
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
@@ -113,8 +114,8 @@ impl rustls::sign::SigningKey for P521Key {
 
 impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signed: Result<DerSignature, _> = signature::Signer::try_sign(&*self.0, message);
-        signed.map(|signed| signed.as_bytes().to_vec()).map_err(|_| Error::General("signing failed".into()))
+        let signature_der: Result<DerSignature, _> = signature::Signer::try_sign(&*self.0, message);
+        signature_der.map(|signature_der| signature_der.as_bytes().to_vec()).map_err(|_| Error::General("signing failed".into()))
     }
 
     fn scheme(&self) -> SignatureScheme {

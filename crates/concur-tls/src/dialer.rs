@@ -32,10 +32,10 @@ impl Dialer {
     /// # Errors
     ///
     /// Fails if the policy is invalid, or a certificate, key or CA file is unusable.
-    pub fn new(options: TlsOptions, rules: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
-        rules.check()?;
-        rules.warn_about_unsupported_suites();
-        Ok(Self(Some(Arc::new(DialerSettings::new(options, rules, skip_verification)?))))
+    pub fn new(options: TlsOptions, policy: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
+        policy.check()?;
+        policy.warn_about_unsupported_suites();
+        Ok(Self(Some(Arc::new(DialerSettings::new(options, policy, skip_verification)?))))
     }
 
     /// Returns a connector for tonic endpoints.
@@ -60,8 +60,8 @@ impl Dialer {
             return Ok(Stream::Plain(stream));
         }
         // etcd names its sockets `HOST:PORT`, and verifies that host.
-        let file = path.rsplit('/').next().unwrap_or(path);
-        self.clone().handshake(file.split_once(':').map_or("localhost", |(host, _)| host).to_owned(), stream).await
+        let socket_name = path.rsplit('/').next().unwrap_or(path);
+        self.clone().handshake(socket_name.split_once(':').map_or("localhost", |(host, _)| host).to_owned(), stream).await
     }
 
     async fn connect(self, uri: Uri) -> io::Result<Stream> {
@@ -119,29 +119,30 @@ impl Service<Uri> for Connector {
 struct DialerSettings {
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     /// `None` skips verification.
-    trust: Option<Reloadable<TrustStore>>,
-    allowed: AllowedNames,
+    trust_store: Option<Reloadable<TrustStore>>,
+    allowed_names: AllowedNames,
     certificate: Option<Reloadable<SingleCertAndKey>>,
 }
 
 impl DialerSettings {
-    fn new(options: TlsOptions, rules: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
-        let builder = ClientConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+    fn new(options: TlsOptions, policy: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
+        let builder = ClientConfig::builder_with_provider(policy.provider()).with_protocol_versions(&policy.versions());
         let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
-        let allowed = AllowedNames::new(&options);
-        let skip = skip_verification || (options.auto && options.trusted_ca_file.as_os_str().is_empty());
-        let trust = (!skip).then(|| TrustStore::reloadable(options.trusted_ca_file)).transpose()?;
-        let pairs = [[options.client_cert_file, options.client_key_file], [options.cert_file, options.key_file]];
-        let pair = pairs.into_iter().find(|pair| pair.iter().any(|file| !file.as_os_str().is_empty()));
-        let certificate =
-            pair.map(|pair| Reloadable::new(pair.to_vec(), move || Ok(listener::load_key_pair(&pair[0], &pair[1], &rules)?.into())));
-        Ok(Self { builder, trust, allowed, certificate: certificate.transpose()? })
+        let allowed_names = AllowedNames::new(&options);
+        let should_skip_verification = skip_verification || (options.auto && options.trusted_ca_file.as_os_str().is_empty());
+        let trust_store = (!should_skip_verification).then(|| TrustStore::reloadable(options.trusted_ca_file)).transpose()?;
+        let key_pairs = [[options.client_cert_file, options.client_key_file], [options.cert_file, options.key_file]];
+        let key_pair = key_pairs.into_iter().find(|key_pair| key_pair.iter().any(|socket_name| !socket_name.as_os_str().is_empty()));
+        let certificate = key_pair.map(|key_pair| {
+            Reloadable::new(key_pair.to_vec(), move || Ok(listener::load_key_pair(&key_pair[0], &key_pair[1], &policy)?.into()))
+        });
+        Ok(Self { builder, trust_store, allowed_names, certificate: certificate.transpose()? })
     }
 
     fn configuration(&self) -> ClientConfig {
         let algorithms = self.builder.crypto_provider().signature_verification_algorithms;
-        let verifier: Arc<dyn ServerCertVerifier> = match &self.trust {
-            Some(trust) => Arc::new(ServerVerifier { trust: trust.get(), allowed: self.allowed.clone(), algorithms }),
+        let verifier: Arc<dyn ServerCertVerifier> = match &self.trust_store {
+            Some(trust) => Arc::new(ServerVerifier { trust_store: trust.get(), allowed_names: self.allowed_names.clone(), algorithms }),
             None => Arc::new(InsecureServerVerifier { algorithms }),
         };
         let builder = self.builder.clone().dangerous().with_custom_certificate_verifier(verifier);

@@ -17,8 +17,8 @@ pub(crate) fn read_certificates(what: &'static str, path: &Path) -> Result<Vec<C
     match pem.sections() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Err(_) if pem.has_section("CERTIFICATE") => {
-            let why = "a PEM section is damaged or truncated. Copy the file again".into();
-            Err(TlsError::Unusable { path: path.into(), why })
+            let reason = "a PEM section is damaged or truncated. Copy the file again".into();
+            Err(TlsError::Unusable { path: path.into(), why: reason })
         }
         _ if is_der(&bytes) => {
             let expected = "-----BEGIN CERTIFICATE----- (convert it with `openssl x509 -inform der -in FILE -out NEW`)";
@@ -42,15 +42,15 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> 
 
 /// Reads the certificate revocation lists in a file.
 pub(crate) fn read_crls(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    const WHAT: &str = "certificate revocation list";
-    let bytes = read(WHAT, path)?;
+    const FILE_KIND: &str = "certificate revocation list";
+    let bytes = read(FILE_KIND, path)?;
     if is_der(&bytes) {
         return Ok(vec![CertificateRevocationListDer::from(bytes)]);
     }
     let pem = Pem::parse(&bytes);
     match pem.sections() {
-        Ok(lists) if !lists.is_empty() => Ok(lists),
-        _ => Err(not_pem_error(WHAT, path, &pem, "-----BEGIN X509 CRL-----")),
+        Ok(crls) if !crls.is_empty() => Ok(crls),
+        _ => Err(not_pem_error(FILE_KIND, path, &pem, "-----BEGIN X509 CRL-----")),
     }
 }
 
@@ -60,17 +60,17 @@ fn is_der(bytes: &[u8]) -> bool {
 }
 
 fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |source| TlsError::Unreadable { what, path: path.into(), source };
-    let length = std::fs::metadata(path).map_err(unreadable)?.len();
+    let unreadable_error = |source| TlsError::Unreadable { what, path: path.into(), source };
+    let length = std::fs::metadata(path).map_err(unreadable_error)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(unreadable(std::io::Error::other(format!("the file is too large ({length} bytes)"))));
+        return Err(unreadable_error(std::io::Error::other(format!("the file is too large ({length} bytes)"))));
     }
-    std::fs::read(path).map_err(unreadable)
+    std::fs::read(path).map_err(unreadable_error)
 }
 
 fn not_pem_error(what: &'static str, path: &Path, pem: &Pem, expected: &'static str) -> TlsError {
-    let kinds = pem.section_descriptions();
-    let found = if kinds.is_empty() { String::new() } else { format!(", only {}", kinds.join(" and ")) };
+    let section_descriptions = pem.section_descriptions();
+    let found = if section_descriptions.is_empty() { String::new() } else { format!(", only {}", section_descriptions.join(" and ")) };
     TlsError::NotPem { what, path: path.into(), found, expected }
 }
 
@@ -81,7 +81,7 @@ type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 pub(crate) struct Reloadable<T> {
     files: Vec<PathBuf>,
     load: Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>,
-    current: Mutex<(FileVersions, Arc<T>)>,
+    versions_and_value: Mutex<(FileVersions, Arc<T>)>,
 }
 
 impl<T> std::fmt::Debug for Reloadable<T> {
@@ -96,21 +96,21 @@ impl<T> Reloadable<T> {
         let files: Vec<PathBuf> = files.into_iter().filter(|file| !file.as_os_str().is_empty()).collect();
         // Stat the files before reading them, so that a change in between is detected next time.
         let versions = file_versions(&files);
-        let first = Arc::new(load()?);
-        Ok(Self { files, load: Box::new(load), current: Mutex::new((versions, first)) })
+        let initial_value = Arc::new(load()?);
+        Ok(Self { files, load: Box::new(load), versions_and_value: Mutex::new((versions, initial_value)) })
     }
 
     /// Returns the value, reloading it if a file has changed. Keeps the last valid value while the files are unusable. May block on file
     /// I/O.
     pub(crate) fn get(&self) -> Arc<T> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.versions_and_value.lock().unwrap_or_else(PoisonError::into_inner);
         let versions = file_versions(&self.files);
         if versions != current.0 {
             current.0 = versions;
             match (self.load)() {
-                Ok(loaded) => {
+                Ok(value) => {
                     tracing::info!(files = ?self.files, "reloaded TLS files");
-                    current.1 = Arc::new(loaded);
+                    current.1 = Arc::new(value);
                 }
                 Err(error) => tracing::warn!("cannot reload TLS files, keeping the previous ones: {error}"),
             }
@@ -120,6 +120,8 @@ impl<T> Reloadable<T> {
 }
 
 fn file_versions(files: &[PathBuf]) -> FileVersions {
-    let version_of = |file: &PathBuf| std::fs::metadata(file).ok().map(|data| (data.ino(), data.len(), data.ctime(), data.ctime_nsec()));
+    let version_of = |file: &PathBuf| {
+        std::fs::metadata(file).ok().map(|metadata| (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
+    };
     files.iter().map(version_of).collect()
 }

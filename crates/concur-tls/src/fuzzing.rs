@@ -1,10 +1,10 @@
 //! Entry points for `tools/parser-fuzz`.
 
-use crate::normalization::NormalizedCertificate;
+use crate::normalisation::NormalisedCertificate;
 
 /// Returns a certificate in the form that is passed to webpki.
-pub fn restate(certificate: &[u8]) -> Vec<u8> {
-    NormalizedCertificate::new(&certificate.into()).certificate().to_vec()
+pub fn normalise(certificate: &[u8]) -> Vec<u8> {
+    NormalisedCertificate::new(&certificate.into()).certificate().to_vec()
 }
 
 /// The common name of a certificate's subject.

@@ -21,8 +21,6 @@ mod aliases;
 #[cfg(feature = "connections")]
 mod certificate_info;
 #[cfg(feature = "connections")]
-mod chain;
-#[cfg(feature = "connections")]
 mod crypto;
 #[cfg(feature = "connections")]
 mod dialer;
@@ -35,7 +33,9 @@ pub mod fuzzing;
 #[cfg(feature = "connections")]
 mod listener;
 #[cfg(feature = "connections")]
-mod normalization;
+mod normalisation;
+#[cfg(feature = "connections")]
+mod path_validation;
 #[cfg(feature = "connections")]
 mod pem;
 mod policy;
@@ -119,8 +119,8 @@ pub fn is_tls(address: &str) -> bool {
 
 /// Returns the `host:port` part of an address, with or without a scheme.
 pub fn host_port(address: &str) -> &str {
-    let bare = address.strip_prefix(HTTPS).or_else(|| address.strip_prefix("http://")).unwrap_or(address);
-    bare.trim_end_matches('/')
+    let without_scheme = address.strip_prefix(HTTPS).or_else(|| address.strip_prefix("http://")).unwrap_or(address);
+    without_scheme.trim_end_matches('/')
 }
 
 /// Returns the path of a Unix socket address: `unix:PATH`, or `https://unix:PATH` for TLS.

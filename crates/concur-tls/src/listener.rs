@@ -36,7 +36,7 @@ pub struct ServerTls {
     /// Whether clients are authenticated by the common name of their certificate.
     authenticates_clients: bool,
     handshakes_in_flight: AtomicUsize,
-    last_logged_at: Mutex<Option<Instant>>,
+    last_rejection_logged_at: Mutex<Option<Instant>>,
 }
 
 /// A listener's certificate and key, and the sessions that were established with them.
@@ -48,9 +48,9 @@ struct Identity {
 /// The inputs for verifying client certificates. Each file reloads separately, so that a broken one cannot delay a revocation.
 #[derive(Debug)]
 struct ClientVerification {
-    trust: Reloadable<TrustStore>,
-    revoked: Reloadable<RevokedSerials>,
-    allowed: AllowedNames,
+    trust_store: Reloadable<TrustStore>,
+    revoked_serials: Reloadable<RevokedSerials>,
+    allowed_names: AllowedNames,
 }
 
 impl ServerTls {
@@ -59,22 +59,22 @@ impl ServerTls {
     /// # Errors
     ///
     /// Fails if the policy is invalid, or a certificate, key, CA or CRL file is unusable.
-    pub fn new(options: TlsOptions, rules: TlsPolicy) -> Result<Self, TlsError> {
-        rules.check()?;
-        rules.warn_about_unsupported_suites();
-        let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+    pub fn new(options: TlsOptions, policy: TlsPolicy) -> Result<Self, TlsError> {
+        policy.check()?;
+        policy.warn_about_unsupported_suites();
+        let builder = ServerConfig::builder_with_provider(policy.provider()).with_protocol_versions(&policy.versions());
         let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
         let authenticates_clients = options.client_cert_auth;
         let verification = if authenticates_clients || !options.trusted_ca_file.as_os_str().is_empty() {
-            let allowed = AllowedNames::new(&options);
-            let trust = TrustStore::reloadable(options.trusted_ca_file)?;
-            let revoked = Reloadable::new(vec![options.crl_file.clone()], move || RevokedSerials::read(&options.crl_file))?;
-            Some(ClientVerification { trust, revoked, allowed })
+            let allowed_names = AllowedNames::new(&options);
+            let trust_store = TrustStore::reloadable(options.trusted_ca_file)?;
+            let revoked_serials = Reloadable::new(vec![options.crl_file.clone()], move || RevokedSerials::read(&options.crl_file))?;
+            Some(ClientVerification { trust_store, revoked_serials, allowed_names })
         } else {
             None
         };
         let identity = Reloadable::new(vec![options.cert_file.clone(), options.key_file.clone()], move || {
-            let certificate = Arc::new(load_key_pair(&options.cert_file, &options.key_file, &rules)?.into());
+            let certificate = Arc::new(load_key_pair(&options.cert_file, &options.key_file, &policy)?.into());
             Ok(Identity { certificate, sessions: ServerSessionMemoryCache::new(SESSIONS_MAX) })
         })?;
         Ok(Self {
@@ -83,26 +83,29 @@ impl ServerTls {
             verification,
             authenticates_clients,
             handshakes_in_flight: AtomicUsize::new(0),
-            last_logged_at: Mutex::new(None),
+            last_rejection_logged_at: Mutex::new(None),
         })
     }
 
     /// Performs the handshake, and returns the stream with the client's name if it is authenticated. Logs the reason and returns `None` if
     /// the client is rejected.
     pub async fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> Option<(Stream, Option<ClientName>)> {
-        let count = self.handshakes_in_flight.fetch_add(1, Ordering::Relaxed);
-        let result =
-            if count < HANDSHAKES_MAX { self.clone().handshake(stream).await } else { Err("too many concurrent handshakes".into()) };
+        let handshake_count = self.handshakes_in_flight.fetch_add(1, Ordering::Relaxed);
+        let result = if handshake_count < HANDSHAKES_MAX {
+            self.clone().handshake(stream).await
+        } else {
+            Err("too many concurrent handshakes".into())
+        };
         self.handshakes_in_flight.fetch_sub(1, Ordering::Relaxed);
         result.map_err(|reason| self.log_rejection(from, &reason)).ok()
     }
 
     async fn handshake(self: Arc<Self>, stream: TcpStream) -> Result<(Stream, Option<ClientName>), String> {
-        let own = self.clone();
-        let loaded = tokio::task::spawn_blocking(move || Arc::new(own.configuration())).await;
-        let configuration = loaded.map_err(|_| "the node is stopping".to_owned())?;
-        let accepting = TlsAcceptor::from(configuration).accept(stream);
-        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| "the handshake timed out".to_owned())?;
+        let acceptor = self.clone();
+        let join_result = tokio::task::spawn_blocking(move || Arc::new(acceptor.configuration())).await;
+        let configuration = join_result.map_err(|_| "the node is stopping".to_owned())?;
+        let handshake_future = TlsAcceptor::from(configuration).accept(stream);
+        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake_future).await.map_err(|_| "the handshake timed out".to_owned())?;
         let stream = result.map_err(|error| describe_handshake_error(&error))?;
         let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).filter(|_| self.authenticates_clients);
         // A certificate without a common name yields an empty name, which has only anonymous permissions.
@@ -114,11 +117,11 @@ impl ServerTls {
     /// Builds the configuration for one handshake from the current files. May block on file I/O.
     pub(crate) fn configuration(&self) -> ServerConfig {
         let builder = match &self.verification {
-            Some(ClientVerification { trust, revoked, allowed }) => {
+            Some(ClientVerification { trust_store, revoked_serials, allowed_names }) => {
                 self.builder.clone().with_client_cert_verifier(Arc::new(ClientVerifier {
-                    trust: trust.get(),
-                    revoked: revoked.get(),
-                    allowed: allowed.clone(),
+                    trust_store: trust_store.get(),
+                    revoked_serials: revoked_serials.get(),
+                    allowed_names: allowed_names.clone(),
                     algorithms: self.builder.crypto_provider().signature_verification_algorithms,
                 }))
             }
@@ -139,8 +142,8 @@ impl ServerTls {
     }
 
     fn log_rejection(&self, from: SocketAddr, reason: &str) {
-        let mut last_logged_at = self.last_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if last_logged_at.is_none_or(|at| at.elapsed() >= REJECTION_LOG_INTERVAL) {
+        let mut last_logged_at = self.last_rejection_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REJECTION_LOG_INTERVAL) {
             *last_logged_at = Some(Instant::now());
             tracing::warn!(%from, "rejected a connection: {reason}");
         }
@@ -149,8 +152,8 @@ impl ServerTls {
 
 /// Turns a handshake error into an actionable message.
 fn describe_handshake_error(error: &std::io::Error) -> String {
-    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match tls {
+    let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match tls_error {
         Some(rustls::Error::InvalidMessage(_)) => "the client sent plaintext to a TLS port: use an https:// address".into(),
         Some(rustls::Error::NoCertificatesPresented) => {
             "the client presented no certificate, but this listener requires one signed by a trusted CA".into()
@@ -168,27 +171,27 @@ fn describe_handshake_error(error: &std::io::Error) -> String {
 }
 
 /// Loads a certificate chain and its private key.
-pub(crate) fn load_key_pair(certificate: &Path, key: &Path, rules: &TlsPolicy) -> Result<CertifiedKey, TlsError> {
-    let present = match (certificate.as_os_str().is_empty(), key.as_os_str().is_empty()) {
-        (true, false) => Some(key),
-        (false, true) => Some(certificate),
+pub(crate) fn load_key_pair(certificate_file: &Path, key_file: &Path, policy: &TlsPolicy) -> Result<CertifiedKey, TlsError> {
+    let configured_file = match (certificate_file.as_os_str().is_empty(), key_file.as_os_str().is_empty()) {
+        (true, false) => Some(key_file),
+        (false, true) => Some(certificate_file),
         _ => None,
     };
-    if let Some(present) = present {
-        return Err(TlsError::HalfAPair { present: present.display().to_string() });
+    if let Some(configured_file) = configured_file {
+        return Err(TlsError::HalfAPair { present: configured_file.display().to_string() });
     }
-    let (mut chain, private_key) = (files::read_certificates("certificate", certificate)?, files::read_key(key)?);
+    let (mut chain, private_key) = (files::read_certificates("certificate", certificate_file)?, files::read_key(key_file)?);
     let signing_key =
-        rules.provider().key_provider.load_private_key(private_key).map_err(|error| key_mismatch(certificate, key, &error))?;
+        policy.provider().key_provider.load_private_key(private_key).map_err(|error| key_mismatch(certificate_file, key_file, &error))?;
     // The certificate that matches the key must be presented first, wherever it is in the file.
     let public_key = signing_key.public_key();
-    let own = chain.iter().position(|one| public_key.is_none() || pem::public_key_of(one) == public_key);
-    let own = own.ok_or_else(|| key_mismatch(certificate, key, &InconsistentKeys::KeyMismatch.into()))?;
-    chain[..=own].rotate_right(1);
+    let leaf_index = chain.iter().position(|candidate| public_key.is_none() || pem::public_key_of(candidate) == public_key);
+    let leaf_index = leaf_index.ok_or_else(|| key_mismatch(certificate_file, key_file, &InconsistentKeys::KeyMismatch.into()))?;
+    chain[..=leaf_index].rotate_right(1);
     if let Some(reason) = certificate_info::validity_error(&chain[0], SystemTime::now()) {
         tracing::warn!(
             "warning[C068]: the certificate in {} {reason}, so verification will fail. Replace the file; it is reloaded without a restart",
-            certificate.display()
+            certificate_file.display()
         );
     }
     drop(public_key);

@@ -5,7 +5,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use std::borrow::Cow;
 use webpki::EndEntityCert;
 
-use crate::normalization::NormalizedCertificate;
+use crate::normalisation::NormalisedCertificate;
 
 /// The start of a section's first line.
 const BEGIN_PREFIX: &str = "-----BEGIN ";
@@ -20,7 +20,7 @@ pub(crate) struct Pem {
     /// The labels of the sections.
     labels: Vec<String>,
     /// Whether a key uses legacy `Proc-Type` encryption, which does not change its label.
-    encrypted: bool,
+    has_legacy_encryption: bool,
 }
 
 impl Pem {
@@ -29,10 +29,10 @@ impl Pem {
         let lines = || text.split(['\n', '\r']).map(str::trim);
         let labels = lines().filter_map(|line| line.strip_prefix(BEGIN_PREFIX)?.strip_suffix("-----"));
         let labels = labels.map(|label| label.chars().take(LABEL_CHARS_MAX).collect()).collect();
-        let encrypted = lines().any(|line| line.starts_with("Proc-Type:") && line.ends_with("ENCRYPTED"));
+        let has_legacy_encryption = lines().any(|line| line.starts_with("Proc-Type:") && line.ends_with("ENCRYPTED"));
         // Drop RFC 1421 headers. No other relevant line contains a colon.
-        let kept = lines().filter(|line| !line.contains(':')).flat_map(|line| [line, "\n"]).collect::<String>();
-        Self { lines: kept.into_bytes(), labels, encrypted }
+        let body_lines = lines().filter(|line| !line.contains(':')).flat_map(|line| [line, "\n"]).collect::<String>();
+        Self { lines: body_lines.into_bytes(), labels, has_legacy_encryption }
     }
 
     /// Returns all sections of type `T`, in order.
@@ -42,17 +42,17 @@ impl Pem {
 
     /// Returns the private key, unless it is missing or encrypted.
     pub(crate) fn private_key(&self) -> Option<PrivateKeyDer<'static>> {
-        PrivateKeyDer::from_pem_slice(&self.lines).ok().filter(|_| !self.encrypted)
+        PrivateKeyDer::from_pem_slice(&self.lines).ok().filter(|_| !self.has_legacy_encryption)
     }
 
     /// Whether the text contains a password-protected key.
     pub(crate) fn is_encrypted(&self) -> bool {
-        self.encrypted || self.labels.iter().any(|label| label == "ENCRYPTED PRIVATE KEY")
+        self.has_legacy_encryption || self.labels.iter().any(|label| label == "ENCRYPTED PRIVATE KEY")
     }
 
     /// Whether a section has this label.
     pub(crate) fn has_section(&self, label: &str) -> bool {
-        self.labels.iter().any(|one| one == label)
+        self.labels.iter().any(|section_label| section_label == label)
     }
 
     /// Describes each section, for error messages.
@@ -74,8 +74,8 @@ fn describe_label(label: &str) -> String {
 
 /// Decodes UTF-8, or UTF-16 with a byte-order mark.
 fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
-    let from_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+    let from_utf16 = |rest: &[u8], decode_unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| decode_unit([pair[0], pair[1]])).collect();
         Cow::Owned(String::from_utf16_lossy(&units))
     };
     match bytes {
@@ -93,12 +93,12 @@ fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
 /// Returns a description of what the text contains instead.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let pem = Pem::parse(bytes);
-    let found = match pem.section_descriptions() {
+    let content_description = match pem.section_descriptions() {
         _ if pem.is_encrypted() => "it is encrypted, and password-protected keys are not supported".into(),
         descriptions if descriptions.is_empty() => "it is not PEM".into(),
         descriptions => format!("it holds {}", descriptions.join(" and ")),
     };
-    pem.private_key().ok_or(found)
+    pem.private_key().ok_or(content_description)
 }
 
 /// Extracts a bare public key, or a certificate's public key, from PEM text, as DER.
@@ -110,6 +110,6 @@ pub fn public_key(bytes: &[u8]) -> Option<SubjectPublicKeyInfoDer<'static>> {
 
 /// Returns the public key of a certificate.
 pub(crate) fn public_key_of(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    let normalized = NormalizedCertificate::new(certificate);
-    EndEntityCert::try_from(normalized.certificate()).ok().map(|certificate| certificate.subject_public_key_info())
+    let normalised_certificate = NormalisedCertificate::new(certificate);
+    EndEntityCert::try_from(normalised_certificate.certificate()).ok().map(|certificate| certificate.subject_public_key_info())
 }

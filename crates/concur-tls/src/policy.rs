@@ -56,8 +56,9 @@ impl TlsPolicy {
     /// Returns [`TlsError::Unknown`] if the version range is empty, a suite is unknown, or no suite remains for the allowed versions.
     pub fn check(&self) -> Result<(), TlsError> {
         if self.version_min > self.version_max {
-            let what = format!("the minimum TLS version ({}) is above the maximum ({})", self.version_min.name(), self.version_max.name());
-            return Err(TlsError::Unknown { what, known: "TLS1.2 and TLS1.3".into() });
+            let problem =
+                format!("the minimum TLS version ({}) is above the maximum ({})", self.version_min.name(), self.version_max.name());
+            return Err(TlsError::Unknown { what: problem, known: "TLS1.2 and TLS1.3".into() });
         }
         #[cfg(feature = "connections")]
         self.check_suites()?;

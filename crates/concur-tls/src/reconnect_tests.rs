@@ -17,30 +17,30 @@ use std::time::Duration;
 const VERSIONS: [Version; 2] = [Version::V12, Version::V13];
 
 /// 2030-01-01, when one certificate of a test expires.
-const EXPIRY_SECS: u64 = 1_893_456_000;
+const EXPIRY_S: u64 = 1_893_456_000;
 
 /// The common names of the chain, whose serial numbers are 1, 2 and 3.
 const CHAIN: [&str; 3] = ["root", "intermediate", "leaf"];
 
 #[test]
 fn listener_rejects_reconnect_after_any_certificate_expires() {
-    for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
-        let fixture = Fixture::new("listener", version, expiring);
+    for (version, expiring_name) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
+        let fixture = Fixture::new("listener", version, expiring_name);
         let client = fixture.resuming_client();
-        assert_eq!(handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
-        let error = handshake(client, fixture.listener.configuration(), EXPIRY_SECS + 1).unwrap_err();
-        assert!(error.to_string().contains("expired"), "{version:?} {expiring}: {error}");
+        assert_eq!(handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
+        let error = handshake(client, fixture.listener.configuration(), EXPIRY_S + 1).unwrap_err();
+        assert!(error.to_string().contains("expired"), "{version:?} {expiring_name}: {error}");
     }
 }
 
 #[test]
 fn dialer_rejects_reconnect_after_any_certificate_expires() {
-    for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
-        let fixture = Fixture::new("dialer", version, expiring);
-        let (client, server) = (fixture.dialer.configuration().unwrap(), fixture.open_listener());
-        assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
-        let error = handshake(client, server.configuration(), EXPIRY_SECS + 1).unwrap_err();
-        assert!(error.to_string().contains("expired"), "{version:?} {expiring}: {error}");
+    for (version, expiring_name) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
+        let fixture = Fixture::new("dialer", version, expiring_name);
+        let (client, server) = (fixture.dialer.configuration().unwrap(), fixture.listener_without_client_auth());
+        assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
+        let error = handshake(client, server.configuration(), EXPIRY_S + 1).unwrap_err();
+        assert!(error.to_string().contains("expired"), "{version:?} {expiring_name}: {error}");
     }
 }
 
@@ -48,10 +48,12 @@ fn dialer_rejects_reconnect_after_any_certificate_expires() {
 fn only_a_listener_without_client_certificates_resumes() {
     for version in VERSIONS {
         let fixture = Fixture::new("resumes", version, "leaf");
-        for (server, second) in [(&fixture.open_listener(), HandshakeKind::Resumed), (&fixture.listener, HandshakeKind::Full)] {
+        for (server, second_handshake) in
+            [(&fixture.listener_without_client_auth(), HandshakeKind::Resumed), (&fixture.listener, HandshakeKind::Full)]
+        {
             let client = fixture.resuming_client();
-            assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
-            assert_eq!(handshake(client, server.configuration(), EXPIRY_SECS), Ok(second), "{version:?}");
+            assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
+            assert_eq!(handshake(client, server.configuration(), EXPIRY_S), Ok(second_handshake), "{version:?}");
         }
     }
 }
@@ -61,11 +63,11 @@ fn a_revocation_applies_while_other_files_are_broken() {
     for (version, serial) in VERSIONS.into_iter().flat_map(|version| [(version, 2), (version, 3)]) {
         let fixture = Fixture::new("revocation", version, "leaf");
         let client = fixture.resuming_client();
-        handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS).unwrap();
+        handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S).unwrap();
         fixture.write("key", "broken");
         fixture.write("root", "broken");
-        fixture.write("crl", &crl(&[serial]));
-        let result = handshake(client, fixture.listener.configuration(), EXPIRY_SECS);
+        fixture.write("crl", &crl_pem(&[serial]));
+        let result = handshake(client, fixture.listener.configuration(), EXPIRY_S);
         assert_eq!(result, Err(rustls::CertificateError::Revoked.into()), "{version:?} {serial}");
     }
 }
@@ -74,11 +76,11 @@ fn a_revocation_applies_while_other_files_are_broken() {
 fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
     for version in VERSIONS {
         let fixture = Fixture::new("removed", version, "leaf");
-        let (client, server) = (fixture.resuming_client(), fixture.open_listener());
+        let (client, server) = (fixture.resuming_client(), fixture.listener_without_client_auth());
         let connect = || {
             [
-                handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS),
-                handshake(fixture.dialer.configuration().unwrap(), server.configuration(), EXPIRY_SECS),
+                handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S),
+                handshake(fixture.dialer.configuration().unwrap(), server.configuration(), EXPIRY_S),
             ]
         };
         assert!(connect().iter().all(Result::is_ok), "{version:?}");
@@ -92,13 +94,13 @@ fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
 struct Fixture {
     directory: TempDir,
     options: TlsOptions,
-    rules: TlsPolicy,
+    policy: TlsPolicy,
     listener: ServerTls,
     dialer: Dialer,
 }
 
 impl Fixture {
-    fn new(test: &str, version: Version, expiring: &str) -> Self {
+    fn new(test: &str, version: Version, expiring_name: &str) -> Self {
         let directory = TempDir::new(test);
         let parameters = |index: usize| {
             let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
@@ -107,7 +109,7 @@ impl Fixture {
             if CHAIN[index] != "leaf" {
                 parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             }
-            if CHAIN[index] == expiring {
+            if CHAIN[index] == expiring_name {
                 parameters.not_after = date_time_ymd(2030, 1, 1);
             }
             parameters
@@ -124,23 +126,23 @@ impl Fixture {
             cert_file: write("chain", leaf.pem() + &intermediate.pem()),
             key_file: write("key", leaf.key().serialize_pem()),
             trusted_ca_file: write("root", root.pem()),
-            crl_file: write("crl", crl(&[])),
+            crl_file: write("crl", crl_pem(&[])),
             ..TlsOptions::default()
         };
-        let rules = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
-        let listener = ServerTls::new(options.clone(), rules.clone()).unwrap();
-        let dialer = Dialer::new(options.clone(), rules.clone(), false).unwrap();
-        Self { directory, options, rules, listener, dialer }
+        let policy = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
+        let listener = ServerTls::new(options.clone(), policy.clone()).unwrap();
+        let dialer = Dialer::new(options.clone(), policy.clone(), false).unwrap();
+        Self { directory, options, policy, listener, dialer }
     }
 
-    /// A listener that does not ask for client certificates.
-    fn open_listener(&self) -> ServerTls {
-        ServerTls::new(TlsOptions { trusted_ca_file: PathBuf::new(), ..self.options.clone() }, self.rules.clone()).unwrap()
+    /// A listener that does not request client certificates.
+    fn listener_without_client_auth(&self) -> ServerTls {
+        ServerTls::new(TlsOptions { trusted_ca_file: PathBuf::new(), ..self.options.clone() }, self.policy.clone()).unwrap()
     }
 
     /// A client that accepts any server and resumes whenever it can.
     fn resuming_client(&self) -> ClientConfig {
-        let mut client = Dialer::new(self.options.clone(), self.rules.clone(), true).unwrap().configuration().unwrap();
+        let mut client = Dialer::new(self.options.clone(), self.policy.clone(), true).unwrap().configuration().unwrap();
         client.resumption = Resumption::default();
         client
     }
@@ -160,17 +162,17 @@ impl TimeProvider for FixedClock {
 }
 
 /// Runs a handshake, including the delivery of tickets. Returns the error of the side that rejected it.
-fn handshake(mut client: ClientConfig, mut server: ServerConfig, now_secs: u64) -> Result<HandshakeKind, Error> {
-    client.time_provider = Arc::new(FixedClock(now_secs));
-    server.time_provider = Arc::new(FixedClock(now_secs));
+fn handshake(mut client: ClientConfig, mut server: ServerConfig, now_s: u64) -> Result<HandshakeKind, Error> {
+    client.time_provider = Arc::new(FixedClock(now_s));
+    server.time_provider = Arc::new(FixedClock(now_s));
     let mut sender = Connection::from(ClientConnection::new(Arc::new(client), "localhost".try_into().unwrap())?);
     let mut receiver = Connection::from(ServerConnection::new(Arc::new(server))?);
     while sender.wants_write() || receiver.wants_write() {
         let mut bytes = Vec::new();
         sender.write_tls(&mut bytes).unwrap();
-        let mut unread = bytes.as_slice();
-        while !unread.is_empty() {
-            receiver.read_tls(&mut unread).unwrap();
+        let mut unread_bytes = bytes.as_slice();
+        while !unread_bytes.is_empty() {
+            receiver.read_tls(&mut unread_bytes).unwrap();
             receiver.process_new_packets()?;
         }
         std::mem::swap(&mut sender, &mut receiver);
@@ -183,16 +185,16 @@ fn other_ca() -> CertifiedIssuer<'static, KeyPair> {
     CertifiedIssuer::self_signed(CertificateParams::default(), KeyPair::generate().unwrap()).unwrap()
 }
 
-fn crl(serials: &[u64]) -> String {
+fn crl_pem(serials: &[u64]) -> String {
     let revocation_time = date_time_ymd(2020, 1, 1);
-    let revoked =
+    let revoked_entry =
         |serial: &u64| RevokedCertParams { serial_number: (*serial).into(), revocation_time, reason_code: None, invalidity_date: None };
     let list = CertificateRevocationListParams {
         this_update: revocation_time,
         next_update: date_time_ymd(2040, 1, 1),
         crl_number: 1.into(),
         issuing_distribution_point: None,
-        revoked_certs: serials.iter().map(revoked).collect(),
+        revoked_certs: serials.iter().map(revoked_entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
     list.signed_by(&other_ca()).unwrap().pem().unwrap()

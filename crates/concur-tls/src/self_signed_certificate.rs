@@ -21,7 +21,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(Pa
         return Ok((certificate, key));
     }
     let generation_error = |error: rcgen::Error| TlsError::Making(error.to_string());
-    let pair = KeyPair::generate().map_err(generation_error)?;
+    let key_pair = KeyPair::generate().map_err(generation_error)?;
     let mut parameters = CertificateParams::new(hosts.to_vec()).map_err(generation_error)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, "concur");
@@ -29,12 +29,12 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(Pa
     let now = OffsetDateTime::now_utc();
     (parameters.not_before, parameters.not_after) = (now - Duration::hours(1), now + Duration::days(365 * i64::from(years.clamp(1, 100))));
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let generated = parameters.self_signed(&pair).map_err(generation_error)?;
-    let written = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    let written = written
-        .and_then(|()| write_private(&key, pair.serialize_pem().as_bytes()))
-        .and_then(|()| write_private(&certificate, generated.pem().as_bytes()));
-    written.map_err(|error| {
+    let new_certificate = parameters.self_signed(&key_pair).map_err(generation_error)?;
+    let write_result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let write_result = write_result
+        .and_then(|()| write_private(&key, key_pair.serialize_pem().as_bytes()))
+        .and_then(|()| write_private(&certificate, new_certificate.pem().as_bytes()));
+    write_result.map_err(|error| {
         TlsError::Making(format!("cannot write to {}: {error}. Check the path, and its permissions for this user", directory.display()))
     })?;
     Ok((certificate, key))
@@ -42,11 +42,11 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(Pa
 
 /// Atomically replaces a file with one that only its owner can read.
 fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let next = path.with_extension("new");
-    let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+    let temporary_path = path.with_extension("new");
+    let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    std::fs::rename(&next, path)
+    std::fs::rename(&temporary_path, path)
 }
 
 #[cfg(test)]

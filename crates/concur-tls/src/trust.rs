@@ -1,15 +1,15 @@
 //! `TrustStore` holds the trusted certificates and verifies chains against them by the rules of Go's `crypto/x509`, which etcd uses.
 //!
-//! webpki builds the candidate chains, and [`chain`] applies the rules that webpki lacks to each. One valid chain is enough, so an expired
+//! webpki builds the candidate chains, and [`path_validation`] applies the rules that webpki lacks to each. One valid chain is enough, so an expired
 //! root does no harm next to its renewal. Go also accepts more than webpki: a leaf that is itself trusted needs no signature, a leaf may be
-//! a CA or version 1 ([`NormalizedCertificate`]), and `anyExtendedKeyUsage` allows every usage.
+//! a CA or version 1 ([`NormalisedCertificate`]), and `anyExtendedKeyUsage` allows every usage.
 //!
 //! Host names and revocation are checked in `verifiers`.
 
 use crate::files::Reloadable;
-use crate::normalization::NormalizedCertificate;
+use crate::normalisation::NormalisedCertificate;
 use crate::x509::{self, Certificate};
-use crate::{TlsError, certificate_info, chain, files};
+use crate::{TlsError, certificate_info, files, path_validation};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::{CertificateError, DistinguishedName, Error, ExtendedKeyPurpose, OtherError, RootCertStore};
@@ -34,21 +34,21 @@ pub(crate) struct TrustStore {
 impl TrustStore {
     /// Reads a CA file, or the system's trust store if the path is empty.
     pub(crate) fn read(file: &Path) -> Result<Self, TlsError> {
-        let mut trust = Self { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
+        let mut trust_store = Self { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
         if file.as_os_str().is_empty() {
-            let loaded = rustls_native_certs::load_native_certs();
+            let native_certificates = rustls_native_certs::load_native_certs();
             // System trust stores contain some certificates that cannot be parsed.
-            loaded.certs.into_iter().for_each(|certificate| drop(trust.add(certificate)));
-            if trust.certificates.is_empty() {
-                let reason = loaded.errors.first().map_or("none were found".into(), ToString::to_string);
+            native_certificates.certs.into_iter().for_each(|certificate| drop(trust_store.add(certificate)));
+            if trust_store.certificates.is_empty() {
+                let reason = native_certificates.errors.first().map_or("none were found".into(), ToString::to_string);
                 return Err(TlsError::NoAuthorities { flag: "--trusted-ca-file, --peer-trusted-ca-file or --cacert", why: reason });
             }
-            return Ok(trust);
+            return Ok(trust_store);
         }
         for certificate in files::read_certificates("CA certificate", file)? {
-            trust.add(certificate).map_err(|error| TlsError::Unusable { path: file.into(), why: error.to_string() })?;
+            trust_store.add(certificate).map_err(|error| TlsError::Unusable { path: file.into(), why: error.to_string() })?;
         }
-        Ok(trust)
+        Ok(trust_store)
     }
 
     /// Reads a file now, and again whenever it changes.
@@ -57,10 +57,10 @@ impl TrustStore {
     }
 
     fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
-        let mut read = RootCertStore::empty();
-        read.add(certificate.clone())?;
-        self.subjects.extend(read.subjects());
-        self.anchors.extend(read.roots);
+        let mut parsed_store = RootCertStore::empty();
+        parsed_store.add(certificate.clone())?;
+        self.subjects.extend(parsed_store.subjects());
+        self.anchors.extend(parsed_store.roots);
         self.certificates.push(certificate);
         Ok(())
     }
@@ -71,69 +71,82 @@ impl TrustStore {
     }
 
     /// Verifies that `end_entity` is valid for `usage` at `now`. It must be trusted itself, or chain to a trusted CA through the
-    /// intermediates in `presented`.
+    /// intermediates in `presented_certificates`.
     pub(crate) fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
-        presented: &[CertificateDer<'_>],
+        presented_certificates: &[CertificateDer<'_>],
         now: UnixTime,
         usage: KeyUsage,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<(), Error> {
-        let normalized = NormalizedCertificate::new(end_entity);
-        let certificate = EndEntityCert::try_from(normalized.certificate()).map_err(to_rustls_error)?;
-        if let Some(why) = certificate_info::weak_key(end_entity) {
-            return Err(rejection(why));
+        let normalised_certificate = NormalisedCertificate::new(end_entity);
+        let certificate = EndEntityCert::try_from(normalised_certificate.certificate()).map_err(to_rustls_error)?;
+        if let Some(why) = certificate_info::weak_key_error(end_entity) {
+            return Err(rejection_error(why));
         }
-        let leaf = Certificate::decode(end_entity).map_err(|reason| rejection(format!("the certificate {reason}")))?;
-        chain::check_critical_extensions(&leaf).map_err(|reason| rejection(format!("the certificate `{}` {reason}", leaf.name())))?;
+        let leaf = Certificate::decode(end_entity).map_err(|reason| rejection_error(format!("the certificate {reason}")))?;
+        path_validation::check_critical_extensions(&leaf)
+            .map_err(|reason| rejection_error(format!("the certificate `{}` {reason}", leaf.subject_display_name())))?;
         // Go ends the handshake at a malformed certificate, even if no chain needs it.
-        let intermediates: Result<Vec<_>, _> = presented.iter().map(|der| Certificate::decode(der)).collect();
-        let intermediates = intermediates.map_err(|reason| rejection(format!("a certificate in the chain {reason}")))?;
+        let intermediates: Result<Vec<_>, _> = presented_certificates.iter().map(|der| Certificate::decode(der)).collect();
+        let intermediates = intermediates.map_err(|reason| rejection_error(format!("a certificate in the chain {reason}")))?;
         if self.certificates.iter().any(|trusted| trusted == end_entity) {
-            return check_pinned(&leaf, now, &usage).map_err(to_rustls_error);
+            return check_pinned_leaf(&leaf, now, &usage).map_err(to_rustls_error);
         }
         // webpki's errors cannot carry a message, so the first reason is stored here.
-        let rejected = OnceCell::new();
+        let first_rejection = OnceCell::new();
         let check_path = |path: &VerifiedPath<'_>| {
-            let mut decoded = vec![&leaf];
+            let mut decoded_path = vec![&leaf];
             for intermediate in path.intermediate_certificates() {
-                let index = presented.iter().position(|der| *der == intermediate.der()).ok_or(webpki::Error::UnknownIssuer)?;
-                decoded.push(&intermediates[index]);
+                let index = presented_certificates.iter().position(|der| *der == intermediate.der()).ok_or(webpki::Error::UnknownIssuer)?;
+                decoded_path.push(&intermediates[index]);
             }
             // Compare by address, because a root and its renewal are equal as anchors.
             let index = self.anchors.roots.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
             let root = Certificate::decode(&self.certificates[index.ok_or(webpki::Error::UnknownIssuer)?]);
             let root = root.map_err(|reason| format!("the trusted CA certificate {reason}"));
-            root.and_then(|root| chain::check(&decoded, &root, now, &usage)).map_err(|reason| {
-                rejected.get_or_init(|| reason);
+            root.and_then(|root| path_validation::validate_path(&decoded_path, &root, now, &usage)).map_err(|reason| {
+                first_rejection.get_or_init(|| reason);
                 webpki::Error::UnknownIssuer
             })
         };
-        let verifiers: Vec<_> = algorithms.all.iter().map(|algorithm| normalized.wrap_algorithm(*algorithm)).collect();
-        let verifiers: Vec<&dyn SignatureVerificationAlgorithm> = verifiers.iter().map(|check| check as _).collect();
-        let verified =
-            certificate.verify_for_usage(&verifiers, &self.anchors.roots, presented, now, UsageValidator(usage), None, Some(&check_path));
-        let Err(error) = verified else { return Ok(()) };
-        Err(rejected
+        let verifiers: Vec<_> = algorithms.all.iter().map(|algorithm| normalised_certificate.wrap_algorithm(*algorithm)).collect();
+        let verifiers: Vec<&dyn SignatureVerificationAlgorithm> = verifiers.iter().map(|verifier| verifier as _).collect();
+        let verification_result = certificate.verify_for_usage(
+            &verifiers,
+            &self.anchors.roots,
+            presented_certificates,
+            now,
+            UsageValidator(usage),
+            None,
+            Some(&check_path),
+        );
+        let Err(error) = verification_result else { return Ok(()) };
+        Err(first_rejection
             .into_inner()
-            .or_else(|| self.diagnose(&error, end_entity, presented))
-            .map_or_else(|| to_rustls_error(error), rejection))
+            .or_else(|| self.diagnose_failure(&error, end_entity, presented_certificates))
+            .map_or_else(|| to_rustls_error(error), rejection_error))
     }
 
     /// Looks for a weak key or signature that explains a verification error.
-    fn diagnose(&self, error: &webpki::Error, end_entity: &CertificateDer<'_>, presented: &[CertificateDer<'_>]) -> Option<String> {
+    fn diagnose_failure(
+        &self,
+        error: &webpki::Error,
+        end_entity: &CertificateDer<'_>,
+        presented_certificates: &[CertificateDer<'_>],
+    ) -> Option<String> {
         use webpki::Error as WebPkiError;
-        let chain: Vec<_> = std::iter::once(end_entity).chain(presented).take(DIAGNOSED_CERTIFICATES_MAX).collect();
+        let chain: Vec<_> = std::iter::once(end_entity).chain(presented_certificates).take(DIAGNOSED_CERTIFICATES_MAX).collect();
         let issuers: Vec<_> = chain.iter().filter_map(|certificate| certificate_info::issuer(certificate)).collect();
-        let signed = |subject: &DistinguishedName| issuers.iter().any(|issuer| issuer.as_slice() == subject.as_ref());
-        let signers = self.certificates.iter().zip(&self.subjects).filter(|(_, subject)| signed(subject)).map(|(signer, _)| signer);
+        let is_issuer = |subject: &DistinguishedName| issuers.iter().any(|issuer| issuer.as_slice() == subject.as_ref());
+        let signers = self.certificates.iter().zip(&self.subjects).filter(|(_, subject)| is_issuer(subject)).map(|(signer, _)| signer);
         match error {
             WebPkiError::InvalidSignatureForPublicKey
             | WebPkiError::UnsupportedSignatureAlgorithmContext(_)
             | WebPkiError::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-                let weak_signature = chain.iter().find_map(|certificate| certificate_info::weak_signature(certificate));
-                weak_signature.or_else(|| chain.iter().copied().chain(signers).find_map(certificate_info::weak_key))
+                let weak_signature = chain.iter().find_map(|certificate| certificate_info::weak_signature_error(certificate));
+                weak_signature.or_else(|| chain.iter().copied().chain(signers).find_map(certificate_info::weak_key_error))
             }
             _ => None,
         }
@@ -141,15 +154,15 @@ impl TrustStore {
 }
 
 /// Checks the dates and the extended key usage of a leaf that is itself trusted.
-fn check_pinned(leaf: &Certificate, now: UnixTime, usage: &KeyUsage) -> Result<(), webpki::Error> {
-    let [not_before, not_after] = [leaf.not_before_secs, leaf.not_after_secs].map(Duration::from_secs).map(UnixTime::since_unix_epoch);
+fn check_pinned_leaf(leaf: &Certificate, now: UnixTime, usage: &KeyUsage) -> Result<(), webpki::Error> {
+    let [not_before, not_after] = [leaf.not_before_s, leaf.not_after_s].map(Duration::from_secs).map(UnixTime::since_unix_epoch);
     if now < not_before {
         return Err(webpki::Error::CertNotValidYet { time: now, not_before });
     }
     if now > not_after {
         return Err(webpki::Error::CertExpired { time: now, not_after });
     }
-    check_usage(usage, leaf.extended_key_usages.iter().map(|usage| x509::arcs(usage)).collect())
+    check_usage(usage, leaf.extended_key_usages.iter().map(|usage| x509::oid_arcs(usage)).collect())
 }
 
 /// Requires an extended key usage, if the certificate lists any.
@@ -162,16 +175,16 @@ impl ExtendedKeyUsageValidator for UsageValidator {
     }
 }
 
-fn check_usage(usage: &KeyUsage, present: Vec<Vec<usize>>) -> Result<(), webpki::Error> {
-    if chain::allows_usage(&present, usage) {
+fn check_usage(usage: &KeyUsage, listed_usages: Vec<Vec<usize>>) -> Result<(), webpki::Error> {
+    if path_validation::allows_usage(&listed_usages, usage) {
         return Ok(());
     }
-    let context = webpki::RequiredEkuNotFoundContext { required: *usage, present };
+    let context = webpki::RequiredEkuNotFoundContext { required: *usage, listed_usages };
     Err(webpki::Error::RequiredEkuNotFoundContext(context))
 }
 
 /// Creates a certificate error with a custom message.
-pub(crate) fn rejection(reason: String) -> Error {
+pub(crate) fn rejection_error(reason: String) -> Error {
     CertificateError::Other(OtherError(Arc::new(RejectionReason(reason)))).into()
 }
 
@@ -231,24 +244,24 @@ mod tests {
         let mut parameters = rcgen::CertificateParams::default();
         parameters.custom_extensions.push(extension);
         let leaf = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let mut trust = TrustStore { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
-        trust.add(leaf.der().clone()).unwrap();
+        let mut trust_store = TrustStore { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
+        trust_store.add(leaf.der().clone()).unwrap();
         let algorithms = crate::crypto::provider().signature_verification_algorithms;
-        let rejected = trust.verify(leaf.der(), &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).unwrap_err();
-        assert!(rejected.to_string().contains("CriticalExtension"), "{rejected}");
+        let error = trust_store.verify(leaf.der(), &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).unwrap_err();
+        assert!(error.to_string().contains("CriticalExtension"), "{error}");
     }
 
     #[test]
     fn weak_keys_and_hashes_are_rejected_with_a_reason() {
         let file = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates").join(name);
-        let trust = TrustStore::read(&file("authority.pem")).expect("the CA file is valid");
+        let trust_store = TrustStore::read(&file("authority.pem")).expect("the CA file is valid");
         let algorithms = crate::crypto::provider().signature_verification_algorithms;
-        for (name, parts) in
+        for (name, expected_fragments) in
             [("short-key.crt", ["CN=short-key", "1024 bits", "2048"]), ("old-hash.crt", ["CN=old-hash", "SHA-1", "SHA-256"])]
         {
             let end_entity = files::read_certificates("certificate", &file(name)).expect("the certificate file is valid").remove(0);
-            let rejected = trust.verify(&end_entity, &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).expect_err(name);
-            assert!(parts.iter().all(|part| rejected.to_string().contains(part)), "{rejected}");
+            let error = trust_store.verify(&end_entity, &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).expect_err(name);
+            assert!(expected_fragments.iter().all(|part| error.to_string().contains(part)), "{error}");
         }
     }
 }

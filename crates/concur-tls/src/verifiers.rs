@@ -1,8 +1,8 @@
 //! The rustls certificate verifiers for clients and servers.
 
-use crate::normalization::NormalizedCertificate;
+use crate::normalisation::NormalisedCertificate;
 use crate::revocation::RevokedSerials;
-use crate::trust::{TrustStore, rejection};
+use crate::trust::{TrustStore, rejection_error};
 use crate::{TlsOptions, certificate_info};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -15,24 +15,24 @@ use std::sync::Arc;
 use webpki::KeyUsage;
 
 /// Implements a verifier's handshake signature methods with `self.algorithms`.
-macro_rules! signatures {
+macro_rules! signature_methods {
     () => {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
             certificate: &CertificateDer<'_>,
-            signed: &DigitallySignedStruct,
+            signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, NormalizedCertificate::new(certificate).certificate(), signed, &self.algorithms)
+            verify_tls12_signature(message, NormalisedCertificate::new(certificate).certificate(), signature, &self.algorithms)
         }
 
         fn verify_tls13_signature(
             &self,
             message: &[u8],
             certificate: &CertificateDer<'_>,
-            signed: &DigitallySignedStruct,
+            signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, NormalizedCertificate::new(certificate).certificate(), signed, &self.algorithms)
+            verify_tls13_signature(message, NormalisedCertificate::new(certificate).certificate(), signature, &self.algorithms)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -44,38 +44,39 @@ macro_rules! signatures {
 /// Accepts a client whose certificate is trusted, is not revoked and has an allowed name.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    pub(crate) trust: Arc<TrustStore>,
-    pub(crate) revoked: Arc<RevokedSerials>,
-    pub(crate) allowed: AllowedNames,
+    pub(crate) trust_store: Arc<TrustStore>,
+    pub(crate) revoked_serials: Arc<RevokedSerials>,
+    pub(crate) allowed_names: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// The common names and host names that the other side's certificate may have. An empty list allows all.
 #[derive(Debug, Clone)]
 pub(crate) struct AllowedNames {
-    names: Vec<String>,
-    hosts: Vec<String>,
+    common_names: Vec<String>,
+    host_names: Vec<String>,
 }
 
 impl AllowedNames {
     pub(crate) fn new(options: &TlsOptions) -> Self {
-        Self { names: options.allowed_names.clone(), hosts: options.allowed_hosts.clone() }
+        Self { common_names: options.allowed_names.clone(), host_names: options.allowed_hosts.clone() }
     }
 
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        if !self.names.is_empty() {
+        if !self.common_names.is_empty() {
             let name = certificate_info::common_name(certificate).unwrap_or_default();
-            if !self.names.contains(&name) {
-                return Err(rejection(format!("its common name `{name}` is not allowed")));
+            if !self.common_names.contains(&name) {
+                return Err(rejection_error(format!("its common name `{name}` is not allowed")));
             }
         }
-        if !self.hosts.is_empty() {
-            let normalized = NormalizedCertificate::new(certificate);
-            let parsed = ParsedCertificate::try_from(normalized.certificate())?;
-            let matches_host =
-                |host: &String| ServerName::try_from(host.as_str()).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
-            if !self.hosts.iter().any(matches_host) {
-                return Err(rejection("it matches none of the allowed host names".into()));
+        if !self.host_names.is_empty() {
+            let normalised_certificate = NormalisedCertificate::new(certificate);
+            let parsed_certificate = ParsedCertificate::try_from(normalised_certificate.certificate())?;
+            let matches_host = |host: &String| {
+                ServerName::try_from(host.as_str()).is_ok_and(|host| verify_server_name(&parsed_certificate, &host).is_ok())
+            };
+            if !self.host_names.iter().any(matches_host) {
+                return Err(rejection_error("it matches none of the allowed host names".into()));
             }
         }
         Ok(())
@@ -84,7 +85,7 @@ impl AllowedNames {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.trust.subjects()
+        self.trust_store.subjects()
     }
 
     fn verify_client_cert(
@@ -93,23 +94,23 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(end_entity, intermediates, now, KeyUsage::client_auth(), self.algorithms)?;
+        self.trust_store.verify(end_entity, intermediates, now, KeyUsage::client_auth(), self.algorithms)?;
         // Like etcd, check every presented certificate, so that revoking an intermediate CA revokes the certificates that it issued.
-        if std::iter::once(end_entity).chain(intermediates).any(|certificate| self.revoked.contains(certificate)) {
+        if std::iter::once(end_entity).chain(intermediates).any(|certificate| self.revoked_serials.contains(certificate)) {
             return Err(CertificateError::Revoked.into());
         }
-        self.allowed.check(end_entity)?;
+        self.allowed_names.check(end_entity)?;
         Ok(ClientCertVerified::assertion())
     }
 
-    signatures!();
+    signature_methods!();
 }
 
 /// Accepts a server whose certificate is trusted, matches the dialled host and has an allowed name.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
-    pub(crate) trust: Arc<TrustStore>,
-    pub(crate) allowed: AllowedNames,
+    pub(crate) trust_store: Arc<TrustStore>,
+    pub(crate) allowed_names: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -122,13 +123,13 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify(end_entity, intermediates, now, KeyUsage::server_auth(), self.algorithms)?;
-        verify_server_name(&ParsedCertificate::try_from(NormalizedCertificate::new(end_entity).certificate())?, server_name)?;
-        self.allowed.check(end_entity)?;
+        self.trust_store.verify(end_entity, intermediates, now, KeyUsage::server_auth(), self.algorithms)?;
+        verify_server_name(&ParsedCertificate::try_from(NormalisedCertificate::new(end_entity).certificate())?, server_name)?;
+        self.allowed_names.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    signatures!();
+    signature_methods!();
 }
 
 /// Accepts any server that holds the private key of the certificate that it presents.
@@ -149,5 +150,5 @@ impl ServerCertVerifier for InsecureServerVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    signatures!();
+    signature_methods!();
 }

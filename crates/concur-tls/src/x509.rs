@@ -1,7 +1,7 @@
-//! `Certificate` holds the fields of an X.509 certificate that the chain rules need.
+//! `Certificate` holds the fields of an X.509 certificate that certificate path validation needs.
 //!
-//! The `x509-cert` crate rejects some certificates that Go accepts, such as those with a long serial number or a date before 1970. A CA
-//! of that kind must work and must still be checked, so this module decodes the fields itself. Object identifiers stay in DER.
+//! The `x509-cert` crate rejects some certificates that Go accepts, such as those with a long serial number or a date before 1970. A CA of
+//! that kind must work and must still be checked, so this module decodes the fields itself. Object identifiers stay in DER.
 
 use x509_cert::der::asn1::Any;
 use x509_cert::der::{Decode, Encode, Tag, TagNumber, Tagged};
@@ -24,8 +24,8 @@ pub(crate) struct Certificate {
     pub(crate) subject: Vec<u8>,
     pub(crate) public_key: Vec<u8>,
     /// Unix times; dates before 1970 are 0.
-    pub(crate) not_before_secs: u64,
-    pub(crate) not_after_secs: u64,
+    pub(crate) not_before_s: u64,
+    pub(crate) not_after_s: u64,
     pub(crate) is_ca: bool,
     pub(crate) path_length_max: Option<usize>,
     /// Whether `keyUsage` lists usages and `keyCertSign` is not among them.
@@ -45,51 +45,52 @@ pub(crate) struct Certificate {
 impl Certificate {
     /// Decodes a certificate. The error completes the sentence "the certificate …".
     pub(crate) fn decode(der: &[u8]) -> Result<Self, String> {
-        let malformed = || "is not valid DER".to_owned();
-        let body = sequence(der).and_then(|parts| elements(parts.first()?)).ok_or_else(malformed)?;
+        let malformed_error = || "is not valid DER".to_owned();
+        let body =
+            decode_sequence(der).and_then(|certificate_fields| decode_elements(certificate_fields.first()?)).ok_or_else(malformed_error)?;
         let version = body.first().filter(|field| context_tag(field) == Some(0));
-        let [serial, _, issuer, validity, subject, public_key, optional @ ..] = &body[usize::from(version.is_some())..] else {
-            return Err(malformed());
+        let [serial, _, issuer, validity, subject, public_key, optional_fields @ ..] = &body[usize::from(version.is_some())..] else {
+            return Err(malformed_error());
         };
         if serial.value().first().is_some_and(|byte| byte & 0x80 != 0) {
             return Err("has a negative serial number".into());
         }
-        let dates = elements(validity).ok_or_else(malformed)?;
-        let date = |index: usize| dates.get(index).and_then(unix_secs).ok_or_else(|| "has an invalid validity date".to_owned());
+        let dates = decode_elements(validity).ok_or_else(malformed_error)?;
+        let date = |index: usize| dates.get(index).and_then(decode_unix_time_s).ok_or_else(|| "has an invalid validity date".to_owned());
         let mut certificate = Self {
             is_version_3: version.is_some_and(|version| version.value() == [2, 1, 2]),
-            issuer: issuer.to_der().map_err(|_| malformed())?,
-            subject: subject.to_der().map_err(|_| malformed())?,
+            issuer: issuer.to_der().map_err(|_| malformed_error())?,
+            subject: subject.to_der().map_err(|_| malformed_error())?,
             public_key: public_key.value().to_vec(),
-            not_before_secs: date(0)?,
-            not_after_secs: date(1)?,
+            not_before_s: date(0)?,
+            not_after_s: date(1)?,
             ..Self::default()
         };
-        if let Some(extensions) = optional.iter().find(|field| certificate.is_version_3 && context_tag(field) == Some(3)) {
-            certificate.decode_extensions(&sequence(extensions.value()).ok_or_else(malformed)?)?;
+        if let Some(extensions) = optional_fields.iter().find(|field| certificate.is_version_3 && context_tag(field) == Some(3)) {
+            certificate.decode_extensions(&decode_sequence(extensions.value()).ok_or_else(malformed_error)?)?;
         }
         Ok(certificate)
     }
 
     /// The subject, for messages.
-    pub(crate) fn name(&self) -> String {
+    pub(crate) fn subject_display_name(&self) -> String {
         Name::from_der(&self.subject).map_or_else(|_| "(unreadable subject)".into(), |name| name.to_string())
     }
 
     fn decode_extensions(&mut self, extensions: &[Any]) -> Result<(), String> {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen_ids = std::collections::BTreeSet::new();
         for extension in extensions {
-            let fields = elements(extension).unwrap_or_default();
-            let (id, critical, value) = match fields.as_slice() {
+            let fields = decode_elements(extension).unwrap_or_default();
+            let (id, is_critical, value) = match fields.as_slice() {
                 [id, value] => (id.value(), false, value.value()),
-                [id, critical, value] => (id.value(), critical.value() != [0], value.value()),
+                [id, is_critical, value] => (id.value(), is_critical.value() != [0], value.value()),
                 _ => return Err("has a malformed extension".into()),
             };
-            if !seen.insert(id.to_vec()) {
+            if !seen_ids.insert(id.to_vec()) {
                 return Err(format!("has the extension {} twice", format_oid(id)));
             }
-            let handled = self.decode_extension(id, value).ok_or_else(|| format!("has a malformed extension {}", format_oid(id)))?;
-            if critical && !handled {
+            let is_handled = self.decode_extension(id, value).ok_or_else(|| format!("has a malformed extension {}", format_oid(id)))?;
+            if is_critical && !is_handled {
                 self.unhandled_critical_extension.get_or_insert_with(|| id.to_vec());
             }
         }
@@ -109,7 +110,7 @@ impl Certificate {
             // subjectAltName
             17 => {
                 self.subject_alt_name = Some(value.to_vec());
-                let names = sequence(value)?;
+                let names = decode_sequence(value)?;
                 let is_valid = |name: &Any| match context_tag(name) {
                     Some(EMAIL | DNS | URI) => name.value().is_ascii(),
                     Some(IP_ADDRESS) => matches!(name.value().len(), 4 | 16),
@@ -119,7 +120,7 @@ impl Certificate {
             }
             // basicConstraints
             19 => {
-                for field in sequence(value)? {
+                for field in decode_sequence(value)? {
                     match field.tag() {
                         Tag::Boolean => self.is_ca = field.value() != [0],
                         Tag::Integer => self.path_length_max = Some(parse_unsigned(&field)?),
@@ -130,9 +131,9 @@ impl Certificate {
             // nameConstraints: webpki enforces them.
             30 => {
                 let mut bases = Vec::new();
-                for subtrees in sequence(value)? {
-                    for subtree in implicit_sequence(&subtrees)? {
-                        bases.push(elements(&subtree)?.into_iter().next()?);
+                for subtrees in decode_sequence(value)? {
+                    for subtree in decode_implicit_sequence(&subtrees)? {
+                        bases.push(decode_elements(&subtree)?.into_iter().next()?);
                     }
                 }
                 return (!bases.is_empty()).then(|| bases.iter().all(is_supported_name));
@@ -141,19 +142,19 @@ impl Certificate {
             31 => {}
             // certificatePolicies
             32 => {
-                let id = |policy: &Any| Some(elements(policy)?.first()?.value().to_vec());
-                self.policies = sequence(value)?.iter().map(id).collect::<Option<_>>()?;
+                let id = |policy: &Any| Some(decode_elements(policy)?.first()?.value().to_vec());
+                self.policies = decode_sequence(value)?.iter().map(id).collect::<Option<_>>()?;
             }
             // policyMappings
             33 => {
-                for mapping in sequence(value)? {
-                    let [issuer, subject] = <[Any; 2]>::try_from(elements(&mapping)?).ok()?;
+                for mapping in decode_sequence(value)? {
+                    let [issuer, subject] = <[Any; 2]>::try_from(decode_elements(&mapping)?).ok()?;
                     self.policy_mappings.push((issuer.value().to_vec(), subject.value().to_vec()));
                 }
             }
             // policyConstraints
             36 => {
-                for field in sequence(value)? {
+                for field in decode_sequence(value)? {
                     match context_tag(&field)? {
                         0 => self.require_explicit_policy = Some(parse_unsigned(&field)?),
                         1 => self.inhibit_policy_mapping = Some(parse_unsigned(&field)?),
@@ -162,7 +163,7 @@ impl Certificate {
                 }
             }
             // extKeyUsage
-            37 => self.extended_key_usages = sequence(value)?.iter().map(|usage| usage.value().to_vec()).collect(),
+            37 => self.extended_key_usages = decode_sequence(value)?.iter().map(|usage| usage.value().to_vec()).collect(),
             // inhibitAnyPolicy
             54 => self.inhibit_any_policy = Some(parse_unsigned(&Any::from_der(value).ok()?)?),
             _ => return Some(false),
@@ -172,7 +173,7 @@ impl Certificate {
 }
 
 /// The arcs of an object identifier. Arcs that overflow saturate.
-pub(crate) fn arcs(oid: &[u8]) -> Vec<usize> {
+pub(crate) fn oid_arcs(oid: &[u8]) -> Vec<usize> {
     let number = |bytes: &[u8]| bytes.iter().fold(0_usize, |number, byte| number.saturating_mul(128) | usize::from(byte & 0x7f));
     let mut numbers = oid.split_inclusive(|byte| byte & 0x80 == 0).map(number);
     let Some(first) = numbers.next() else { return Vec::new() };
@@ -182,19 +183,19 @@ pub(crate) fn arcs(oid: &[u8]) -> Vec<usize> {
 
 /// An object identifier in dotted notation.
 pub(crate) fn format_oid(oid: &[u8]) -> String {
-    arcs(oid).iter().map(ToString::to_string).collect::<Vec<_>>().join(".")
+    oid_arcs(oid).iter().map(ToString::to_string).collect::<Vec<_>>().join(".")
 }
 
-fn sequence(der: &[u8]) -> Option<Vec<Any>> {
+fn decode_sequence(der: &[u8]) -> Option<Vec<Any>> {
     Vec::from_der(der).ok()
 }
 
-fn elements(value: &Any) -> Option<Vec<Any>> {
+fn decode_elements(value: &Any) -> Option<Vec<Any>> {
     value.decode_as().ok()
 }
 
-fn implicit_sequence(value: &Any) -> Option<Vec<Any>> {
-    elements(&Any::new(Tag::Sequence, value.value()).ok()?)
+fn decode_implicit_sequence(value: &Any) -> Option<Vec<Any>> {
+    decode_elements(&Any::new(Tag::Sequence, value.value()).ok()?)
 }
 
 fn context_tag(value: &Any) -> Option<u32> {
@@ -215,17 +216,17 @@ fn parse_unsigned(value: &Any) -> Option<usize> {
 }
 
 /// Decodes a `UTCTime` or `GeneralizedTime`. Like Go, it allows an offset from UTC, and a `UTCTime` without seconds.
-fn unix_secs(value: &Any) -> Option<u64> {
+fn decode_unix_time_s(value: &Any) -> Option<u64> {
     let text = std::str::from_utf8(value.value()).ok()?;
     let (digits, zone) = text.split_at(text.find(['Z', '+', '-'])?);
-    let pairs = |digits: &str| -> Option<Vec<u8>> {
+    let parse_digit_pairs = |digits: &str| -> Option<Vec<u8>> {
         let pair = |pair: &[u8]| match pair {
             [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
             _ => None,
         };
         digits.as_bytes().chunks(2).map(pair).collect()
     };
-    let mut fields = pairs(digits)?;
+    let mut fields = parse_digit_pairs(digits)?;
     if value.tag() == Tag::UtcTime {
         fields.insert(0, if *fields.first()? < 50 { 20 } else { 19 });
         if fields.len() == 6 {
@@ -233,15 +234,15 @@ fn unix_secs(value: &Any) -> Option<u64> {
         }
     }
     let [century, year, month, day, hour, minute, second] = fields[..] else { return None };
-    let offset_secs = match (&zone[..1], pairs(&zone[1..])?.as_slice()) {
+    let offset_s = match (&zone[..1], parse_digit_pairs(&zone[1..])?.as_slice()) {
         ("Z", []) => 0,
         ("+", [hours, minutes]) => i64::from(*hours) * 3600 + i64::from(*minutes) * 60,
         ("-", [hours, minutes]) => -i64::from(*hours) * 3600 - i64::from(*minutes) * 60,
         _ => return None,
     };
     let date = time::Date::from_calendar_date(i32::from(century) * 100 + i32::from(year), month.try_into().ok()?, day).ok()?;
-    let secs = date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp() - offset_secs;
-    Some(secs.try_into().unwrap_or(0))
+    let unix_time_s = date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp() - offset_s;
+    Some(unix_time_s.try_into().unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -250,7 +251,7 @@ mod tests {
 
     #[test]
     fn dates_decode_in_every_form_that_go_accepts() {
-        for (tag, text, secs) in [
+        for (tag, text, unix_time_s) in [
             (Tag::UtcTime, "200101000001Z", Some(1_577_836_801)),
             (Tag::UtcTime, "2001010000Z", Some(1_577_836_800)),
             (Tag::UtcTime, "200101010000+0100", Some(1_577_836_800)),
@@ -260,7 +261,7 @@ mod tests {
             (Tag::GeneralizedTime, "20200230000000Z", None),
             (Tag::UtcTime, "Z", None),
         ] {
-            assert_eq!(unix_secs(&Any::new(tag, text.as_bytes()).unwrap()), secs, "{text}");
+            assert_eq!(decode_unix_time_s(&Any::new(tag, text.as_bytes()).unwrap()), unix_time_s, "{text}");
         }
     }
 }

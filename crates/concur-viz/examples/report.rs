@@ -57,8 +57,13 @@ fn page() -> Page {
 }
 
 fn pareto_front() -> ParetoFront {
-    let candidate =
-        |name: &str, detail: &str, now_ms, after_ms, cost| Candidate { name: name.into(), detail: detail.into(), now_ms, after_ms, cost };
+    let candidate = |name: &str, detail: &str, healthy_ms, after_failure_ms, cost| Candidate {
+        name: name.into(),
+        detail: detail.into(),
+        now_ms: healthy_ms,
+        after_ms: after_failure_ms,
+        cost,
+    };
     ParetoFront {
         fear: "virginia is lost".into(),
         cost: Axis::new("replicas", Unit::Of("replicas".into())),
@@ -73,18 +78,18 @@ fn pareto_front() -> ParetoFront {
 }
 
 fn crossovers() -> Crossovers {
-    let shares = [0.0, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0];
+    let conflict_rates = [0.0, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0];
     let line = |name: &str, ms: fn(f64) -> f64| Line {
-        band: shares.map(|share| (ms(share) * 0.97, ms(share) * 1.04)).into(),
-        ..Line::new(name, shares.map(|share| (share, ms(share))))
+        band: conflict_rates.map(|conflict_rate| (ms(conflict_rate) * 0.97, ms(conflict_rate) * 1.04)).into(),
+        ..Line::new(name, conflict_rates.map(|conflict_rate| (conflict_rate, ms(conflict_rate))))
     };
     Crossovers {
         axis: Axis::new("conflict rate", Unit::Share),
         measure: Axis::new("p99 latency", Unit::Milliseconds),
         lines: vec![
-            line("epaxos", |share| 184.0 + 330.0 * share.sqrt()),
+            line("epaxos", |conflict_rate| 184.0 + 330.0 * conflict_rate.sqrt()),
             line("multipaxos", |_| 230.0),
-            line("mencius", |share| 300.0 + 60.0 * share),
+            line("mencius", |conflict_rate| 300.0 + 60.0 * conflict_rate),
         ],
         flips: vec![Crossing { at: 0.0194, winner: "multipaxos".into() }],
         today: Some(0.005),
@@ -98,11 +103,11 @@ fn leader_write_ms(leader: usize, client: usize) -> f64 {
     2.0 * (ONE_WAY_MS[client][leader] + delays[2])
 }
 
-/// The latency of a write that the client's local replica commits with its `others` nearest peers.
-fn leaderless_write_ms(client: usize, others: usize) -> f64 {
+/// The latency of a write that the client's local replica commits with its `peer_count` nearest peers.
+fn leaderless_write_ms(client: usize, peer_count: usize) -> f64 {
     let mut delays = ONE_WAY_MS[client];
     delays.sort_by(f64::total_cmp);
-    2.0 * delays[others]
+    2.0 * delays[peer_count]
 }
 
 fn region_latencies() -> RegionLatencies {
@@ -148,16 +153,16 @@ fn tail_latency() -> TailLatency {
 fn fault_timeline() -> FaultTimeline {
     let mut rng = Lcg(11);
     let mut line = |name: &str, before: f64, pause: f64, after: f64| {
-        let rate = |at: f64| match at {
-            _ if at < 10.0 => before,
-            _ if at < 10.0 + pause => 0.0,
+        let rate = |time_s: f64| match time_s {
+            _ if time_s < 10.0 => before,
+            _ if time_s < 10.0 + pause => 0.0,
             _ => after,
         };
         Line::new(
             name,
             (0..150)
                 .map(|index| 0.1 + f64::from(index) / 5.0)
-                .map(|at| (at, rate(at) * (0.94 + 0.12 * rng.next_f64())))
+                .map(|time_s| (time_s, rate(time_s) * (0.94 + 0.12 * rng.next_f64())))
                 .collect::<Vec<_>>(),
         )
     };
@@ -188,8 +193,8 @@ fn sequence_diagram() -> SequenceDiagram {
     };
     let mut replies = Vec::new();
     for to in [0, 1, 2, 4] {
-        let arrived = send("PreAccept", "instance 3.17, ballot 0, no dependencies", 3, to, 0.0);
-        replies.push(send("PreAcceptOk", "instance 3.17, no new dependencies", to, 3, arrived + 0.2));
+        let arrived_ms = send("PreAccept", "instance 3.17, ballot 0, no dependencies", 3, to, 0.0);
+        replies.push(send("PreAcceptOk", "instance 3.17, no new dependencies", to, 3, arrived_ms + 0.2));
     }
     replies.sort_by(f64::total_cmp);
     for to in [0, 1, 2, 4] {
@@ -217,16 +222,16 @@ fn validation_curve() -> ValidationCurve {
 
 fn loss_matrix() -> LossMatrix {
     let available = Outcome { reads: true, writes: true, pause_ms: 0.0 };
-    let paused = |pause_ms| Outcome { pause_ms, ..available };
+    let with_pause = |pause_ms| Outcome { pause_ms, ..available };
     let unavailable = Outcome::default();
     let loss = |name: &str, outcomes: [Outcome; 4]| Loss { name: name.into(), outcomes: outcomes.into() };
     LossMatrix {
         strategies: ["epaxos", "multipaxos", "mencius", "raft in 2 regions"].map(String::from).into(),
         losses: vec![
-            loss("virginia", [available, paused(1600.0), paused(3200.0), unavailable]),
-            loss("oregon", [available, available, paused(3200.0), paused(900.0)]),
-            loss("ireland", [available, available, paused(3200.0), available]),
-            loss("virginia and oregon", [available, paused(1700.0), paused(3300.0), unavailable]),
+            loss("virginia", [available, with_pause(1600.0), with_pause(3200.0), unavailable]),
+            loss("oregon", [available, available, with_pause(3200.0), with_pause(900.0)]),
+            loss("ireland", [available, available, with_pause(3200.0), available]),
+            loss("virginia and oregon", [available, with_pause(1700.0), with_pause(3300.0), unavailable]),
             loss("all of eastern North America, with ireland", [unavailable; 4]),
         ],
     }

@@ -19,7 +19,7 @@ pub(crate) struct Canvas {
     pub(crate) width: f64,
     body: String,
     /// The rectangles that later labels must not overlap.
-    occupied: Vec<Rect>,
+    occupied_areas: Vec<Rect>,
 }
 
 /// A rectangle: left, top, right and bottom.
@@ -46,7 +46,7 @@ impl Rect {
 impl Canvas {
     pub(crate) fn new(width: u32) -> Self {
         // Labels do not fit below the minimum width.
-        Self { width: f64::from(width.clamp(200, 10_000)), body: String::new(), occupied: Vec::new() }
+        Self { width: f64::from(width.clamp(200, 10_000)), body: String::new(), occupied_areas: Vec::new() }
     }
 
     /// Draws a text, truncated at the edge of the canvas. A truncated text shows in full as a tooltip.
@@ -70,7 +70,7 @@ impl Canvas {
             Anchor::Middle => " m",
             Anchor::End => " e",
         };
-        self.occupied.push(Rect::of_text(x, y, anchor, style, &truncated));
+        self.occupied_areas.push(Rect::of_text(x, y, anchor, style, &truncated));
         let full_text_tooltip = if truncated == text.trim() { String::new() } else { tooltip_element(text) };
         let (class, truncated) = (style.class(), escape(&bidi_isolate(&truncated)));
         self.write_element(format_args!(
@@ -84,18 +84,26 @@ impl Canvas {
     pub(crate) fn name_with_detail(&mut self, x: f64, y: f64, name: &str, detail: &str, width_max: f64) {
         const GAP: f64 = 8.0;
         let truncated = truncate_to_width(name, TextStyle::Bold, width_max);
-        let after = width(&truncated, TextStyle::Bold) + GAP;
-        let rest = if width_max - after > 40.0 { truncate_to_width(detail, TextStyle::Muted, width_max - after) } else { String::new() };
-        let full_text_tooltip = if truncated == name.trim() && rest == detail.trim() {
+        let detail_offset = width(&truncated, TextStyle::Bold) + GAP;
+        let detail_text = if width_max - detail_offset > 40.0 {
+            truncate_to_width(detail, TextStyle::Muted, width_max - detail_offset)
+        } else {
+            String::new()
+        };
+        let full_text_tooltip = if truncated == name.trim() && detail_text == detail.trim() {
             String::new()
         } else {
             tooltip_element(format!("{name} {detail}").trim())
         };
-        self.occupied.push(Rect(x, y - TextStyle::Bold.size(), x + after + width(&rest, TextStyle::Muted), y + 4.0));
+        self.occupied_areas.push(Rect(x, y - TextStyle::Bold.size(), x + detail_offset + width(&detail_text, TextStyle::Muted), y + 4.0));
         // Use a relative offset, because only the browser knows the name's exact width.
-        let rest = if rest.is_empty() { rest } else { format!("<tspan class=\"s\" dx=\"{GAP}\">{}</tspan>", escape(&bidi_isolate(&rest))) };
+        let detail_text = if detail_text.is_empty() {
+            detail_text
+        } else {
+            format!("<tspan class=\"s\" dx=\"{GAP}\">{}</tspan>", escape(&bidi_isolate(&detail_text)))
+        };
         self.write_element(format_args!(
-            "<text x=\"{}\" y=\"{}\" class=\"b\">{full_text_tooltip}{}{rest}</text>",
+            "<text x=\"{}\" y=\"{}\" class=\"b\">{full_text_tooltip}{}{detail_text}</text>",
             px(x),
             px(y),
             escape(&bidi_isolate(&truncated))
@@ -104,17 +112,18 @@ impl Canvas {
 
     /// Keeps later labels out of a rectangle.
     pub(crate) fn reserve(&mut self, area: Rect) {
-        self.occupied.push(area);
+        self.occupied_areas.push(area);
     }
 
     /// Draws a text only if it fits and overlaps no other. Returns whether it was drawn.
     pub(crate) fn text_if_free(&mut self, x: f64, y: f64, anchor: Anchor, style: TextStyle, text: &str) -> bool {
         let area = Rect::of_text(x, y, anchor, style, text);
-        let free = area.0 >= 0.0 && area.2 <= self.width && !self.occupied.iter().any(|taken| taken.overlaps(&area));
-        if free {
+        let is_free =
+            area.0 >= 0.0 && area.2 <= self.width && !self.occupied_areas.iter().any(|occupied_area| occupied_area.overlaps(&area));
+        if is_free {
             self.text(x, y, anchor, style, text);
         }
-        free
+        is_free
     }
 
     pub(crate) fn line(&mut self, class: &str, (x1, y1): (f64, f64), (x2, y2): (f64, f64)) {
@@ -174,16 +183,16 @@ impl Canvas {
 
     /// Draws the legend in rows, starting at `top`. Returns its bottom edge.
     pub(crate) fn legend(&mut self, top: f64, items: &[(String, String, String)]) -> f64 {
-        const SAMPLE: f64 = 30.0;
+        const LINE_SAMPLE_WIDTH: f64 = 30.0;
         let (mut x, mut y) = (0.0, top + 13.0);
         for (class, name, value) in items {
             let value_width = if value.is_empty() { 0.0 } else { width(value, TextStyle::Muted) + 8.0 };
-            let width_px = (SAMPLE + width(name, TextStyle::Bold) + value_width + 1.0).min(self.width);
+            let width_px = (LINE_SAMPLE_WIDTH + width(name, TextStyle::Bold) + value_width + 1.0).min(self.width);
             if x > 0.0 && x + width_px > self.width {
                 (x, y) = (0.0, y + 20.0);
             }
-            self.line(&format!("line {class}"), (x, y - 4.5), (x + SAMPLE - 6.0, y - 4.5));
-            self.name_with_detail(x + SAMPLE, y, name, value, width_px - SAMPLE);
+            self.line(&format!("line {class}"), (x, y - 4.5), (x + LINE_SAMPLE_WIDTH - 6.0, y - 4.5));
+            self.name_with_detail(x + LINE_SAMPLE_WIDTH, y, name, value, width_px - LINE_SAMPLE_WIDTH);
             x += width_px + 12.0;
         }
         if items.is_empty() { top } else { y + 7.0 }

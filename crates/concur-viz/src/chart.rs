@@ -1,7 +1,7 @@
 //! A line chart. The legend and the marker labels are laid out in rows above the plot, so that text never covers data.
 
 use crate::canvas::{Anchor, Canvas, draw_placeholder};
-use crate::scale::{OVERHANG, Scale, ScaleKind, is_drawable};
+use crate::scale::{LABEL_OVERHANG, Scale, ScaleKind, is_drawable};
 use crate::text::{TextStyle, width};
 use crate::{Axis, Line, Palette, Picture};
 
@@ -24,26 +24,26 @@ pub(crate) struct LineChart<'a> {
 /// A vertical line with a label.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Marker {
-    pub(crate) at: f64,
+    pub(crate) x: f64,
     pub(crate) label: String,
     pub(crate) class: &'static str,
 }
 
 impl Marker {
     /// A marker for a value derived from the data.
-    pub(crate) fn computed(at: f64, label: String) -> Self {
-        Self { at, label, class: "found" }
+    pub(crate) fn computed(x: f64, label: String) -> Self {
+        Self { x, label, class: "found" }
     }
 
     /// A marker for the user's current value or goal.
-    pub(crate) fn configured(at: f64, label: String) -> Self {
-        Self { at, label, class: "given" }
+    pub(crate) fn configured(x: f64, label: String) -> Self {
+        Self { x, label, class: "given" }
     }
 }
 
 /// Returns the lines without their non-finite points, dropping lines that become empty.
 pub(crate) fn finite_lines(lines: &[Line]) -> Vec<Line> {
-    let kept = |line: &Line| {
+    let keep_finite_points = |line: &Line| {
         let has_band = line.band.len() == line.points.len();
         let (mut points, mut band) = (Vec::new(), Vec::new());
         for (index, &(x, y)) in line.points.iter().enumerate().filter(|(_, (x, y))| is_drawable(*x) && is_drawable(*y)) {
@@ -53,31 +53,31 @@ pub(crate) fn finite_lines(lines: &[Line]) -> Vec<Line> {
         }
         Line { name: line.name.clone(), points, band: if has_band { band } else { Vec::new() } }
     };
-    lines.iter().map(kept).filter(|line| !line.points.is_empty()).collect()
+    lines.iter().map(keep_finite_points).filter(|line| !line.points.is_empty()).collect()
 }
 
 /// Like [`finite_lines`], but also sorts each line's points by x.
 pub(crate) fn sorted_lines(lines: &[Line]) -> Vec<Line> {
-    let sorted = |line: Line| {
+    let sort_points = |line: Line| {
         let mut order: Vec<usize> = (0..line.points.len()).collect();
         order.sort_by(|a, b| line.points[*a].0.total_cmp(&line.points[*b].0));
         let band = if line.band.is_empty() { Vec::new() } else { order.iter().map(|index| line.band[*index]).collect() };
         Line { points: order.iter().map(|index| line.points[*index]).collect(), band, name: line.name }
     };
-    finite_lines(lines).into_iter().map(sorted).collect()
+    finite_lines(lines).into_iter().map(sort_points).collect()
 }
 
 impl LineChart<'_> {
-    pub(crate) fn draw<P: Picture + ?Sized>(&self, pixels: u32, palette: &Palette, picture: &P) -> String {
+    pub(crate) fn draw<P: Picture + ?Sized>(&self, width_px: u32, palette: &Palette, picture: &P) -> String {
         if self.lines.is_empty() {
-            return draw_placeholder(pixels, picture);
+            return draw_placeholder(width_px, picture);
         }
-        let mut canvas = Canvas::new(pixels);
-        let names = self.lines.iter().enumerate();
-        let names = names.map(|(index, line)| {
+        let mut canvas = Canvas::new(width_px);
+        let legend_items = self.lines.iter().enumerate();
+        let legend_items = legend_items.map(|(index, line)| {
             (palette.class(&line.name), line.name.clone(), self.legend_values.get(index).cloned().unwrap_or_default())
         });
-        let top = canvas.legend(0.0, &names.collect::<Vec<_>>());
+        let top = canvas.legend(0.0, &legend_items.collect::<Vec<_>>());
 
         // Marker labels need the x scale, which depends on the width of the y tick labels. Measure those on a provisional y scale.
         let provisional_y = self.y_scale((220.0, 0.0));
@@ -85,19 +85,19 @@ impl LineChart<'_> {
         let left = self.y_ticks_for(&provisional_y).iter().map(|(_, label)| width(label, TextStyle::Muted)).fold(0.0, f64::max) + 8.0;
         let left = left.min(canvas.width / 3.0);
         let xs = self.lines.iter().flat_map(|line| &line.points).map(|point| point.0);
-        let marker_xs = self.markers.iter().map(|marker| marker.at);
+        let marker_xs = self.markers.iter().map(|marker| marker.x);
         let x = Scale::new(
             self.x_scale_kind.unwrap_or_else(|| Scale::choose_kind(xs.clone())),
             xs.chain(marker_xs),
-            (left + 4.0, canvas.width - OVERHANG),
+            (left + 4.0, canvas.width - LABEL_OVERHANG),
         );
-        let (top, tops) = draw_marker_labels(&mut canvas, &self.markers, &x, top + 25.0);
+        let (top, marker_tops) = draw_marker_labels(&mut canvas, &self.markers, &x, top + 25.0);
         let bottom = top + 210.0;
         let y = self.y_scale((bottom, top + 10.0));
 
         self.draw_axes(&mut canvas, &x, &y, (left, bottom));
-        for (marker, from) in self.markers.iter().zip(tops) {
-            canvas.line(marker.class, (x.position(marker.at), from), (x.position(marker.at), bottom));
+        for (marker, from) in self.markers.iter().zip(marker_tops) {
+            canvas.line(marker.class, (x.position(marker.x), from), (x.position(marker.x), bottom));
         }
         // Draw in reverse, so that the first (recommended) line is on top.
         for (index, line) in self.lines.iter().enumerate().rev() {
@@ -115,8 +115,8 @@ impl LineChart<'_> {
         let low = values.iter().copied().fold(f64::MAX, f64::min);
         let high = values.iter().copied().fold(f64::MIN, f64::max);
         if !self.y_ticks.is_empty() || (low > 0.0 && high / low > 25.0) {
-            let below = if self.y_ticks.is_empty() { Some(low / 1.2) } else { None };
-            return Scale::new(ScaleKind::Log, values.into_iter().chain(self.y_ticks.iter().map(|(at, _)| *at)).chain(below), ends);
+            let lower_margin = if self.y_ticks.is_empty() { Some(low / 1.2) } else { None };
+            return Scale::new(ScaleKind::Log, values.into_iter().chain(self.y_ticks.iter().map(|(at, _)| *at)).chain(lower_margin), ends);
         }
         Scale::new(ScaleKind::Linear, values.into_iter().chain([0.0, high * 1.04]), ends)
     }
@@ -129,10 +129,10 @@ impl LineChart<'_> {
     fn shared_x_ticks(&self, x: &Scale) -> Option<Vec<(f64, String)>> {
         let xs = |line: &Line| line.points.iter().map(|point| point.0).collect::<Vec<f64>>();
         let first = xs(self.lines.first()?);
-        let few = (2..=12).contains(&first.len()) && self.lines.iter().all(|line| xs(line) == first);
+        let are_shared_and_few = (2..=12).contains(&first.len()) && self.lines.iter().all(|line| xs(line) == first);
         let ticks: Vec<(f64, String)> =
             first.into_iter().map(|value| (value, if value == 0.0 { "0".into() } else { self.x.unit.format_bare(value) })).collect();
-        few.then(|| x.thin_ticks(ticks))?
+        are_shared_and_few.then(|| x.thin_ticks(ticks))?
     }
 
     fn draw_axes(&self, canvas: &mut Canvas, x: &Scale, y: &Scale, (left, bottom): (f64, f64)) {
@@ -181,43 +181,43 @@ impl LineChart<'_> {
 
 /// Draws the marker labels in rows, each next to its line. Returns the top of the plot and the top of each marker's line.
 pub(crate) fn draw_marker_labels(canvas: &mut Canvas, markers: &[Marker], x: &Scale, top: f64) -> (f64, Vec<f64>) {
-    const ROW: f64 = 17.0;
-    let mut rows = 0;
-    let mut tops = vec![top; markers.len()];
+    const ROW_HEIGHT: f64 = 17.0;
+    let mut row_count = 0;
+    let mut marker_tops = vec![top; markers.len()];
     let mut order: Vec<usize> = (0..markers.len()).collect();
-    order.sort_by(|a, b| markers[*a].at.total_cmp(&markers[*b].at));
+    order.sort_by(|a, b| markers[*a].x.total_cmp(&markers[*b].x));
     for index in order {
         let marker = &markers[index];
-        let (at, label_width) = (x.position(marker.at), width(&marker.label, TextStyle::Plain));
+        let (at, label_width) = (x.position(marker.x), width(&marker.label, TextStyle::Plain));
         let (position, anchor) = match () {
             () if at + 5.0 + label_width <= canvas.width => (at + 5.0, Anchor::Start),
             () if at - 5.0 - label_width >= 0.0 => (at - 5.0, Anchor::End),
             () => (0.0, Anchor::Start),
         };
         let row = (0..=markers.len()).find(|row| {
-            let y = top + ROW * *row as f64 + 12.0;
+            let y = top + ROW_HEIGHT * *row as f64 + 12.0;
             canvas.text_if_free(position, y, anchor, TextStyle::Plain, &marker.label)
         });
         let row = row.unwrap_or_else(|| {
-            canvas.text(position, top + ROW * rows as f64 + 12.0, anchor, TextStyle::Plain, &marker.label);
-            rows
+            canvas.text(position, top + ROW_HEIGHT * row_count as f64 + 12.0, anchor, TextStyle::Plain, &marker.label);
+            row_count
         });
-        rows = rows.max(row + 1);
-        tops[index] = top + ROW * row as f64 + 2.0;
+        row_count = row_count.max(row + 1);
+        marker_tops[index] = top + ROW_HEIGHT * row as f64 + 2.0;
     }
-    (top + ROW * rows as f64, tops)
+    (top + ROW_HEIGHT * row_count as f64, marker_tops)
 }
 
 /// Keeps only the lowest and the highest point in each two-pixel column.
 pub(crate) fn downsample(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
-    let mut kept: Vec<(f64, f64)> = Vec::new();
+    let mut kept_points: Vec<(f64, f64)> = Vec::new();
     for column in points.chunk_by(|a, b| (a.0 / 2.0).floor() == (b.0 / 2.0).floor()) {
         let lowest = (0..column.len()).min_by(|a, b| column[*a].1.total_cmp(&column[*b].1)).unwrap_or(0);
         let highest = (0..column.len()).max_by(|a, b| column[*a].1.total_cmp(&column[*b].1)).unwrap_or(0);
-        let chosen = [lowest.min(highest), lowest.max(highest)];
-        kept.extend(if column.len() > 2 { chosen.map(|index| column[index]).to_vec() } else { column.to_vec() });
+        let extreme_indices = [lowest.min(highest), lowest.max(highest)];
+        kept_points.extend(if column.len() > 2 { extreme_indices.map(|index| column[index]).to_vec() } else { column.to_vec() });
     }
-    kept
+    kept_points
 }
 
 /// Returns the polygon between a line and the bottom of its plot.

@@ -39,21 +39,21 @@ impl Picture for ConfirmedCrossovers {
     }
 
     fn answer(&self) -> String {
-        let (Crossovers { lines, measure, flips, .. }, axis) = (&self.0, self.0.axis_name());
+        let (Crossovers { lines, measure: metric, flips: crossovers, .. }, axis) = (&self.0, self.0.axis_name());
         let [first, _, ..] = &sorted_lines(lines)[..] else { return self.0.answer() };
-        let (recommended, measure) = (inline_name(&first.name), inline_name(&measure.name));
+        let (recommended, metric) = (inline_name(&first.name), inline_name(&metric.name));
         let crossover = |crossing: &Crossing| {
-            let side = if self.0.today.is_some_and(|today| crossing.at < today) { "below" } else { "above" };
+            let side = if self.0.today.is_some_and(|current_value| crossing.at < current_value) { "below" } else { "above" };
             format!(
-                "With the {axis} {side} {}, {} has a better {measure} than {recommended}.",
+                "With the {axis} {side} {}, {} has a better {metric} than {recommended}.",
                 self.0.axis.unit.text(crossing.at),
                 inline_name(&crossing.winner)
             )
         };
-        if flips.is_empty() {
-            return format!("No confirmed crossover: no other strategy overtakes {recommended} in {measure} as the {axis} changes.");
+        if crossovers.is_empty() {
+            return format!("No confirmed crossover: no other strategy overtakes {recommended} in {metric} as the {axis} changes.");
         }
-        flips.iter().map(crossover).collect::<Vec<_>>().join(" ")
+        crossovers.iter().map(crossover).collect::<Vec<_>>().join(" ")
     }
 
     fn names(&self) -> Vec<String> {
@@ -61,8 +61,14 @@ impl Picture for ConfirmedCrossovers {
     }
 
     fn draw(&self, width: u32, palette: &Palette) -> String {
-        let confirmed: Vec<Crossing> = self.0.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
-        self.0.draw_marked(&confirmed, |crossing| format!("crossover at {}", self.0.axis.unit.text(crossing.at)), width, palette, self)
+        let confirmed_crossovers: Vec<Crossing> = self.0.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
+        self.0.draw_with_markers(
+            &confirmed_crossovers,
+            |crossing| format!("crossover at {}", self.0.axis.unit.text(crossing.at)),
+            width,
+            palette,
+            self,
+        )
     }
 }
 
@@ -75,44 +81,49 @@ impl Picture for Crossovers {
         let lines = sorted_lines(&self.lines);
         let Some(first) = lines.first() else { return "No strategies were compared.".into() };
         let (axis, value) = (self.axis_name(), |at: f64| self.axis.unit.text(at));
-        let flips = self.crossings(&lines);
-        let today = self.today.filter(|today| is_drawable(*today));
-        let next = flips.iter().position(|crossing| today.is_none_or(|today| crossing.at > today)).unwrap_or(flips.len());
-        let current = if next == 0 { self.initial_winner(&lines, &flips) } else { flips[next - 1].winner.clone() };
-        let mut parts = Vec::new();
-        if let Some(crossing) = flips.get(next) {
-            parts.push(format!(
+        let crossovers = self.crossings(&lines);
+        let current_value = self.today.filter(|current_value| is_drawable(*current_value));
+        let next_index = crossovers
+            .iter()
+            .position(|crossing| current_value.is_none_or(|current_value| crossing.at > current_value))
+            .unwrap_or(crossovers.len());
+        let current_winner =
+            if next_index == 0 { self.initial_winner(&lines, &crossovers) } else { crossovers[next_index - 1].winner.clone() };
+        let mut sentences = Vec::new();
+        if let Some(crossing) = crossovers.get(next_index) {
+            sentences.push(format!(
                 "With the {axis} above {}, {} is better than {}.",
                 value(crossing.at),
                 inline_name(&crossing.winner),
-                inline_name(&current)
+                inline_name(&current_winner)
             ));
         }
-        if let Some(crossing) = next.checked_sub(1).map(|last| &flips[last]) {
-            let before = if next == 1 { self.initial_winner(&lines, &flips) } else { flips[next - 2].winner.clone() };
-            parts.push(format!(
+        if let Some(crossing) = next_index.checked_sub(1).map(|last| &crossovers[last]) {
+            let previous_winner =
+                if next_index == 1 { self.initial_winner(&lines, &crossovers) } else { crossovers[next_index - 2].winner.clone() };
+            sentences.push(format!(
                 "With the {axis} below {}, {} is better than {}.",
                 value(crossing.at),
-                inline_name(&before),
-                inline_name(&current)
+                inline_name(&previous_winner),
+                inline_name(&current_winner)
             ));
         }
-        if flips.is_empty() {
+        if crossovers.is_empty() {
             let (low, high) = x_range(&lines);
             if lines.len() == 1 {
                 return format!("Only {} was evaluated.", inline_name(&first.name));
             }
-            parts.push(format!(
+            sentences.push(format!(
                 "It would not: {} is best with the {axis} anywhere from {} to {}.",
-                inline_name(&current),
+                inline_name(&current_winner),
                 value(low),
                 value(high)
             ));
         }
-        if let Some(today) = today {
-            parts.push(format!("The current value is {}.", value(today)));
+        if let Some(current_value) = current_value {
+            sentences.push(format!("The current value is {}.", value(current_value)));
         }
-        parts.join(" ")
+        sentences.join(" ")
     }
 
     fn names(&self) -> Vec<String> {
@@ -121,12 +132,12 @@ impl Picture for Crossovers {
 
     fn draw(&self, width: u32, palette: &Palette) -> String {
         let label = |crossing: &Crossing| format!("{} from {}", crossing.winner, self.axis.unit.text(crossing.at));
-        self.draw_marked(&self.crossings(&sorted_lines(&self.lines)), label, width, palette, self)
+        self.draw_with_markers(&self.crossings(&sorted_lines(&self.lines)), label, width, palette, self)
     }
 }
 
 impl Crossovers {
-    fn draw_marked(
+    fn draw_with_markers(
         &self,
         crossings: &[Crossing],
         label: impl Fn(&Crossing) -> String,
@@ -136,11 +147,11 @@ impl Crossovers {
     ) -> String {
         // Nearly equal lines cross many times, so limit the number of markers.
         let crossings = crossings.iter().take(4).map(|crossing| Marker::computed(crossing.at, label(crossing)));
-        let today = self
+        let current_value = self
             .today
-            .filter(|today| is_drawable(*today))
-            .map(|today| Marker::configured(today, format!("today {}", self.axis.unit.text(today))));
-        let (lines, markers) = (sorted_lines(&self.lines), today.into_iter().chain(crossings).collect());
+            .filter(|current_value| is_drawable(*current_value))
+            .map(|current_value| Marker::configured(current_value, format!("today {}", self.axis.unit.text(current_value))));
+        let (lines, markers) = (sorted_lines(&self.lines), current_value.into_iter().chain(crossings).collect());
         LineChart {
             x: &self.axis,
             y: &self.measure,
@@ -159,16 +170,16 @@ impl Crossovers {
 
     /// Returns the drawable explicit crossovers or, if there are none, those computed from the lines.
     fn crossings(&self, lines: &[Line]) -> Vec<Crossing> {
-        let mut explicit: Vec<Crossing> = self.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
-        explicit.sort_by(|a, b| a.at.total_cmp(&b.at));
-        if explicit.is_empty() { envelope_crossings(lines, self.measure.unit.is_higher_better()) } else { explicit }
+        let mut explicit_crossovers: Vec<Crossing> = self.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
+        explicit_crossovers.sort_by(|a, b| a.at.total_cmp(&b.at));
+        if explicit_crossovers.is_empty() { envelope_crossings(lines, self.measure.unit.is_higher_better()) } else { explicit_crossovers }
     }
 
     /// Returns the name of the best line before the first crossover.
-    fn initial_winner(&self, lines: &[Line], flips: &[Crossing]) -> String {
+    fn initial_winner(&self, lines: &[Line], crossovers: &[Crossing]) -> String {
         let (low, _) = x_range(lines);
         let best = best_at(lines, low, self.measure.unit.is_higher_better()).map(|index| lines[index].name.clone()).unwrap_or_default();
-        match flips.first() {
+        match crossovers.first() {
             // The crossover was determined by a metric other than the plotted one.
             Some(crossing) if crossing.winner == best => {
                 lines.iter().map(|line| line.name.clone()).find(|name| *name != best).unwrap_or(best)
@@ -186,13 +197,13 @@ fn x_range(lines: &[Line]) -> (f64, f64) {
 
 /// Returns the line's value at `at`, interpolating linearly between points.
 fn value_at(line: &Line, at: f64) -> Option<f64> {
-    let next = line.points.partition_point(|point| point.0 < at);
-    let (x, y) = *line.points.get(next)?;
+    let next_index = line.points.partition_point(|point| point.0 < at);
+    let (x, y) = *line.points.get(next_index)?;
     if x == at {
         return Some(y);
     }
-    let (before, from) = *line.points.get(next.checked_sub(1)?)?;
-    Some(from + (y - from) * (at - before) / (x - before))
+    let (previous_x, previous_y) = *line.points.get(next_index.checked_sub(1)?)?;
+    Some(previous_y + (y - previous_y) * (at - previous_x) / (x - previous_x))
 }
 
 fn best_at(lines: &[Line], at: f64, higher_is_better: bool) -> Option<usize> {
@@ -207,20 +218,20 @@ fn envelope_crossings(lines: &[Line], higher_is_better: bool) -> Vec<Crossing> {
     let mut xs: Vec<f64> = lines.iter().flat_map(|line| &line.points).map(|point| point.0).collect();
     xs.sort_by(f64::total_cmp);
     xs.dedup();
-    let mut found: Vec<Crossing> = Vec::new();
-    let Some(mut best) = xs.first().and_then(|first| best_at(lines, *first, higher_is_better)) else { return found };
+    let mut crossovers: Vec<Crossing> = Vec::new();
+    let Some(mut best) = xs.first().and_then(|first| best_at(lines, *first, higher_is_better)) else { return crossovers };
     for pair in xs.windows(2) {
-        let Some(next) = best_at(lines, pair[1], higher_is_better).filter(|next| *next != best) else { continue };
-        let gap = |at: f64| Some(value_at(&lines[best], at)? - value_at(&lines[next], at)?);
+        let Some(next_index) = best_at(lines, pair[1], higher_is_better).filter(|next_index| *next_index != best) else { continue };
+        let gap = |at: f64| Some(value_at(&lines[best], at)? - value_at(&lines[next_index], at)?);
         let (before, after) = (gap(pair[0]).unwrap_or(0.0), gap(pair[1]).unwrap_or(0.0));
         if after == 0.0 {
             continue;
         }
-        let share = if before == after { 1.0 } else { (before / (before - after)).clamp(0.0, 1.0) };
-        found.push(Crossing { at: pair[0] + (pair[1] - pair[0]) * share, winner: lines[next].name.clone() });
-        best = next;
+        let fraction = if before == after { 1.0 } else { (before / (before - after)).clamp(0.0, 1.0) };
+        crossovers.push(Crossing { at: pair[0] + (pair[1] - pair[0]) * fraction, winner: lines[next_index].name.clone() });
+        best = next_index;
     }
-    found
+    crossovers
 }
 
 #[cfg(test)]
@@ -239,18 +250,18 @@ mod tests {
 
     #[test]
     fn crossover_is_where_the_best_line_changes() {
-        let today = Crossovers { today: Some(0.01), ..sample_crossovers() };
+        let before_crossover = Crossovers { today: Some(0.01), ..sample_crossovers() };
         let answer = "With the share of writes on one key above 10 %, multipaxos is better than epaxos. The current value is 1 %.";
-        assert_eq!(today.answer(), answer);
-        let later = Crossovers { today: Some(0.15), ..sample_crossovers() };
+        assert_eq!(before_crossover.answer(), answer);
+        let past_crossover = Crossovers { today: Some(0.15), ..sample_crossovers() };
         let answer = "With the share of writes on one key below 10 %, epaxos is better than multipaxos. The current value is 15 %.";
-        assert_eq!(later.answer(), answer);
+        assert_eq!(past_crossover.answer(), answer);
     }
 
     #[test]
     fn explicit_crossovers_override_computed_ones() {
-        let found = Crossovers { flips: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..sample_crossovers() };
-        assert!(found.answer().contains("above 2 %"), "{}", found.answer());
+        let with_explicit_crossover = Crossovers { flips: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..sample_crossovers() };
+        assert!(with_explicit_crossover.answer().contains("above 2 %"), "{}", with_explicit_crossover.answer());
     }
 
     #[test]

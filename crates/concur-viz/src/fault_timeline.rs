@@ -2,7 +2,7 @@
 
 use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
 use crate::chart::{Marker, area_polygon, downsample, draw_marker_labels, sorted_lines};
-use crate::scale::{OVERHANG, Scale, ScaleKind, is_drawable};
+use crate::scale::{LABEL_OVERHANG, Scale, ScaleKind, is_drawable};
 use crate::text::{self, TextStyle, inline_name, join_with_and};
 use crate::{Line, Palette, Picture, Unit};
 
@@ -73,19 +73,19 @@ impl Picture for FaultTimeline {
         let top_tick = y.ticks(&Unit::PerSecond, false).pop().unwrap_or_default();
         let left = text::width(&top_tick.1, TextStyle::Muted) + 8.0;
         let times = lines.iter().flat_map(sample_intervals).flat_map(|(from, to)| [from * 1e3, to * 1e3]);
-        let x = Scale::new(ScaleKind::Linear, times, (left, canvas.width - OVERHANG));
+        let x = Scale::new(ScaleKind::Linear, times, (left, canvas.width - LABEL_OVERHANG));
 
         let spans = self.spans();
         let markers: Vec<Marker> = spans.iter().map(|span| Marker::computed(span.from_s * 1e3, span.name.clone())).collect();
-        let (top, tops) = draw_marker_labels(&mut canvas, &markers, &x, 0.0);
+        let (top, marker_tops) = draw_marker_labels(&mut canvas, &markers, &x, 0.0);
         let bottom = top + STRIP_HEIGHT * lines.len() as f64;
-        for (span, from) in spans.iter().zip(tops) {
-            let (begins, ends) =
+        for (span, from) in spans.iter().zip(marker_tops) {
+            let (start_x, end_x) =
                 (x.position(span.from_s * 1e3), x.position(if span.to_s.is_nan() { f64::INFINITY } else { span.to_s * 1e3 }));
-            canvas.line("found", (begins, from), (begins, top + 4.0));
+            canvas.line("found", (start_x, from), (start_x, top + 4.0));
             for baseline in (1..=lines.len()).map(|count| top + STRIP_HEIGHT * count as f64) {
-                canvas.rect("shade", Rect(begins, baseline - PLOT_HEIGHT, ends.max(begins + 2.0), baseline), &span.name);
-                canvas.line("found", (begins, baseline - PLOT_HEIGHT), (begins, baseline));
+                canvas.rect("shade", Rect(start_x, baseline - PLOT_HEIGHT, end_x.max(start_x + 2.0), baseline), &span.name);
+                canvas.line("found", (start_x, baseline - PLOT_HEIGHT), (start_x, baseline));
             }
         }
         for (index, line) in lines.iter().enumerate() {
@@ -93,9 +93,9 @@ impl Picture for FaultTimeline {
             let effect = spans.first().map(|span| self.describe_effect(line, span).0).unwrap_or_default();
             let class = palette.class(&line.name);
             canvas.legend(baseline - STRIP_HEIGHT + 9.0, &[(class.clone(), line.name.clone(), effect)]);
-            let high = baseline - PLOT_HEIGHT + y.position(top_tick.0);
-            canvas.line("grid", (left, high), (canvas.width, high));
-            canvas.text(left - 6.0, high + 4.0, Anchor::End, TextStyle::Muted, &top_tick.1);
+            let top_tick_y = baseline - PLOT_HEIGHT + y.position(top_tick.0);
+            canvas.line("grid", (left, top_tick_y), (canvas.width, top_tick_y));
+            canvas.text(left - 6.0, top_tick_y + 4.0, Anchor::End, TextStyle::Muted, &top_tick.1);
             let steps = line.points.iter().zip(sample_intervals(line)).flat_map(|((_, rate), (from, to))| [(from, *rate), (to, *rate)]);
             let points = downsample(steps.map(|(at, rate)| (x.position(at * 1e3), baseline - PLOT_HEIGHT + y.position(rate))).collect());
             canvas.path(&format!("band {class}"), &area_polygon(&points, baseline), "");
@@ -127,28 +127,30 @@ impl FaultTimeline {
     /// Describes the throughput from the start of a fault to the start of the next, as in "stops for 1.2 s". Also returns the pause in
     /// seconds.
     fn describe_effect(&self, line: &Line, span: &Span) -> (String, f64) {
-        let next = self.spans().iter().map(|other| other.from_s).find(|from| *from > span.from_s).unwrap_or(f64::INFINITY);
-        let before = line.points.iter().filter(|point| point.0 < span.from_s).map(|point| point.1);
-        let before = median(before.collect());
-        let during: Vec<usize> = (0..line.points.len()).filter(|index| (span.from_s..next).contains(&line.points[*index].0)).collect();
-        let (Some(before), false) = (before.filter(|before| *before > 0.0), during.is_empty()) else {
+        let next_fault_s = self.spans().iter().map(|other| other.from_s).find(|from| *from > span.from_s).unwrap_or(f64::INFINITY);
+        let baseline_rate = line.points.iter().filter(|point| point.0 < span.from_s).map(|point| point.1);
+        let baseline_rate = median(baseline_rate.collect());
+        let fault_samples: Vec<usize> =
+            (0..line.points.len()).filter(|index| (span.from_s..next_fault_s).contains(&line.points[*index].0)).collect();
+        let (Some(baseline_rate), false) = (baseline_rate.filter(|baseline_rate| *baseline_rate > 0.0), fault_samples.is_empty()) else {
             return ("was not measured".into(), 0.0);
         };
-        let rate = |index: &usize| line.points[*index].1 / before;
+        let relative_rate = |index: &usize| line.points[*index].1 / baseline_rate;
         let intervals = sample_intervals(line);
-        let stalled: Vec<usize> = during.iter().copied().filter(|index| rate(index) < 0.1).collect();
-        let time: f64 = stalled.iter().map(|index| intervals[*index].1 - intervals[*index].0).sum();
-        let ends = if span.to_s > span.from_s { span.to_s } else { f64::INFINITY };
-        let left = median(during.iter().filter(|index| line.points[**index].0 < ends).map(rate).collect()).unwrap_or(1.0);
-        let stops = if stalled.iter().all(|index| rate(index) < 0.02) { "stops" } else { "nearly stops" };
+        let stalled_samples: Vec<usize> = fault_samples.iter().copied().filter(|index| relative_rate(index) < 0.1).collect();
+        let pause_s: f64 = stalled_samples.iter().map(|index| intervals[*index].1 - intervals[*index].0).sum();
+        let end_s = if span.to_s > span.from_s { span.to_s } else { f64::INFINITY };
+        let remaining_fraction =
+            median(fault_samples.iter().filter(|index| line.points[**index].0 < end_s).map(relative_rate).collect()).unwrap_or(1.0);
+        let stop_verb = if stalled_samples.iter().all(|index| relative_rate(index) < 0.02) { "stops" } else { "nearly stops" };
         let effect = match () {
-            () if stalled.len() == during.len() => stops.into(),
-            () if left < 0.02 && time >= 0.9 * (ends - span.from_s) => "stops for the duration of the fault".into(),
-            () if !stalled.is_empty() => format!("{stops} for {}", Unit::Milliseconds.text(time * 1e3)),
-            () if left < 0.95 => format!("continues at {} of its throughput", Unit::Share.text(left)),
+            () if stalled_samples.len() == fault_samples.len() => stop_verb.into(),
+            () if remaining_fraction < 0.02 && pause_s >= 0.9 * (end_s - span.from_s) => "stops for the duration of the fault".into(),
+            () if !stalled_samples.is_empty() => format!("{stop_verb} for {}", Unit::Milliseconds.text(pause_s * 1e3)),
+            () if remaining_fraction < 0.95 => format!("continues at {} of its throughput", Unit::Share.text(remaining_fraction)),
             () => "continues".into(),
         };
-        (effect, time)
+        (effect, pause_s)
     }
 }
 

@@ -19,8 +19,8 @@ pub struct RoundTripTable {
     /// For each region, its round-trip times in ms to all regions, in row order.
     pub rows: Vec<Row>,
     /// The row and column of each estimated value.
-    pub estimated: Vec<(usize, usize)>,
-    /// A sentence about the sources of the figures.
+    pub estimated_cells: Vec<(usize, usize)>,
+    /// A sentence about the sources of the round-trip times.
     pub sources: String,
 }
 
@@ -65,10 +65,10 @@ impl Picture for RoundTripTable {
         let pairs = self.rows.iter().enumerate().flat_map(|(index, from)| {
             from.values.iter().zip(&self.rows).skip(index + 1).filter(|(ms, _)| is_drawable(**ms)).map(move |(ms, to)| (*ms, from, to))
         });
-        let longest = pairs.max_by(|a, b| a.0.total_cmp(&b.0)).map_or("No two regions were compared.".into(), |(ms, from, to)| {
+        let longest_sentence = pairs.max_by(|a, b| a.0.total_cmp(&b.0)).map_or("No two regions were compared.".into(), |(ms, from, to)| {
             format!("The longest is {} between {} and {}.", Unit::Milliseconds.text(ms), inline_name(&from.name), inline_name(&to.name))
         });
-        format!("{longest} {}", self.sources).trim_end().into()
+        format!("{longest_sentence} {}", self.sources).trim_end().into()
     }
 
     fn draw(&self, width: u32, _palette: &Palette) -> String {
@@ -84,14 +84,17 @@ impl RoundTripTable {
     fn table(&self) -> Table {
         let cell = |from: usize, to: usize| {
             let text = self.rows[from].values.get(to).filter(|ms| is_drawable(**ms)).map_or("?".into(), |ms| Unit::Count.text(*ms));
-            let (text, shade) = if self.estimated.contains(&(from, to)) { (format!("≈{text}"), "h2") } else { (text, "h1") };
+            let (text, shade) = if self.estimated_cells.contains(&(from, to)) { (format!("≈{text}"), "h2") } else { (text, "h1") };
             Cell { tooltip: format!("{} to {}: {text} ms", self.rows[from].name, self.rows[to].name), text, shade }
         };
         let row = |(from, row): (usize, &Row)| (row.name.clone(), (0..self.rows.len()).map(|to| cell(from, to)).collect());
-        let caption =
-            if self.estimated.is_empty() { "Round trips in milliseconds." } else { "Round trips in milliseconds; ≈ marks an estimate." };
+        let caption = if self.estimated_cells.is_empty() {
+            "Round trips in milliseconds."
+        } else {
+            "Round trips in milliseconds; ≈ marks an estimate."
+        };
         Table {
-            corner: String::new(),
+            corner_header: String::new(),
             columns: self.rows.iter().map(|row| row.name.clone()).collect(),
             rows: self.rows.iter().enumerate().map(row).collect(),
             caption: caption.into(),

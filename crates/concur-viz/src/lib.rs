@@ -1,7 +1,7 @@
 //! Charts of consensus performance, and the HTML report that contains them.
 //!
-//! Each chart is a plain data structure that implements [`Picture`]. It provides a question, a one-sentence answer computed from the data,
-//! and a drawing:
+//! A *picture* is one figure of a report: a plain data structure that implements [`Picture`]. It provides a question, a one-sentence answer
+//! computed from the data, and a drawing:
 //!
 //! ```
 //! use concur_viz::{Picture, RegionLatencies, Row};
@@ -28,7 +28,7 @@
 //! | [`LoadCurve`] | latency against throughput |
 //! | [`SequenceDiagram`] | the messages and critical path of one write |
 //! | [`ValidationCurve`] | the effect of one setting |
-//! | [`LossMatrix`] | which losses stop reads or writes |
+//! | [`LossMatrix`] | which region failures stop reads or writes |
 //! | [`ReadLevels`] | the latency and staleness of weaker reads in each region |
 //!
 //! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer describes the

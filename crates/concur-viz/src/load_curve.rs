@@ -22,7 +22,7 @@ impl Picture for LoadCurve {
             return "No load was measured.".into();
         }
         let (saturated, unsaturated): (Vec<&Line>, Vec<&Line>) = lines.iter().partition(|line| find_knee(line).1);
-        let rates = |lines: Vec<&Line>| {
+        let format_knees = |lines: Vec<&Line>| {
             join_with_and(
                 &lines
                     .iter()
@@ -31,12 +31,12 @@ impl Picture for LoadCurve {
             )
         };
         match (saturated.is_empty(), unsaturated.is_empty()) {
-            (true, _) => format!("Load does not double the median latency up to {}, the highest load measured.", rates(unsaturated)),
-            (_, true) => format!("Load doubles the median latency at {}.", rates(saturated)),
+            (true, _) => format!("Load does not double the median latency up to {}, the highest load measured.", format_knees(unsaturated)),
+            (_, true) => format!("Load doubles the median latency at {}.", format_knees(saturated)),
             _ => format!(
                 "Load doubles the median latency at {}. It does not up to {}, the highest load measured.",
-                rates(saturated),
-                rates(unsaturated)
+                format_knees(saturated),
+                format_knees(unsaturated)
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! A table of read and write availability after each loss.
+//! A table of read and write availability after each *loss*: the failure of one or more regions.
 
 use crate::scale::is_drawable;
 use crate::table::{Cell, Table};
@@ -40,31 +40,40 @@ impl Picture for LossMatrix {
     }
 
     fn answer(&self) -> String {
-        let Some(first) = self.strategies.first().filter(|_| !self.losses.is_empty()) else { return "No losses were evaluated.".into() };
-        let stops = |index: usize| {
+        let Some(recommended) = self.strategies.first().filter(|_| !self.losses.is_empty()) else {
+            return "No losses were evaluated.".into();
+        };
+        let outages = |index: usize| {
             self.losses.iter().filter(move |loss| loss.outcomes.get(index).is_some_and(|outcome| !outcome.writes || !outcome.reads))
         };
-        let names: Vec<String> = stops(0).take(3).map(|loss| inline_name(&loss.name)).collect();
-        let count = stops(0).count();
-        let mut out = match count {
-            0 => format!("With {}, reads and writes continue after each of these {} losses.", inline_name(first), self.losses.len()),
-            1 => format!("With {}, 1 of {} losses stops reads or writes: {}.", inline_name(first), self.losses.len(), names[0]),
+        let names: Vec<String> = outages(0).take(3).map(|loss| inline_name(&loss.name)).collect();
+        let count = outages(0).count();
+        let mut answer = match count {
+            0 => format!("With {}, reads and writes continue after each of these {} losses.", inline_name(recommended), self.losses.len()),
+            1 => format!("With {}, 1 of {} losses stops reads or writes: {}.", inline_name(recommended), self.losses.len(), names[0]),
             2..=3 => format!(
                 "With {}, {count} of {} losses stop reads or writes: {}.",
-                inline_name(first),
+                inline_name(recommended),
                 self.losses.len(),
                 join_with_and(&names)
             ),
             _ => {
-                format!("With {}, {count} of {} losses stop reads or writes, such as {}.", inline_name(first), self.losses.len(), names[0])
+                format!(
+                    "With {}, {count} of {} losses stop reads or writes, such as {}.",
+                    inline_name(recommended),
+                    self.losses.len(),
+                    names[0]
+                )
             }
         };
-        let others = (1..self.strategies.len()).map(|index| (index, stops(index).count()));
-        if let Some((index, fewer)) = others.min_by_key(|(_, count)| *count).filter(|(_, fewer)| *fewer < count) {
-            let fewer = if fewer == 0 { "none does".into() } else { format!("only {fewer}") };
-            out += &format!(" With {}, {fewer}.", inline_name(&self.strategies[index]));
+        let other_outage_counts = (1..self.strategies.len()).map(|index| (index, outages(index).count()));
+        if let Some((index, fewest_outages)) =
+            other_outage_counts.min_by_key(|(_, count)| *count).filter(|(_, fewest_outages)| *fewest_outages < count)
+        {
+            let fewest_outages = if fewest_outages == 0 { "none does".into() } else { format!("only {fewest_outages}") };
+            answer += &format!(" With {}, {fewest_outages}.", inline_name(&self.strategies[index]));
         }
-        out
+        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -89,7 +98,7 @@ impl LossMatrix {
         let row = |loss: &Loss| (loss.name.clone(), (0..self.strategies.len()).map(|index| cell(loss, index)).collect());
         let caption = "Reads are linearizable. A time is the pause before reads and writes resume.";
         Table {
-            corner: "lost".into(),
+            corner_header: "lost".into(),
             columns: self.strategies.clone(),
             rows: self.losses.iter().map(row).collect(),
             caption: caption.into(),

@@ -21,11 +21,11 @@ pub struct Site {
     /// Its latitude and longitude, in degrees.
     pub position: Option<(f64, f64)>,
     /// Its share of the clients, 0 to 1.
-    pub clients: f64,
+    pub client_share: f64,
     /// Its number of replicas.
-    pub replicas: usize,
+    pub replica_count: usize,
     /// Whether it hosts the leader.
-    pub leads: bool,
+    pub is_leader: bool,
     /// The site that commits its clients' writes: the leader's, or the nearest replica's.
     pub coordinator: Option<usize>,
     /// The sites of the quorum for which that coordinator waits, its own included.
@@ -43,18 +43,19 @@ impl Picture for Map {
     }
 
     fn answer(&self) -> String {
-        let names =
-            |keep: fn(&Site) -> bool| self.sites.iter().filter(|site| keep(site)).map(|site| inline_name(&site.name)).collect::<Vec<_>>();
-        let (replicas, leaders) = (names(|site| site.replicas > 0), names(|site| site.leads));
+        let names_where = |predicate: fn(&Site) -> bool| {
+            self.sites.iter().filter(|site| predicate(site)).map(|site| inline_name(&site.name)).collect::<Vec<_>>()
+        };
+        let (replicas, leaders) = (names_where(|site| site.replica_count > 0), names_where(|site| site.is_leader));
         if replicas.is_empty() {
             return "No replicas were placed.".into();
         }
         let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
         let mut answer = format!("The replicas are in {}, {leader}.", join_with_and(&replicas));
-        let remote = names(|site| site.replicas == 0 && site.clients > 0.0);
-        match remote.len() {
+        let remote_client_sites = names_where(|site| site.replica_count == 0 && site.client_share > 0.0);
+        match remote_client_sites.len() {
             0 => {}
-            1..=4 => answer += &format!(" Clients in {} connect to another region.", join_with_and(&remote)),
+            1..=4 => answer += &format!(" Clients in {} connect to another region.", join_with_and(&remote_client_sites)),
             count => answer += &format!(" Clients in {count} regions connect to another one."),
         }
         answer
@@ -99,15 +100,15 @@ impl Map {
         let route = |site: &Site| {
             let quorum: Vec<String> = site.quorum.iter().filter_map(name).collect();
             let (site_name, share, coordinator) =
-                (text::inline_name(&site.name), Unit::Share.text(site.clients), name(&site.coordinator?)?);
+                (text::inline_name(&site.name), Unit::Share.text(site.client_share), name(&site.coordinator?)?);
             Some((
                 TextStyle::Plain,
                 format!("{site_name} ({share}): committed in {coordinator}, by a quorum in {}", join_with_and(&quorum)),
             ))
         };
         let mut y = top;
-        for (style, text) in
-            std::iter::once((TextStyle::Muted, LEGEND.to_owned())).chain(sites.iter().filter(|site| site.clients > 0.0).filter_map(route))
+        for (style, text) in std::iter::once((TextStyle::Muted, LEGEND.to_owned()))
+            .chain(sites.iter().filter(|site| site.client_share > 0.0).filter_map(route))
         {
             y += 5.0;
             for line in wrap(&text, style, canvas.width, 8) {
@@ -120,14 +121,14 @@ impl Map {
 }
 
 fn draw_routes(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str) {
-    let mut drawn = Vec::new();
+    let mut drawn_pairs = Vec::new();
     let routes = || sites.iter().enumerate().filter_map(|(index, site)| Some((index, site.coordinator?, &site.quorum)));
     let quorums =
         routes().flat_map(|(_, coordinator, quorum)| quorum.iter().map(move |&voter| (coordinator, voter, format!("quorum {class}"))));
     for (from, to, class) in quorums.chain(routes().map(|(index, coordinator, _)| (index, coordinator, "route ink".into()))) {
         let pair = (from.min(to), from.max(to));
-        if from != to && pair.1 < points.len() && !drawn.contains(&pair) {
-            drawn.push(pair);
+        if from != to && pair.1 < points.len() && !drawn_pairs.contains(&pair) {
+            drawn_pairs.push(pair);
             canvas.line(&class, points[from], points[to]);
         }
     }
@@ -135,27 +136,27 @@ fn draw_routes(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &st
 
 fn draw_sites(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str) {
     for (site, &(x, y)) in sites.iter().zip(points) {
-        if site.clients > 0.0 {
-            let tooltip = format!("{}: {} of the clients", site.name, Unit::Share.text(site.clients));
-            canvas.circle("clients ink", (x, y), 4.0 + 16.0 * site.clients.min(1.0).sqrt(), &tooltip);
+        if site.client_share > 0.0 {
+            let tooltip = format!("{}: {} of the clients", site.name, Unit::Share.text(site.client_share));
+            canvas.circle("clients ink", (x, y), 4.0 + 16.0 * site.client_share.min(1.0).sqrt(), &tooltip);
         }
         canvas.reserve(Rect(x - 6.0, y - 6.0, x + 6.0, y + 6.0));
     }
-    for (site, &point) in sites.iter().zip(points).filter(|(site, _)| site.replicas > 0) {
-        if site.leads {
+    for (site, &point) in sites.iter().zip(points).filter(|(site, _)| site.replica_count > 0) {
+        if site.is_leader {
             canvas.circle(&format!("ring {class}"), point, 8.5, "");
         }
-        let tooltip = format!("{}: {}", site.name, Unit::Of("replicas".into()).text(site.replicas as f64));
+        let tooltip = format!("{}: {}", site.name, Unit::Of("replicas".into()).text(site.replica_count as f64));
         canvas.circle(&format!("dot {class}"), point, 5.5, &tooltip);
     }
     // Label replicas first. A label that does not fit is omitted; the legend names every region.
     let mut order: Vec<usize> = (0..sites.len()).collect();
-    order.sort_by_key(|&index| sites[index].replicas == 0);
+    order.sort_by_key(|&index| sites[index].replica_count == 0);
     for index in order {
         let (site, (x, y)) = (&sites[index], points[index]);
-        let style = if site.replicas > 0 { TextStyle::Bold } else { TextStyle::Plain };
+        let style = if site.replica_count > 0 { TextStyle::Bold } else { TextStyle::Plain };
         let label = text::truncate_to_width(&site.name, style, 130.0)
-            + &if site.replicas > 1 { format!(" ×{}", site.replicas) } else { String::new() };
+            + &if site.replica_count > 1 { format!(" ×{}", site.replica_count) } else { String::new() };
         let offsets = [(0.0, -13.0, Anchor::Middle), (0.0, 22.0, Anchor::Middle), (12.0, 4.0, Anchor::Start), (-12.0, 4.0, Anchor::End)];
         let corners = [(4.0, -13.0, Anchor::Start), (-4.0, -13.0, Anchor::End), (4.0, 22.0, Anchor::Start), (-4.0, 22.0, Anchor::End)];
         let _ = offsets.into_iter().chain(corners).any(|(dx, dy, anchor)| canvas.text_if_free(x + dx, y + dy, anchor, style, &label));
@@ -183,8 +184,8 @@ impl Projection {
         // Cut the map at the widest gap between the sites' longitudes.
         let mut longitudes: Vec<f64> = positions.iter().map(|position| position.1).collect();
         longitudes.sort_by(f64::total_cmp);
-        let before = longitudes.last().map(|last| last - 360.0).into_iter().chain(longitudes.iter().copied());
-        let gaps = longitudes.iter().zip(before).map(|(&west, before)| (west - before, west));
+        let previous_longitudes = longitudes.last().map(|last| last - 360.0).into_iter().chain(longitudes.iter().copied());
+        let gaps = longitudes.iter().zip(previous_longitudes).map(|(&west, previous_longitudes)| (west - previous_longitudes, west));
         let (gap, west) = gaps.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or((360.0, 0.0));
         let (south, north) = positions.iter().fold((90.0, -90.0), |(south, north), site| (site.0.min(south), site.0.max(north)));
         let centre = ((south + north) / 2.0, west + (360.0 - gap) / 2.0);
@@ -234,7 +235,13 @@ mod tests {
 
     #[test]
     fn answer_names_the_leader_and_the_remote_clients() {
-        let site = |name: &str, replicas, leads| Site { name: name.into(), replicas, leads, clients: 0.5, ..Site::default() };
+        let site = |name: &str, replica_count, is_leader| Site {
+            name: name.into(),
+            replica_count,
+            is_leader,
+            client_share: 0.5,
+            ..Site::default()
+        };
         let map = Map { strategy: "raft".into(), sites: vec![site("ohio", 3, true), site("tokyo", 0, false)] };
         assert_eq!(map.answer(), "The replicas are in ohio, with the leader in ohio. Clients in tokyo connect to another region.");
     }

@@ -1,6 +1,6 @@
 //! Output documents: the HTML report, and standalone HTML or SVG files for one picture.
 
-use crate::picture::WIDE;
+use crate::picture::WIDE_WIDTH_PX;
 use crate::text::{TextStyle, escape, prose_html, wrap};
 use crate::{Palette, Picture, stylesheet};
 
@@ -39,9 +39,9 @@ impl Page {
     /// Renders the page as a self-contained HTML document.
     ///
     /// ```
-    /// use concur_viz::{Page, Row, Tail};
+    /// use concur_viz::{Page, Row, TailLatency};
     ///
-    /// let tail = Tail { rows: vec![Row::new("epaxos", [72.0, 104.0, 184.0])], ..Tail::default() };
+    /// let tail = TailLatency { rows: vec![Row::new("epaxos", [72.0, 104.0, 184.0])], ..TailLatency::default() };
     /// let page = Page { verdict: "Run epaxos on 5 replicas.".into(), sections: vec![tail.into()], ..Page::default() };
     /// assert!(page.html().contains("How slow are the slowest operations?"));
     /// ```
@@ -59,8 +59,8 @@ impl Page {
         body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", prose_html(text))));
         body.extend(self.sections.iter().map(|section| section.html(&palette)));
         if !self.made.is_empty() {
-            let made = self.made.iter().map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), prose_html(value)));
-            body += &format!("<footer>\n<dl>\n{}</dl>\n</footer>\n", made.collect::<String>());
+            let provenance = self.made.iter().map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), prose_html(value)));
+            body += &format!("<footer>\n<dl>\n{}</dl>\n</footer>\n", provenance.collect::<String>());
         }
         let title = [&self.title, &self.verdict].into_iter().find(|text| !text.is_empty());
         html_document(title.map_or("Concur", String::as_str), &body)
@@ -88,8 +88,8 @@ pub fn html(picture: &dyn Picture) -> String {
 /// Renders a picture as a standalone SVG document, with its question and answer.
 pub fn svg(picture: &dyn Picture) -> String {
     const MARGIN: f64 = 20.0;
-    let canvas = picture.draw(WIDE, &Palette::new(picture.names()));
-    let (width, height) = view_box_size(&canvas);
+    let drawing = picture.draw(WIDE_WIDTH_PX, &Palette::new(picture.names()));
+    let (width, height) = view_box_size(&drawing);
     let mut texts = String::new();
     let mut y = MARGIN;
     // Text is measured at the label font size, so scale the wrapping width for these larger fonts.
@@ -102,11 +102,11 @@ pub fn svg(picture: &dyn Picture) -> String {
     }
     y += 10.0;
     let positioned_tag = format!("<svg x=\"{MARGIN}\" y=\"{y:.1}\" width=\"{width}\" height=\"{height}\" ");
-    let canvas = canvas.replacen("<svg ", &positioned_tag, 1);
+    let drawing = drawing.replacen("<svg ", &positioned_tag, 1);
     let (width, height) = (width + 2.0 * MARGIN, (y + height + MARGIN).ceil());
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\">\n<title>{}</title>\n\
-         <style>{}</style>\n<rect class=\"paper\" width=\"100%\" height=\"100%\"/>\n{texts}{canvas}</svg>\n",
+         <style>{}</style>\n<rect class=\"paper\" width=\"100%\" height=\"100%\"/>\n{texts}{drawing}</svg>\n",
         escape(&picture.question()),
         stylesheet::drawing_css()
     )
@@ -124,11 +124,11 @@ fn html_document(title: &str, body: &str) -> String {
 }
 
 /// Returns the width and height from a drawing's `viewBox`.
-fn view_box_size(canvas: &str) -> (f64, f64) {
-    let numbers = canvas.split_once("viewBox=\"").and_then(|(_, rest)| rest.split_once('"')).map_or("", |(numbers, _)| numbers);
+fn view_box_size(drawing: &str) -> (f64, f64) {
+    let numbers = drawing.split_once("viewBox=\"").and_then(|(_, rest)| rest.split_once('"')).map_or("", |(numbers, _)| numbers);
     let numbers: Vec<f64> = numbers.split(' ').filter_map(|number| number.parse().ok()).collect();
     match numbers[..] {
         [_, _, width, height] => (width, height),
-        _ => (f64::from(WIDE), f64::from(WIDE) / 2.0),
+        _ => (f64::from(WIDE_WIDTH_PX), f64::from(WIDE_WIDTH_PX) / 2.0),
     }
 }

@@ -4,7 +4,7 @@
 /// every page, unless two candidates of one protocol share the page.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Palette {
-    names: Vec<(String, usize)>,
+    style_by_name: Vec<(String, usize)>,
 }
 
 /// The light-theme colour, dark-theme colour and dash pattern of each style. Each colour is legible as text on its background.
@@ -33,33 +33,34 @@ impl Palette {
     /// Creates a palette for these names. Duplicates share one style.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
         let mut palette = Self::default();
-        let mut unassigned = Vec::new();
+        let mut unassigned_names = Vec::new();
         for name in names {
-            if palette.find(&name).is_some() || unassigned.contains(&name) {
+            if palette.style_index_of(&name).is_some() || unassigned_names.contains(&name) {
                 continue;
             }
             match preferred_style(&name) {
-                Some(style_index) if palette.names.iter().all(|(_, taken)| *taken != style_index) => {
-                    palette.names.push((name, style_index))
+                Some(style_index) if palette.style_by_name.iter().all(|(_, used_index)| *used_index != style_index) => {
+                    palette.style_by_name.push((name, style_index))
                 }
-                _ => unassigned.push(name),
+                _ => unassigned_names.push(name),
             }
         }
-        for name in unassigned {
-            let free = (0..).find(|style_index| palette.names.iter().all(|(_, taken)| taken != style_index)).unwrap_or(0);
-            palette.names.push((name, free));
+        for name in unassigned_names {
+            let free_index =
+                (0..).find(|style_index| palette.style_by_name.iter().all(|(_, used_index)| used_index != style_index)).unwrap_or(0);
+            palette.style_by_name.push((name, free_index));
         }
         palette
     }
 
     /// Returns the CSS classes for a name, which set `color` and `stroke-dasharray`.
     pub fn class(&self, name: &str) -> String {
-        let style_index = self.find(name).unwrap_or(STYLES.len() - 1);
+        let style_index = self.style_index_of(name).unwrap_or(STYLES.len() - 1);
         // Once all colours are used, they repeat with different dash patterns.
         format!("p{} d{}", style_index % STYLES.len(), (style_index + style_index / STYLES.len()) % STYLES.len())
     }
 
-    fn find(&self, name: &str) -> Option<usize> {
-        self.names.iter().find(|(known, _)| known == name).map(|(_, style_index)| *style_index)
+    fn style_index_of(&self, name: &str) -> Option<usize> {
+        self.style_by_name.iter().find(|(known_name, _)| known_name == name).map(|(_, style_index)| *style_index)
     }
 }

@@ -43,47 +43,47 @@ impl Picture for ParetoFront {
     }
 
     fn answer(&self) -> String {
-        let Some((chosen, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
+        let Some((recommended, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
         let ms = |value: f64| Unit::Milliseconds.text(value);
-        let mut out = match (chosen.now_ms.is_finite(), chosen.after_ms.is_finite()) {
+        let mut answer = match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
             (true, true) => {
                 format!(
                     "With {}, the mean latency is {} when healthy and {} {}.",
-                    self.display_name(chosen),
-                    ms(chosen.now_ms),
-                    ms(chosen.after_ms),
+                    self.display_name(recommended),
+                    ms(recommended.now_ms),
+                    ms(recommended.after_ms),
                     self.failure_clause()
                 )
             }
             (true, false) => {
                 format!(
                     "With {}, the mean latency is {} when healthy; the system is unavailable {}.",
-                    self.display_name(chosen),
-                    ms(chosen.now_ms),
+                    self.display_name(recommended),
+                    ms(recommended.now_ms),
                     self.failure_clause()
                 )
             }
-            (false, _) => format!("The latency of {} is unknown.", self.display_name(chosen)),
+            (false, _) => format!("The latency of {} is unknown.", self.display_name(recommended)),
         };
-        let mut best = true;
-        let now: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
+        let mut is_best_in_all_metrics = true;
+        let healthy_latency: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
         for (label, value, unit) in [
-            ("Faster when healthy", now, &Unit::Milliseconds),
+            ("Faster when healthy", healthy_latency, &Unit::Milliseconds),
             ("Faster after the failure", |candidate| candidate.after_ms, &Unit::Milliseconds),
             ("Cheaper", |candidate| candidate.cost, &self.cost.unit),
         ] {
-            let better = others.iter().filter(|other| value(other) < value(chosen) * 0.995);
-            if let Some(other) = better.min_by(|a, b| value(a).total_cmp(&value(b))) {
-                out += &format!(" {label}: {} ({}).", self.display_name(other), unit.text(value(other)));
-                best = false;
+            let better_candidates = others.iter().filter(|other| value(other) < value(recommended) * 0.995);
+            if let Some(other) = better_candidates.min_by(|a, b| value(a).total_cmp(&value(b))) {
+                answer += &format!(" {label}: {} ({}).", self.display_name(other), unit.text(value(other)));
+                is_best_in_all_metrics = false;
             }
         }
         match others.len() {
-            count if count > 1 && best => out += &format!(" None of the other {count} is better in any metric."),
-            1 if best => out += " The other candidate is not better in any metric.",
+            count if count > 1 && is_best_in_all_metrics => answer += &format!(" None of the other {count} is better in any metric."),
+            1 if is_best_in_all_metrics => answer += " The other candidate is not better in any metric.",
             _ => {}
         }
-        out
+        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -95,20 +95,20 @@ impl Picture for ParetoFront {
             return draw_placeholder(width, self);
         }
         let mut canvas = Canvas::new(width);
-        let shown = &self.candidates[..self.candidates.len().min(CANDIDATES_MAX)];
+        let shown_candidates = &self.candidates[..self.candidates.len().min(CANDIDATES_MAX)];
         let top = self.draw_legend(&mut canvas);
-        let values = shown.iter().flat_map(|candidate| [candidate.now_ms, candidate.after_ms]);
+        let values = shown_candidates.iter().flat_map(|candidate| [candidate.now_ms, candidate.after_ms]);
         // Leave a margin for the value labels next to the dots.
         let x = Scale::new(ScaleKind::Linear, values.chain([0.0]), (4.0, canvas.width - 84.0));
         let mut bottom = top;
-        for (index, candidate) in shown.iter().enumerate() {
+        for (index, candidate) in shown_candidates.iter().enumerate() {
             let y = bottom;
             let details = self.wrap_details(candidate, canvas.width);
             bottom += 50.0 + LINE_HEIGHT * details.len() as f64;
             if index == 0 {
                 canvas.rect("chosen", Rect(0.0, y + 1.0, canvas.width, bottom - 3.0), "");
             }
-            let is_dominated = shown.iter().any(|other| other.dominates(candidate));
+            let is_dominated = shown_candidates.iter().any(|other| other.dominates(candidate));
             let class = if index == 0 {
                 "first"
             } else if is_dominated {
@@ -120,7 +120,7 @@ impl Picture for ParetoFront {
             self.draw_row(&mut canvas, candidate, (y, &details), &x, &palette.class(&candidate.name));
             canvas.close_group();
         }
-        if shown.iter().any(|candidate| shown.iter().any(|other| other.dominates(candidate))) {
+        if shown_candidates.iter().any(|candidate| shown_candidates.iter().any(|other| other.dominates(candidate))) {
             for line in text::wrap(
                 "Grey names are dominated: another candidate is at least as good in every metric.",
                 TextStyle::Muted,
@@ -131,9 +131,15 @@ impl Picture for ParetoFront {
                 canvas.text(8.0, bottom - 4.0, Anchor::Start, TextStyle::Muted, &line);
             }
         }
-        if self.candidates.len() > shown.len() {
+        if self.candidates.len() > shown_candidates.len() {
             bottom += 18.0;
-            canvas.text(8.0, bottom - 4.0, Anchor::Start, TextStyle::Muted, &format!("and {} more", self.candidates.len() - shown.len()));
+            canvas.text(
+                8.0,
+                bottom - 4.0,
+                Anchor::Start,
+                TextStyle::Muted,
+                &format!("and {} more", self.candidates.len() - shown_candidates.len()),
+            );
         }
         canvas.finish(bottom, self)
     }
@@ -157,14 +163,14 @@ impl ParetoFront {
 
     /// Draws the legend and returns its bottom edge.
     fn draw_legend(&self, canvas: &mut Canvas) -> f64 {
-        let (now, after) = ("mean, healthy", self.failure_clause());
+        let (healthy_label, failure_label) = ("mean, healthy", self.failure_clause());
         canvas.circle("dot ink", (12.0, 9.0), 5.0, "");
-        canvas.text(22.0, 13.0, Anchor::Start, TextStyle::Muted, now);
-        let x = 22.0 + text::width(now, TextStyle::Muted) + 22.0;
+        canvas.text(22.0, 13.0, Anchor::Start, TextStyle::Muted, healthy_label);
+        let x = 22.0 + text::width(healthy_label, TextStyle::Muted) + 22.0;
         canvas.circle("ring ink", (x, 9.0), 4.5, "");
-        canvas.text(x + 10.0, 13.0, Anchor::Start, TextStyle::Muted, &after);
+        canvas.text(x + 10.0, 13.0, Anchor::Start, TextStyle::Muted, &failure_label);
         let right = canvas.width - 8.0;
-        // A cost such as "5 replicas" needs no column heading.
+        // A cost such as "5 replicas" needs no column header.
         let is_self_describing = matches!(self.cost.unit, Unit::Of(_)) || self.cost.name.trim().is_empty();
         if is_self_describing || canvas.text_if_free(right, 13.0, Anchor::End, TextStyle::Muted, &self.cost.name) {
             return 26.0;
@@ -201,31 +207,31 @@ impl ParetoFront {
         }
 
         let middle = y + 33.0 + LINE_HEIGHT * details.len() as f64;
-        let tooltip = |what: &str, value: f64| format!("{} {what}: {}", candidate.name, Unit::Milliseconds.text(value));
+        let tooltip = |condition: &str, value: f64| format!("{} {condition}: {}", candidate.name, Unit::Milliseconds.text(value));
         if !is_drawable(candidate.now_ms) {
             canvas.text(8.0, middle + 4.0, Anchor::Start, TextStyle::Muted, "unknown");
             return;
         }
-        let (now, after) = (x.position(candidate.now_ms), x.position(candidate.after_ms));
+        let (healthy_x, after_failure_x) = (x.position(candidate.now_ms), x.position(candidate.after_ms));
         let label = Unit::Milliseconds.text(candidate.now_ms);
         if !is_drawable(candidate.after_ms) {
-            canvas.line(&format!("line lost {class}"), (now, middle), (canvas.width - 84.0, middle));
+            canvas.line(&format!("line lost {class}"), (healthy_x, middle), (canvas.width - 84.0, middle));
             canvas.text(canvas.width - 78.0, middle + 4.0, Anchor::Start, TextStyle::Plain, "stops");
-            canvas.circle(&format!("dot {class}"), (now, middle), 5.5, &tooltip("healthy", candidate.now_ms));
-            if now - 12.0 > text::width(&label, TextStyle::Plain) {
-                canvas.text(now - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &label);
+            canvas.circle(&format!("dot {class}"), (healthy_x, middle), 5.5, &tooltip("healthy", candidate.now_ms));
+            if healthy_x - 12.0 > text::width(&label, TextStyle::Plain) {
+                canvas.text(healthy_x - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &label);
             }
             return;
         }
-        canvas.line(&format!("bar {class}"), (now, middle), (after, middle));
-        canvas.circle(&format!("ring {class}"), (after, middle), 5.0, &tooltip(&self.failure_clause(), candidate.after_ms));
-        canvas.circle(&format!("dot {class}"), (now, middle), 5.5, &tooltip("healthy", candidate.now_ms));
-        let (first, last) = (now.min(after), now.max(after));
-        let (first_label, last_label) = (label, Unit::Milliseconds.text(candidate.after_ms));
-        let (first_label, last_label) = if now <= after { (first_label, last_label) } else { (last_label, first_label) };
-        canvas.text(last + 10.0, middle + 4.0, Anchor::Start, TextStyle::Plain, &last_label);
-        if first_label != last_label && first - 12.0 > text::width(&first_label, TextStyle::Plain) {
-            canvas.text(first - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &first_label);
+        canvas.line(&format!("bar {class}"), (healthy_x, middle), (after_failure_x, middle));
+        canvas.circle(&format!("ring {class}"), (after_failure_x, middle), 5.0, &tooltip(&self.failure_clause(), candidate.after_ms));
+        canvas.circle(&format!("dot {class}"), (healthy_x, middle), 5.5, &tooltip("healthy", candidate.now_ms));
+        let (left_x, right_x) = (healthy_x.min(after_failure_x), healthy_x.max(after_failure_x));
+        let (left_label, right_label) = (label, Unit::Milliseconds.text(candidate.after_ms));
+        let (left_label, right_label) = if healthy_x <= after_failure_x { (left_label, right_label) } else { (right_label, left_label) };
+        canvas.text(right_x + 10.0, middle + 4.0, Anchor::Start, TextStyle::Plain, &right_label);
+        if left_label != right_label && left_x - 12.0 > text::width(&left_label, TextStyle::Plain) {
+            canvas.text(left_x - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &left_label);
         }
     }
 }
@@ -233,8 +239,8 @@ impl ParetoFront {
 impl Candidate {
     /// Returns whether this candidate is at least as good in every metric and better in at least one.
     fn dominates(&self, other: &Candidate) -> bool {
-        let (own, theirs) = ([self.now_ms, self.after_ms, self.cost], [other.now_ms, other.after_ms, other.cost]);
-        own.iter().zip(&theirs).all(|(a, b)| a <= b) && own.iter().zip(&theirs).any(|(a, b)| a < b)
+        let (own_metrics, other_metrics) = ([self.now_ms, self.after_ms, self.cost], [other.now_ms, other.after_ms, other.cost]);
+        own_metrics.iter().zip(&other_metrics).all(|(a, b)| a <= b) && own_metrics.iter().zip(&other_metrics).any(|(a, b)| a < b)
     }
 }
 
@@ -265,10 +271,13 @@ mod tests {
             |detail: &str, now_ms| Candidate { name: "raft".into(), detail: detail.into(), now_ms, after_ms: f64::INFINITY, cost: 3.0 };
         let answer = |candidates: &[Candidate]| ParetoFront { candidates: candidates.to_vec(), ..ParetoFront::default() }.answer();
         let (first, second) = (candidate("in oregon", 70.0), candidate("in tokyo", 70.0));
-        let is_unique = "With raft, the mean latency is 70 ms when healthy; the system is unavailable after the failure.";
-        assert_eq!(answer(std::slice::from_ref(&first)), is_unique);
-        let named = is_unique.replace("raft", "raft (in oregon)");
-        assert_eq!(answer(&[first.clone(), second.clone()]), format!("{named} The other candidate is not better in any metric."));
-        assert_eq!(answer(&[first, second.clone(), second]), format!("{named} None of the other 2 is better in any metric."));
+        let answer_without_detail = "With raft, the mean latency is 70 ms when healthy; the system is unavailable after the failure.";
+        assert_eq!(answer(std::slice::from_ref(&first)), answer_without_detail);
+        let answer_with_detail = answer_without_detail.replace("raft", "raft (in oregon)");
+        assert_eq!(
+            answer(&[first.clone(), second.clone()]),
+            format!("{answer_with_detail} The other candidate is not better in any metric.")
+        );
+        assert_eq!(answer(&[first, second.clone(), second]), format!("{answer_with_detail} None of the other 2 is better in any metric."));
     }
 }

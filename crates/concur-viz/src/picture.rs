@@ -3,9 +3,9 @@
 use crate::Palette;
 
 /// The width of a drawing on a wide screen and in a standalone file, in pixels.
-pub(crate) const WIDE: u32 = 720;
+pub(crate) const WIDE_WIDTH_PX: u32 = 720;
 /// The width of a drawing on a phone, in pixels.
-pub(crate) const NARROW: u32 = 360;
+pub(crate) const NARROW_WIDTH_PX: u32 = 360;
 
 /// Data that answers one question with a sentence and a drawing.
 pub trait Picture {
@@ -31,8 +31,8 @@ pub trait Picture {
             "<div class=\"wide\">{}</div>
 <div class=\"narrow\">{}</div>
 ",
-            self.draw(WIDE, palette),
-            self.draw(NARROW, palette)
+            self.draw(WIDE_WIDTH_PX, palette),
+            self.draw(NARROW_WIDTH_PX, palette)
         )
     }
 }

@@ -39,19 +39,24 @@ impl Picture for ReadLevels {
     }
 
     fn answer(&self) -> String {
-        let saved = |region: &RegionReads| region.strong_ms - region.local_ms;
-        let finite = self.regions.iter().filter(|region| region.values().into_iter().all(is_drawable));
-        let Some(best) = finite.max_by(|a, b| saved(a).total_cmp(&saved(b))) else { return "No read latencies are known.".into() };
-        if saved(best) <= best.strong_ms * 0.05 {
+        let saved_ms = |region: &RegionReads| region.strong_ms - region.local_ms;
+        let drawable_regions = self.regions.iter().filter(|region| region.values().into_iter().all(is_drawable));
+        let Some(most_improved) = drawable_regions.max_by(|a, b| saved_ms(a).total_cmp(&saved_ms(b))) else {
+            return "No read latencies are known.".into();
+        };
+        if saved_ms(most_improved) <= most_improved.strong_ms * 0.05 {
             return "Strong reads are about as fast as weaker reads in every region.".into();
         }
-        let [strong, local, stale] = best.values().map(|ms| Unit::Milliseconds.text(ms));
-        let misses = if best.stale_ms > 0.0 {
-            format!("may miss the writes of the last {stale}")
+        let [strong_text, local_text, staleness_text] = most_improved.values().map(|ms| Unit::Milliseconds.text(ms));
+        let staleness_clause = if most_improved.stale_ms > 0.0 {
+            format!("may miss the writes of the last {staleness_text}")
         } else {
             "misses writes only if its replica lags".into()
         };
-        format!("Clients in {} save most: a weaker read takes {local} instead of {strong}, and {misses}.", inline_name(&best.name))
+        format!(
+            "Clients in {} save most: a weaker read takes {local_text} instead of {strong_text}, and {staleness_clause}.",
+            inline_name(&most_improved.name)
+        )
     }
 
     fn draw(&self, width: u32, _palette: &Palette) -> String {
@@ -59,27 +64,27 @@ impl Picture for ReadLevels {
             return draw_placeholder(width, self);
         }
         let mut canvas = Canvas::new(width);
-        let shown = &self.regions[..self.regions.len().min(ROWS_MAX)];
+        let shown_regions = &self.regions[..self.regions.len().min(ROWS_MAX)];
         let length = |ms: f64| if is_drawable(ms) { ms.max(0.0) } else { 0.0 };
-        let stalest = shown.iter().map(|region| length(region.stale_ms)).fold(0.0, f64::max);
-        let slowest = shown.iter().map(|region| length(region.strong_ms).max(length(region.local_ms))).fold(1e-9, f64::max);
+        let staleness_ms_max = shown_regions.iter().map(|region| length(region.stale_ms)).fold(0.0, f64::max);
+        let latency_ms_max = shown_regions.iter().map(|region| length(region.strong_ms).max(length(region.local_ms))).fold(1e-9, f64::max);
         // Staleness and latency share one scale.
-        let scale = (canvas.width - NAME_WIDTH - 2.0 * NUMBER_WIDTH) / (stalest + slowest);
-        let zero = NAME_WIDTH + NUMBER_WIDTH + stalest * scale;
-        canvas.text(zero - 6.0, 14.0, Anchor::End, TextStyle::Muted, "staleness");
-        canvas.text(zero + 6.0, 14.0, Anchor::Start, TextStyle::Muted, "latency");
+        let scale = (canvas.width - NAME_WIDTH - 2.0 * NUMBER_WIDTH) / (staleness_ms_max + latency_ms_max);
+        let origin_x = NAME_WIDTH + NUMBER_WIDTH + staleness_ms_max * scale;
+        canvas.text(origin_x - 6.0, 14.0, Anchor::End, TextStyle::Muted, "staleness");
+        canvas.text(origin_x + 6.0, 14.0, Anchor::Start, TextStyle::Muted, "latency");
         let mut y = 16.0;
-        for region in shown {
+        for region in shown_regions {
             canvas.text(0.0, y + 18.0, Anchor::Start, TextStyle::Bold, &region.name);
             y += 24.0;
             for (level, stale_ms, latency_ms) in [("strong", 0.0, region.strong_ms), ("weaker", region.stale_ms, region.local_ms)] {
-                let (left, right) = (zero - length(stale_ms) * scale, zero + length(latency_ms) * scale);
-                let stale = if stale_ms == 0.0 { "0".into() } else { Unit::Milliseconds.text(stale_ms) };
+                let (left, right) = (origin_x - length(stale_ms) * scale, origin_x + length(latency_ms) * scale);
+                let staleness_text = if stale_ms == 0.0 { "0".into() } else { Unit::Milliseconds.text(stale_ms) };
                 canvas.text_within(0.0, y + 14.0, Anchor::Start, TextStyle::Muted, level, NAME_WIDTH);
-                canvas.rect("cell h2", Rect(left, y + 2.0, zero, y + ROW_HEIGHT - 2.0), "staleness");
-                canvas.rect("cell h4", Rect(zero, y + 2.0, right, y + ROW_HEIGHT - 2.0), "latency");
-                canvas.line("axis", (zero, y), (zero, y + ROW_HEIGHT));
-                canvas.text_within(left - 5.0, y + 14.0, Anchor::End, TextStyle::Plain, &stale, NUMBER_WIDTH - 5.0);
+                canvas.rect("cell h2", Rect(left, y + 2.0, origin_x, y + ROW_HEIGHT - 2.0), "staleness");
+                canvas.rect("cell h4", Rect(origin_x, y + 2.0, right, y + ROW_HEIGHT - 2.0), "latency");
+                canvas.line("axis", (origin_x, y), (origin_x, y + ROW_HEIGHT));
+                canvas.text_within(left - 5.0, y + 14.0, Anchor::End, TextStyle::Plain, &staleness_text, NUMBER_WIDTH - 5.0);
                 canvas.text_within(
                     right + 5.0,
                     y + 14.0,
@@ -91,9 +96,9 @@ impl Picture for ReadLevels {
                 y += ROW_HEIGHT;
             }
         }
-        let caption = match self.regions.len() - shown.len() {
+        let caption = match self.regions.len() - shown_regions.len() {
             0 => self.caption.clone(),
-            more => format!("{} {more} more regions are omitted.", self.caption),
+            omitted_count => format!("{} {omitted_count} more regions are omitted.", self.caption),
         };
         y += 8.0;
         for line in wrap(&caption, TextStyle::Muted, canvas.width, 12) {

@@ -20,32 +20,36 @@ impl Picture for RegionLatencies {
     }
 
     fn answer(&self) -> String {
-        let Some(first) = self.rows.first() else { return "No latencies were given.".into() };
-        let Some((region, ms)) = self.slowest_region(first) else {
-            return format!("No latencies are known for {}.", inline_name(&first.name));
+        let Some(recommended) = self.rows.first() else { return "No latencies were given.".into() };
+        let Some((region, ms)) = self.slowest_region(recommended) else {
+            return format!("No latencies are known for {}.", inline_name(&recommended.name));
         };
-        let mut out =
-            format!("With {}, clients in {} wait longest: {}.", inline_name(&first.name), inline_name(region), Unit::Milliseconds.text(ms));
+        let mut answer = format!(
+            "With {}, clients in {} wait longest: {}.",
+            inline_name(&recommended.name),
+            inline_name(region),
+            Unit::Milliseconds.text(ms)
+        );
         let others = self.rows[1..].iter().filter_map(|row| Some((row, self.slowest_region(row)?)));
-        let Some((row, (region, lowest))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return out };
-        out += &match lowest {
-            _ if lowest > ms * 1.005 && self.rows.len() == 2 => {
-                format!(" With {}, those in {} do: {}.", inline_name(&row.name), inline_name(region), Unit::Milliseconds.text(lowest))
+        let Some((row, (region, lowest_ms))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return answer };
+        answer += &match lowest_ms {
+            _ if lowest_ms > ms * 1.005 && self.rows.len() == 2 => {
+                format!(" With {}, those in {} do: {}.", inline_name(&row.name), inline_name(region), Unit::Milliseconds.text(lowest_ms))
             }
-            _ if lowest > ms * 1.005 => {
-                format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest))
+            _ if lowest_ms > ms * 1.005 => {
+                format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
             }
-            _ if lowest < ms * 0.995 => {
+            _ if lowest_ms < ms * 0.995 => {
                 format!(
                     " With {}, no region waits longer than {} ({}).",
                     inline_name(&row.name),
-                    Unit::Milliseconds.text(lowest),
+                    Unit::Milliseconds.text(lowest_ms),
                     inline_name(region)
                 )
             }
             _ => format!(" With {}, the worst latency is the same.", inline_name(&row.name)),
         };
-        out
+        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -69,12 +73,12 @@ impl RegionLatencies {
     }
 
     fn table(&self) -> Table {
-        let lowest = self.rows.iter().filter_map(|row| self.slowest_region(row)).map(|(_, ms)| ms).min_by(f64::total_cmp);
+        let lowest_ms = self.rows.iter().filter_map(|row| self.slowest_region(row)).map(|(_, ms)| ms).min_by(f64::total_cmp);
         let rows = self.rows.iter().map(|row| {
             let mut cells: Vec<Cell> = (0..self.regions.len()).map(|region| self.cell(row, region)).collect();
-            let worst = self.slowest_region(row).map(|(_, ms)| ms);
-            let shade = if worst.is_some() && worst == lowest { "sum best" } else { "sum" };
-            cells.push(Cell { text: worst.map(format_ms).unwrap_or_default(), shade, tooltip: String::new() });
+            let worst_ms = self.slowest_region(row).map(|(_, ms)| ms);
+            let shade = if worst_ms.is_some() && worst_ms == lowest_ms { "sum best" } else { "sum" };
+            cells.push(Cell { text: worst_ms.map(format_ms).unwrap_or_default(), shade, tooltip: String::new() });
             (row.name.clone(), cells)
         });
         let rows: Vec<_> = rows.collect();
@@ -83,7 +87,7 @@ impl RegionLatencies {
         }
         let columns = self.regions.iter().cloned().chain(["worst".into()]).collect();
         let caption = "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; the stronger the orange, the higher above it.";
-        Table { corner: String::new(), columns, rows, caption: caption.into() }
+        Table { corner_header: String::new(), columns, rows, caption: caption.into() }
     }
 
     fn cell(&self, row: &Row, region: usize) -> Cell {
@@ -93,9 +97,9 @@ impl RegionLatencies {
         if !is_drawable(ms) {
             return Cell { text: "never".into(), shade: "h5", tooltip: "unavailable in this region".into() };
         }
-        let lowest =
+        let lowest_ms =
             self.rows.iter().filter_map(|row| row.values.get(region)).copied().filter(|ms| is_drawable(*ms)).fold(f64::MAX, f64::min);
-        let ratio = if lowest > 0.0 { ms / lowest } else { 1.0 };
+        let ratio = if lowest_ms > 0.0 { ms / lowest_ms } else { 1.0 };
         let shade = match ratio {
             _ if ratio < 1.02 => "h0",
             _ if ratio < 1.35 => "h1",
@@ -134,9 +138,9 @@ mod tests {
     fn answer_covers_single_equal_and_unknown_strategies() {
         let row = |name: &str| Row::new(name, [72.0, 152.0]);
         let answer = |rows: &[Row]| RegionLatencies { regions: vec!["virginia".into(), "tokyo".into()], rows: rows.to_vec() }.answer();
-        let own = "With raft, clients in tokyo wait longest: 152 ms.";
-        assert_eq!(answer(&[row("raft")]), own);
-        assert_eq!(answer(&[row("raft"), row("paxos")]), format!("{own} With paxos, the worst latency is the same."));
+        let first_sentence = "With raft, clients in tokyo wait longest: 152 ms.";
+        assert_eq!(answer(&[row("raft")]), first_sentence);
+        assert_eq!(answer(&[row("raft"), row("paxos")]), format!("{first_sentence} With paxos, the worst latency is the same."));
         assert_eq!(answer(&[Row::new("raft", [f64::NAN])]), "No latencies are known for raft.");
     }
 }

@@ -19,12 +19,12 @@ pub(crate) struct Scale {
     kind: ScaleKind,
     low: f64,
     high: f64,
-    from: f64,
-    to: f64,
+    from_px: f64,
+    to_px: f64,
 }
 
 /// How far labels may extend beyond the right end of a horizontal scale.
-pub(crate) const OVERHANG: f64 = 14.0;
+pub(crate) const LABEL_OVERHANG: f64 = 14.0;
 
 /// Larger magnitudes are treated as invalid data.
 const MAGNITUDE_MAX: f64 = 1e15;
@@ -36,7 +36,7 @@ pub(crate) fn is_drawable(value: f64) -> bool {
 
 impl Scale {
     /// Creates a scale that contains all values and maps them to the pixel range `from..=to`.
-    pub(crate) fn new(kind: ScaleKind, values: impl IntoIterator<Item = f64>, (from, to): (f64, f64)) -> Self {
+    pub(crate) fn new(kind: ScaleKind, values: impl IntoIterator<Item = f64>, (from_px, to_px): (f64, f64)) -> Self {
         let values = values.into_iter().filter(|value| is_drawable(*value) && (kind != ScaleKind::Log || *value > 0.0));
         let (mut low, mut high) = values.fold((f64::MAX, f64::MIN), |(low, high), value| (low.min(value), high.max(value)));
         if low > high {
@@ -44,10 +44,10 @@ impl Scale {
         }
         // Centre a single value.
         if high - low <= high.abs() * 1e-9 {
-            let around = if kind == ScaleKind::Log || low > 0.0 { (low / 2.0, high * 1.5) } else { (low - 1.0, high + 1.0) };
-            (low, high) = around;
+            let widened_range = if kind == ScaleKind::Log || low > 0.0 { (low / 2.0, high * 1.5) } else { (low - 1.0, high + 1.0) };
+            (low, high) = widened_range;
         }
-        Self { kind, low, high, from, to }
+        Self { kind, low, high, from_px, to_px }
     }
 
     /// Chooses the kind of scale that best separates the values.
@@ -68,13 +68,13 @@ impl Scale {
     pub(crate) fn position(&self, value: f64) -> f64 {
         let fraction = (self.transform(value) - self.transform(self.low)) / (self.transform(self.high) - self.transform(self.low));
         let fraction = if fraction.is_nan() { 0.0 } else { fraction.clamp(0.0, 1.0) };
-        self.from + (self.to - self.from) * fraction
+        self.from_px + (self.to_px - self.from_px) * fraction
     }
 
     /// Returns the centre of a value's label, shifted if necessary to stay inside the drawing.
     pub(crate) fn label_position(&self, value: f64, label: &str) -> f64 {
-        let half = width(label, TextStyle::Muted) / 2.0;
-        self.position(value).min(self.to + OVERHANG - half).max(half)
+        let half_width = width(label, TextStyle::Muted) / 2.0;
+        self.position(value).min(self.to_px + LABEL_OVERHANG - half_width).max(half_width)
     }
 
     /// Returns the axis name, followed by the kind of scale unless it is linear.
@@ -102,29 +102,29 @@ impl Scale {
     pub(crate) fn ticks(&self, unit: &Unit, is_horizontal: bool) -> Vec<(f64, String)> {
         if self.kind == ScaleKind::Linear {
             // Use as many ticks as fit.
-            let ticks_max = if is_horizontal { 8 } else { ((self.to - self.from).abs() / 28.0) as usize };
-            let found = (1..=ticks_max.max(1))
+            let ticks_max = if is_horizontal { 8 } else { ((self.to_px - self.from_px).abs() / 28.0) as usize };
+            let fitting_ticks = (1..=ticks_max.max(1))
                 .rev()
                 .map(|count| self.linear_ticks(unit, count))
                 .find(|ticks| ticks.len() > 1 && self.labels_fit(ticks, is_horizontal));
-            return found.unwrap_or_else(|| self.linear_ticks(unit, 1).into_iter().take(1).collect());
+            return fitting_ticks.unwrap_or_else(|| self.linear_ticks(unit, 1).into_iter().take(1).collect());
         }
         let powers = |factor: f64| (-16..16).map(move |power| factor * 10f64.powi(power)).filter(|value| self.contains(*value));
         let mut ticks: Vec<(f64, String)> =
             if self.kind == ScaleKind::Sqrt && self.contains(0.0) { vec![(0.0, "0".into())] } else { Vec::new() };
         // Try the roundest factors first, because later ones compete for the remaining space.
         for factor in [1.0, 5.0, 2.0, 3.0, 7.0, 1.5, 4.0] {
-            let more: Vec<(f64, String)> = powers(factor).map(|value| (value, unit.format_tick(value, value / 10.0))).collect();
+            let candidate_ticks: Vec<(f64, String)> = powers(factor).map(|value| (value, unit.format_tick(value, value / 10.0))).collect();
             if self.kind == ScaleKind::Log {
                 // Add either all ticks of a factor or none.
                 let count = ticks.len();
-                ticks.extend(more);
+                ticks.extend(candidate_ticks);
                 if !self.labels_fit(&ticks, is_horizontal) {
                     ticks.truncate(count);
                 }
                 continue;
             }
-            for tick in more.into_iter().rev() {
+            for tick in candidate_ticks.into_iter().rev() {
                 ticks.push(tick);
                 if !self.labels_fit(&ticks, is_horizontal) {
                     ticks.pop();
@@ -143,28 +143,28 @@ impl Scale {
         let total = ticks.len();
         let mut order: Vec<usize> = (0..total).collect();
         order.sort_by_key(|index| (*index != 0 && index + 1 != total, total - index));
-        let mut kept: Vec<(f64, String)> = Vec::new();
+        let mut kept_ticks: Vec<(f64, String)> = Vec::new();
         for index in order {
-            kept.push(ticks[index].clone());
-            if !self.labels_fit(&kept, true) {
-                kept.pop();
+            kept_ticks.push(ticks[index].clone());
+            if !self.labels_fit(&kept_ticks, true) {
+                kept_ticks.pop();
             }
         }
-        kept.sort_by(|a, b| a.0.total_cmp(&b.0));
-        (kept.len() * 2 >= total).then_some(kept)
+        kept_ticks.sort_by(|a, b| a.0.total_cmp(&b.0));
+        (kept_ticks.len() * 2 >= total).then_some(kept_ticks)
     }
 
     /// Returns about `count` multiples of a round step.
     fn linear_ticks(&self, unit: &Unit, count: usize) -> Vec<(f64, String)> {
-        let raw = (self.high - self.low) / count as f64;
-        let magnitude = 10f64.powf(raw.log10().floor());
+        let raw_step = (self.high - self.low) / count as f64;
+        let magnitude = 10f64.powf(raw_step.log10().floor());
         // Discrete counts have no fractional ticks.
         let step_min = if matches!(unit, Unit::Of(_)) { 1.0 } else { 0.0 };
         let step = [1.0, 2.0, 5.0, 10.0]
             .map(|factor| factor * magnitude)
             .into_iter()
-            .find(|step| *step >= raw * 0.999)
-            .unwrap_or(raw)
+            .find(|step| *step >= raw_step * 0.999)
+            .unwrap_or(raw_step)
             .max(step_min);
         let first = (self.low / step - 1e-6).ceil();
         let ticks = (0..=count + 1).map(|index| (first + index as f64) * step).filter(|value| *value <= self.high + step * 1e-6);

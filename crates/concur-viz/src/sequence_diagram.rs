@@ -51,15 +51,15 @@ impl Picture for SequenceDiagram {
         if self.replicas.is_empty() {
             return "No write was traced.".into();
         }
-        let at = inline_name(self.replica_name(self.client_at));
-        let opening = if self.strategy.is_empty() { "A".into() } else { format!("With {}, a", inline_name(&self.strategy)) };
-        let Some(answered) = self.answered_ms.filter(|ms| is_drawable(*ms)) else {
-            return format!("{opening} write in {at} did not complete.");
+        let client_replica_name = inline_name(self.replica_name(self.client_at));
+        let sentence_start = if self.strategy.is_empty() { "A".into() } else { format!("With {}, a", inline_name(&self.strategy)) };
+        let Some(response_ms) = self.answered_ms.filter(|ms| is_drawable(*ms)) else {
+            return format!("{sentence_start} write in {client_replica_name} did not complete.");
         };
-        let duration = Unit::Milliseconds.text(answered - self.begins_ms);
+        let duration = Unit::Milliseconds.text(response_ms - self.begins_ms);
         let path = self.critical_path();
         if path.is_empty() {
-            return format!("{opening} write in {at} takes {duration} and waits for no message.");
+            return format!("{sentence_start} write in {client_replica_name} takes {duration} and waits for no message.");
         }
         let hop = |message: &&Message| {
             let duration = Unit::Milliseconds.text(message.received_ms - message.sent_ms);
@@ -70,7 +70,7 @@ impl Picture for SequenceDiagram {
             hops.push(format!("{} more", path.len() - hops.len()));
         }
         let count = if path.len() == 1 { "1 message".into() } else { format!("{} messages in a row", path.len()) };
-        format!("{opening} write in {at} takes {duration}. It waits for {count}: {}.", join_with_and(&hops))
+        format!("{sentence_start} write in {client_replica_name} takes {duration}. It waits for {count}: {}.", join_with_and(&hops))
     }
 
     fn names(&self) -> Vec<String> {
@@ -83,9 +83,9 @@ impl Picture for SequenceDiagram {
         }
         const LEFT_MARGIN: f64 = 52.0;
         let mut canvas = Canvas::new(width);
-        let slot = (canvas.width - LEFT_MARGIN) / self.replicas.len() as f64;
-        let lifeline_x = |replica: usize| LEFT_MARGIN + slot * (replica as f64 + 0.5);
-        let headers: Vec<Vec<String>> = self.replicas.iter().map(|name| text::wrap(name, TextStyle::Bold, slot - 4.0, 3)).collect();
+        let column_width = (canvas.width - LEFT_MARGIN) / self.replicas.len() as f64;
+        let lifeline_x = |replica: usize| LEFT_MARGIN + column_width * (replica as f64 + 0.5);
+        let headers: Vec<Vec<String>> = self.replicas.iter().map(|name| text::wrap(name, TextStyle::Bold, column_width - 4.0, 3)).collect();
         let top = 15.0 * headers.iter().map(Vec::len).max().unwrap_or(0) as f64 + 16.0;
         let time = CompressedTimeScale::new(self.event_times(), self.answered_ms, top);
         for (replica, lines) in headers.iter().enumerate() {
@@ -96,7 +96,7 @@ impl Picture for SequenceDiagram {
                     Anchor::Middle,
                     TextStyle::Bold,
                     line,
-                    slot - 2.0,
+                    column_width - 2.0,
                 );
             }
             canvas.line("lane", (lifeline_x(replica), top - 8.0), (lifeline_x(replica), time.bottom() + 10.0));
@@ -105,34 +105,34 @@ impl Picture for SequenceDiagram {
         self.draw_time_labels(&mut canvas, &time, &path);
 
         let class = palette.class(&self.strategy);
-        let valid = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
-        let (critical, others): (Vec<&Message>, Vec<&Message>) =
-            valid.partition(|message| path.iter().any(|it| std::ptr::eq(*it, *message)));
-        for message in others {
+        let valid_messages = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
+        let (critical_messages, other_messages): (Vec<&Message>, Vec<&Message>) =
+            valid_messages.partition(|message| path.iter().any(|step| std::ptr::eq(*step, *message)));
+        for message in other_messages {
             self.draw_arrow(&mut canvas, message, &time, &lifeline_x, "other");
         }
-        for message in &critical {
+        for message in &critical_messages {
             self.draw_arrow(&mut canvas, message, &time, &lifeline_x, &format!("awaited {class}"));
         }
-        for message in &critical {
+        for message in &critical_messages {
             draw_label_near_line(
                 &mut canvas,
-                (lifeline_x(message.from), time.at(message.sent_ms)),
-                (lifeline_x(message.to), time.at(message.received_ms)),
+                (lifeline_x(message.from), time.position(message.sent_ms)),
+                (lifeline_x(message.to), time.position(message.received_ms)),
                 &message.kind,
             );
         }
         if self.client_at < self.replicas.len() {
             canvas.circle(
                 &format!("dot {class}"),
-                (lifeline_x(self.client_at), time.at(self.begins_ms)),
+                (lifeline_x(self.client_at), time.position(self.begins_ms)),
                 5.0,
                 "the client's write arrives",
             );
-            if let Some(answered) = self.answered_ms.filter(|ms| is_drawable(*ms)) {
+            if let Some(response_ms) = self.answered_ms.filter(|ms| is_drawable(*ms)) {
                 canvas.circle(
                     &format!("ring {class}"),
-                    (lifeline_x(self.client_at), time.at(answered)),
+                    (lifeline_x(self.client_at), time.position(response_ms)),
                     5.0,
                     "the client receives the response",
                 );
@@ -150,18 +150,20 @@ impl SequenceDiagram {
     /// Returns the chain of messages that the response waited for. Working backwards from the response, each is the last to arrive before
     /// the next was sent.
     fn critical_path(&self) -> Vec<&Message> {
-        let Some(mut until) = self.answered_ms else { return Vec::new() };
+        let Some(mut until_ms) = self.answered_ms else { return Vec::new() };
         let mut path: Vec<&Message> = Vec::new();
-        let mut at = self.client_at;
-        while until > self.begins_ms {
-            let incoming =
-                self.messages.iter().filter(|message| message.is_valid(self.replicas.len()) && message.to == at && message.from != at);
+        let mut replica = self.client_at;
+        while until_ms > self.begins_ms {
+            let incoming = self
+                .messages
+                .iter()
+                .filter(|message| message.is_valid(self.replicas.len()) && message.to == replica && message.from != replica);
             let incoming = incoming.filter(|message| {
-                message.received_ms <= until && message.sent_ms >= self.begins_ms && message.sent_ms < message.received_ms
+                message.received_ms <= until_ms && message.sent_ms >= self.begins_ms && message.sent_ms < message.received_ms
             });
-            let Some(last) = incoming.max_by(|a, b| a.received_ms.total_cmp(&b.received_ms)) else { break };
-            path.push(last);
-            (at, until) = (last.from, last.sent_ms);
+            let Some(last_arrival) = incoming.max_by(|a, b| a.received_ms.total_cmp(&b.received_ms)) else { break };
+            path.push(last_arrival);
+            (replica, until_ms) = (last_arrival.from, last_arrival.sent_ms);
         }
         path.reverse();
         path
@@ -169,18 +171,19 @@ impl SequenceDiagram {
 
     /// Returns the times of all drawn events.
     fn event_times(&self) -> Vec<f64> {
-        let valid = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
-        let times = valid.flat_map(|message| [message.sent_ms, message.received_ms]).chain([self.begins_ms]).chain(self.answered_ms);
+        let valid_messages = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
+        let times =
+            valid_messages.flat_map(|message| [message.sent_ms, message.received_ms]).chain([self.begins_ms]).chain(self.answered_ms);
         times.filter(|ms| is_drawable(*ms)).collect()
     }
 
     /// Labels the time axis. The write's start, its response and the critical path take priority.
     fn draw_time_labels(&self, canvas: &mut Canvas, time: &CompressedTimeScale, path: &[&Message]) {
-        let first = [Some(self.begins_ms), self.answered_ms].into_iter().flatten();
-        let others = time.knots.iter().map(|knot| knot.0);
-        for ms in first.chain(path.iter().map(|message| message.received_ms)).chain(others).filter(|ms| is_drawable(*ms)) {
+        let priority_times = [Some(self.begins_ms), self.answered_ms].into_iter().flatten();
+        let other_times = time.knots.iter().map(|knot| knot.0);
+        for ms in priority_times.chain(path.iter().map(|message| message.received_ms)).chain(other_times).filter(|ms| is_drawable(*ms)) {
             let label = Unit::Milliseconds.text(ms - self.begins_ms);
-            let y = time.at(ms);
+            let y = time.position(ms);
             let area = Rect::of_text(0.0, y + 4.0, Anchor::Start, TextStyle::Muted, &label);
             canvas.text_if_free(area.0, y + 4.0, Anchor::Start, TextStyle::Muted, &label);
         }
@@ -194,26 +197,26 @@ impl SequenceDiagram {
         lifeline_x: &dyn Fn(usize) -> f64,
         class: &str,
     ) {
-        let lost = !is_drawable(message.received_ms);
-        let from = (lifeline_x(message.from), time.at(message.sent_ms));
+        let is_lost = !is_drawable(message.received_ms);
+        let from = (lifeline_x(message.from), time.position(message.sent_ms));
         let completes_write = message.to == self.client_at && Some(message.received_ms) == self.answered_ms;
-        let to = if lost {
+        let to = if is_lost {
             ((from.0 + lifeline_x(message.to)) / 2.0, from.1 + 16.0)
         } else {
-            (lifeline_x(message.to), time.at(message.received_ms))
+            (lifeline_x(message.to), time.position(message.received_ms))
         };
-        let when =
-            if lost { "is lost".into() } else { format!("takes {}", Unit::Milliseconds.text(message.received_ms - message.sent_ms)) };
+        let delay_text =
+            if is_lost { "is lost".into() } else { format!("takes {}", Unit::Milliseconds.text(message.received_ms - message.sent_ms)) };
         let text: String = message.text.chars().take(300).collect();
         let tooltip =
-            format!("{} from {} to {} {when}. {text}", message.kind, self.replica_name(message.from), self.replica_name(message.to));
+            format!("{} from {} to {} {delay_text}. {text}", message.kind, self.replica_name(message.from), self.replica_name(message.to));
         canvas.open_group(&format!("message {class}"), tooltip.trim_end());
         let (x, y) = (to.0 - from.0, to.1 - from.1);
         let length = x.hypot(y);
         // Stop short of the ring that marks the response.
         let to = if completes_write && length > 16.0 { (to.0 - 6.0 * x / length, to.1 - 6.0 * y / length) } else { to };
         canvas.line("reach", from, to);
-        canvas.line(if lost { "way lost" } else { "way" }, from, to);
+        canvas.line(if is_lost { "way lost" } else { "way" }, from, to);
         if length > 8.0 {
             let (x, y) = (x / length, y / length);
             let side = |sign: f64| (to.0 - 8.0 * x - sign * 3.2 * y, to.1 - 8.0 * y + sign * 3.2 * x);
@@ -225,8 +228,8 @@ impl SequenceDiagram {
 
 impl Message {
     /// Returns whether both replicas exist and the timestamps are consistent.
-    fn is_valid(&self, replicas: usize) -> bool {
-        self.from < replicas && self.to < replicas && is_drawable(self.sent_ms) && self.received_ms >= self.sent_ms
+    fn is_valid(&self, replica_count: usize) -> bool {
+        self.from < replica_count && self.to < replica_count && is_drawable(self.sent_ms) && self.received_ms >= self.sent_ms
     }
 }
 
@@ -236,9 +239,9 @@ fn draw_label_near_line(canvas: &mut Canvas, from: (f64, f64), to: (f64, f64), t
     let slope = (to.1 - from.1).abs() / (to.0 - from.0).abs().max(1.0);
     // Prefer a position above a flat line and beside a steep one.
     let (above, side) = (slope * text::width(text, TextStyle::Plain) / 2.0 + 5.0, 5.0 / slope.max(0.1) + 7.0);
-    let places = [(x, y - above, Anchor::Middle), (x, y + above + 8.0, Anchor::Middle)];
-    let sides = [(x + side, y + 4.0, Anchor::Start), (x - side, y + 4.0, Anchor::End)];
-    let order = if above < 26.0 { [places, sides] } else { [sides, places] };
+    let vertical_positions = [(x, y - above, Anchor::Middle), (x, y + above + 8.0, Anchor::Middle)];
+    let side_positions = [(x + side, y + 4.0, Anchor::Start), (x - side, y + 4.0, Anchor::End)];
+    let order = if above < 26.0 { [vertical_positions, side_positions] } else { [side_positions, vertical_positions] };
     let _ = order.concat().into_iter().any(|(x, y, anchor)| canvas.text_if_free(x, y, anchor, TextStyle::Plain, text));
 }
 
@@ -249,14 +252,14 @@ struct CompressedTimeScale {
 }
 
 impl CompressedTimeScale {
-    fn new(mut times: Vec<f64>, answered: Option<f64>, top: f64) -> Self {
+    fn new(mut times: Vec<f64>, response_ms: Option<f64>, top: f64) -> Self {
         const HEIGHT: f64 = 420.0;
         const SPAN_MAX: f64 = 72.0;
         times.sort_by(f64::total_cmp);
         times.dedup();
         let total_ms = (times.last().copied().unwrap_or(0.0) - times.first().copied().unwrap_or(0.0)).max(1e-9);
         // Events after the response get less space.
-        let weight = |at: f64| if answered.is_some_and(|answered| at >= answered) { 0.4 } else { 1.0 };
+        let weight = |at: f64| if response_ms.is_some_and(|response_ms| at >= response_ms) { 0.4 } else { 1.0 };
         let spans: Vec<f64> =
             times.windows(2).map(|pair| ((pair[1] - pair[0]) / total_ms * HEIGHT).min(SPAN_MAX) * weight(pair[0])).collect();
         let mut y = top;
@@ -268,7 +271,7 @@ impl CompressedTimeScale {
         Self { knots }
     }
 
-    fn at(&self, ms: f64) -> f64 {
+    fn position(&self, ms: f64) -> f64 {
         let next = self.knots.partition_point(|knot| knot.0 < ms);
         self.knots.get(next).map_or(self.bottom(), |knot| knot.1)
     }
@@ -311,8 +314,8 @@ mod tests {
 
     #[test]
     fn answer_covers_local_and_incomplete_writes() {
-        let local = SequenceDiagram { replicas: vec!["oregon".into()], answered_ms: Some(0.2), ..SequenceDiagram::default() };
-        assert_eq!(local.answer(), "A write in oregon takes 0.2 ms and waits for no message.");
-        assert_eq!(SequenceDiagram { answered_ms: None, ..local }.answer(), "A write in oregon did not complete.");
+        let local_write = SequenceDiagram { replicas: vec!["oregon".into()], answered_ms: Some(0.2), ..SequenceDiagram::default() };
+        assert_eq!(local_write.answer(), "A write in oregon takes 0.2 ms and waits for no message.");
+        assert_eq!(SequenceDiagram { answered_ms: None, ..local_write }.answer(), "A write in oregon did not complete.");
     }
 }

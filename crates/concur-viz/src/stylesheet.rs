@@ -73,39 +73,39 @@ footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-temp
 
 /// Returns the style sheet for drawings.
 pub(crate) fn drawing_css() -> String {
-    let dashes = STYLES.iter().enumerate().filter(|(_, pen)| !pen.2.is_empty());
-    let dashes: String = dashes.map(|(index, pen)| format!(".line.d{index}{{stroke-dasharray:{}}}", pen.2)).collect();
-    let dark = theme_css(&DARK, |pen| pen.1);
+    let dashes = STYLES.iter().enumerate().filter(|(_, style)| !style.2.is_empty());
+    let dashes: String = dashes.map(|(index, style)| format!(".line.d{index}{{stroke-dasharray:{}}}", style.2)).collect();
+    let dark_css = theme_css(&DARK, |style| style.1);
     format!(
-        "text{{font-family:{FONT}}}{DRAWING_CSS}{dashes}.line.thin{{stroke-width:1.5}}\n{}\n@media screen and (prefers-color-scheme:dark){{\n{dark}}}\n",
-        theme_css(&LIGHT, |pen| pen.0)
+        "text{{font-family:{FONT}}}{DRAWING_CSS}{dashes}.line.thin{{stroke-width:1.5}}\n{}\n@media screen and (prefers-color-scheme:dark){{\n{dark_css}}}\n",
+        theme_css(&LIGHT, |style| style.0)
     )
 }
 
 /// Returns the style sheet for a page, including that of its drawings.
 pub(crate) fn page_css() -> String {
-    let colours = |paper: &Theme| {
-        let Theme { background, foreground, muted, border, tint, .. } = paper;
+    let colours = |theme: &Theme| {
+        let Theme { background, foreground, muted, border, tint, .. } = theme;
         format!(
             "body{{color:{foreground};background:{background}}}.title,.note,.grid caption,.grid thead,footer,dt{{color:{muted}}}pre{{background:{tint}}}footer{{border-top:1px solid {border}}}"
         )
     };
-    let dark = colours(&DARK);
+    let dark_css = colours(&DARK);
     format!(
-        ":root{{color-scheme:light dark}}body{{font-family:{FONT}}}{PAGE_CSS}{}\n@media screen and (prefers-color-scheme:dark){{{dark}}}\n@media print{{:root{{color-scheme:light}}}}\n{}",
+        ":root{{color-scheme:light dark}}body{{font-family:{FONT}}}{PAGE_CSS}{}\n@media screen and (prefers-color-scheme:dark){{{dark_css}}}\n@media print{{:root{{color-scheme:light}}}}\n{}",
         colours(&LIGHT),
         drawing_css()
     )
 }
 
-fn theme_css(paper: &Theme, pen: fn(&(&'static str, &'static str, &'static str)) -> &'static str) -> String {
-    let palette: String = STYLES.iter().enumerate().map(|(index, colours)| format!(".p{index}{{color:{}}}", pen(colours))).collect();
-    let heat: String =
-        paper.heatmap.iter().enumerate().map(|(index, colour)| format!(".h{index}{{background:{colour};fill:{colour}}}")).collect();
-    let Theme { background, foreground, muted, border, tint, .. } = paper;
+fn theme_css(theme: &Theme, style: fn(&(&'static str, &'static str, &'static str)) -> &'static str) -> String {
+    let palette: String = STYLES.iter().enumerate().map(|(index, colours)| format!(".p{index}{{color:{}}}", style(colours))).collect();
+    let heatmap_css: String =
+        theme.heatmap.iter().enumerate().map(|(index, colour)| format!(".h{index}{{background:{colour};fill:{colour}}}")).collect();
+    let Theme { background, foreground, muted, border, tint, .. } = theme;
     format!(
         "text{{fill:{foreground};stroke:{background}}}text.s,tspan.s,.beaten text.b{{fill:{muted}}}.paper,.ring{{fill:{background}}}.dot{{stroke:{background}}}.ink{{color:{muted}}}\
          .grid{{stroke:{border}}}.axis,.tick,.lane,.empty,.given,.other .way{{stroke:{muted}}}.found{{stroke:{foreground}}}.shade,.other .head{{fill:{muted}}}\
-         .chosen{{fill:{tint}}}.land{{fill:{border}}}.sum{{background:none;fill:none}}.cell~text,.first text{{stroke:none}}{palette}{heat}"
+         .chosen{{fill:{tint}}}.land{{fill:{border}}}.sum{{background:none;fill:none}}.cell~text,.first text{{stroke:none}}{palette}{heatmap_css}"
     )
 }

@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 
 use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
-use crate::picture::{NARROW, WIDE};
+use crate::picture::{NARROW_WIDTH_PX, WIDE_WIDTH_PX};
 use crate::text::{self, TextStyle, escape, wrap};
 use crate::{Palette, Picture};
 
 /// A table whose cells are shaded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
-    /// The heading of the first column.
-    pub(crate) corner: String,
+    /// The header of the first column.
+    pub(crate) corner_header: String,
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<(String, Vec<Cell>)>,
     /// An explanation of how to read the table.
@@ -36,13 +36,15 @@ const NAME_LINES_MAX: usize = 4;
 impl Table {
     pub(crate) fn html<P: Picture + ?Sized>(&self, palette: &Palette, picture: &P) -> String {
         if self.rows.is_empty() || self.columns.is_empty() {
-            return draw_placeholder(NARROW, picture);
+            return draw_placeholder(NARROW_WIDTH_PX, picture);
         }
-        if self.should_transpose(WIDE) == self.should_transpose(NARROW) {
-            return self.oriented_for(WIDE).render_html(palette, picture);
+        if self.should_transpose(WIDE_WIDTH_PX) == self.should_transpose(NARROW_WIDTH_PX) {
+            return self.oriented_for(WIDE_WIDTH_PX).render_html(palette, picture);
         }
-        let (wide, narrow) =
-            (self.oriented_for(WIDE).render_html(palette, picture), self.oriented_for(NARROW).render_html(palette, picture));
+        let (wide, narrow) = (
+            self.oriented_for(WIDE_WIDTH_PX).render_html(palette, picture),
+            self.oriented_for(NARROW_WIDTH_PX).render_html(palette, picture),
+        );
         format!("<div class=\"wide\">{wide}</div>\n<div class=\"narrow\">{narrow}</div>\n")
     }
 
@@ -69,46 +71,50 @@ impl Table {
         let row = |index: usize| self.rows.iter().map(|(_, cells)| cells.get(index).cloned().unwrap_or_default()).collect();
         let rows = self.columns.iter().enumerate().map(|(index, name)| (name.clone(), row(index))).collect();
         let columns = self.rows.iter().map(|(name, _)| name.clone()).collect();
-        Table { corner: String::new(), columns, rows, caption: self.caption.clone() }
+        Table { corner_header: String::new(), columns, rows, caption: self.caption.clone() }
     }
 
     /// Returns by how many pixels the widest column header overflows, plus a large penalty for omitted columns.
     fn header_overflow(&self, width: u32) -> f64 {
-        let columns = self.columns.len().min(COLUMNS_MAX);
-        let width_max = (f64::from(width) - self.first_column_width(width)) / columns as f64 - 8.0;
-        let name = |name: &String| longest_word_width(name, TextStyle::Muted).max(text::width(name, TextStyle::Muted) / 3.0);
-        let longest = self.columns.iter().map(name).fold(0.0, f64::max);
-        (longest - width_max).max(0.0) + 1e3 * (self.columns.len() - columns) as f64
+        let column_count = self.columns.len().min(COLUMNS_MAX);
+        let width_max = (f64::from(width) - self.first_column_width(width)) / column_count as f64 - 8.0;
+        let name_width =
+            |name_width: &String| longest_word_width(name_width, TextStyle::Muted).max(text::width(name_width, TextStyle::Muted) / 3.0);
+        let longest_width = self.columns.iter().map(name_width).fold(0.0, f64::max);
+        (longest_width - width_max).max(0.0) + 1e3 * (self.columns.len() - column_count) as f64
     }
 
     /// Returns a width at which row names need few lines and the other columns keep most of the space.
     fn first_column_width(&self, width: u32) -> f64 {
         let width = f64::from(width);
         let lines = if width < 500.0 { 3.0 } else { 2.0 };
-        let name = |name: &str| longest_word_width(name, TextStyle::Bold).max(text::width(name, TextStyle::Bold) / lines);
-        let names = self.rows.iter().take(ROWS_MAX).map(|(row, _)| name(row)).fold(0.0, f64::max);
-        (names + 6.0).clamp(40.0, width * 0.34).round()
+        let name_width =
+            |name_width: &str| longest_word_width(name_width, TextStyle::Bold).max(text::width(name_width, TextStyle::Bold) / lines);
+        let name_width_max = self.rows.iter().take(ROWS_MAX).map(|(row, _)| name_width(row)).fold(0.0, f64::max);
+        (name_width_max + 6.0).clamp(40.0, width * 0.34).round()
     }
 
     /// Returns the header font size for narrow screens: small enough to avoid breaking words, but still legible.
     fn header_font_size(&self) -> f64 {
         let columns = self.columns.len().min(COLUMNS_MAX) as f64;
-        let width_max = (f64::from(NARROW) - self.first_column_width(NARROW)) / columns - 4.5;
-        let longest = self.columns.iter().map(|name| longest_word_width(name, TextStyle::Muted)).fold(1.0, f64::max);
-        (TextStyle::Muted.size() * width_max / longest).clamp(10.2, 11.5)
+        let width_max = (f64::from(NARROW_WIDTH_PX) - self.first_column_width(NARROW_WIDTH_PX)) / columns - 4.5;
+        let longest_width = self.columns.iter().map(|name| longest_word_width(name, TextStyle::Muted)).fold(1.0, f64::max);
+        (TextStyle::Muted.size() * width_max / longest_width).clamp(10.2, 11.5)
     }
 
     /// Returns the caption, with a note about omitted rows and columns.
     fn caption(&self) -> String {
-        let left = |total: usize, limit: usize, noun: &str| {
+        let omission_note = |total: usize, limit: usize, noun: &str| {
             if total > limit { format!(" {} more {noun} are omitted.", total - limit) } else { String::new() }
         };
-        self.caption.clone() + &left(self.rows.len(), ROWS_MAX, "rows") + &left(self.columns.len(), COLUMNS_MAX, "columns")
+        self.caption.clone()
+            + &omission_note(self.rows.len(), ROWS_MAX, "rows")
+            + &omission_note(self.columns.len(), COLUMNS_MAX, "columns")
     }
 
     fn render_html<P: Picture + ?Sized>(&self, palette: &Palette, picture: &P) -> String {
         let names = picture.names();
-        let key = |name: &String| {
+        let legend_swatch = |name: &String| {
             if !names.contains(name) {
                 return String::new();
             }
@@ -119,39 +125,40 @@ impl Table {
         };
         let header = |name: &String, scope: &str| {
             let text = escape(name);
-            format!("<th scope=\"{scope}\" title=\"{text}\">{}<bdi>{text}</bdi></th>", key(name))
+            format!("<th scope=\"{scope}\" title=\"{text}\">{}<bdi>{text}</bdi></th>", legend_swatch(name))
         };
-        let dense = if self.columns.len() > 6 { " dense" } else { "" };
-        let (wide, narrow, size) = (self.first_column_width(WIDE), self.first_column_width(NARROW), self.header_font_size());
-        let mut out = format!("<table class=\"grid{dense}\" style=\"--wide:{wide}px;--narrow:{narrow}px;--head:{size:.1}px\">\n");
-        let _ = write!(out, "<caption>{}</caption>\n<thead><tr><td>{}</td>", escape(&self.caption()), escape(&self.corner));
-        out.extend(self.columns.iter().take(COLUMNS_MAX).map(|name| header(name, "col")));
-        out += "</tr></thead>\n<tbody>\n";
+        let density_class = if self.columns.len() > 6 { " dense" } else { "" };
+        let (wide, narrow, size) =
+            (self.first_column_width(WIDE_WIDTH_PX), self.first_column_width(NARROW_WIDTH_PX), self.header_font_size());
+        let mut html = format!("<table class=\"grid{density_class}\" style=\"--wide:{wide}px;--narrow:{narrow}px;--head:{size:.1}px\">\n");
+        let _ = write!(html, "<caption>{}</caption>\n<thead><tr><td>{}</td>", escape(&self.caption()), escape(&self.corner_header));
+        html.extend(self.columns.iter().take(COLUMNS_MAX).map(|name| header(name, "col")));
+        html += "</tr></thead>\n<tbody>\n";
         for (name, cells) in self.rows.iter().take(ROWS_MAX) {
-            let _ = write!(out, "<tr>{}", header(name, "row"));
+            let _ = write!(html, "<tr>{}", header(name, "row"));
             for cell in cells.iter().take(COLUMNS_MAX) {
                 let tooltip = if cell.tooltip.is_empty() { String::new() } else { format!(" title=\"{}\"", escape(&cell.tooltip)) };
-                let _ = write!(out, "<td class=\"{}\"{tooltip}>{}</td>", cell.shade, escape(&cell.text));
+                let _ = write!(html, "<td class=\"{}\"{tooltip}>{}</td>", cell.shade, escape(&cell.text));
             }
-            out += "</tr>\n";
+            html += "</tr>\n";
         }
-        out + "</tbody></table>\n"
+        html + "</tbody></table>\n"
     }
 
     fn render_svg<P: Picture + ?Sized>(&self, width: u32, picture: &P) -> String {
         const LINE_HEIGHT: f64 = 15.0;
         let mut canvas = Canvas::new(width);
-        let columns = self.columns.len().min(COLUMNS_MAX);
+        let column_count = self.columns.len().min(COLUMNS_MAX);
         let left = self.first_column_width(width) + 8.0;
-        let wide = (canvas.width - left) / columns as f64;
+        let column_width = (canvas.width - left) / column_count as f64;
         let headers: Vec<Vec<String>> =
-            self.columns.iter().take(columns).map(|name| wrap(name, TextStyle::Muted, wide - 6.0, NAME_LINES_MAX)).collect();
+            self.columns.iter().take(column_count).map(|name| wrap(name, TextStyle::Muted, column_width - 6.0, NAME_LINES_MAX)).collect();
         let mut y = 8.0 + LINE_HEIGHT * headers.iter().map(Vec::len).max().unwrap_or(0) as f64;
-        canvas.text_within(0.0, y - 8.0, Anchor::Start, TextStyle::Muted, &self.corner, left - 8.0);
+        canvas.text_within(0.0, y - 8.0, Anchor::Start, TextStyle::Muted, &self.corner_header, left - 8.0);
         for (column, lines) in headers.iter().enumerate() {
             for (index, line) in lines.iter().rev().enumerate() {
-                let at = (left + wide * (column as f64 + 0.5), y - 8.0 - LINE_HEIGHT * index as f64);
-                canvas.text_within(at.0, at.1, Anchor::Middle, TextStyle::Muted, line, wide - 4.0);
+                let at = (left + column_width * (column as f64 + 0.5), y - 8.0 - LINE_HEIGHT * index as f64);
+                canvas.text_within(at.0, at.1, Anchor::Middle, TextStyle::Muted, line, column_width - 4.0);
             }
         }
         for (name, cells) in self.rows.iter().take(ROWS_MAX) {
@@ -162,10 +169,14 @@ impl Table {
                 let at = middle + LINE_HEIGHT * (index as f64 - (lines.len() - 1) as f64 / 2.0);
                 canvas.text_within(0.0, at, Anchor::Start, TextStyle::Bold, line, left - 8.0);
             }
-            for (column, cell) in cells.iter().take(columns).enumerate() {
-                let x = left + wide * column as f64;
-                canvas.rect(&format!("cell {}", cell.shade), Rect(x + 1.5, y + 1.5, x + wide - 1.5, y + row_height - 1.5), &cell.tooltip);
-                canvas.text_within(x + wide / 2.0, middle, Anchor::Middle, TextStyle::Plain, &cell.text, wide - 6.0);
+            for (column, cell) in cells.iter().take(column_count).enumerate() {
+                let x = left + column_width * column as f64;
+                canvas.rect(
+                    &format!("cell {}", cell.shade),
+                    Rect(x + 1.5, y + 1.5, x + column_width - 1.5, y + row_height - 1.5),
+                    &cell.tooltip,
+                );
+                canvas.text_within(x + column_width / 2.0, middle, Anchor::Middle, TextStyle::Plain, &cell.text, column_width - 6.0);
             }
             y += row_height;
         }

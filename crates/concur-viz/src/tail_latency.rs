@@ -21,18 +21,18 @@ impl Picture for TailLatency {
 
     fn answer(&self) -> String {
         let series: Vec<(&str, Vec<f64>)> = self.sorted_latencies();
-        let Some((first, latencies)) = series.first() else { return "No operations were measured.".into() };
+        let Some((recommended, latencies)) = series.first() else { return "No operations were measured.".into() };
         let ms = |latencies: &[f64], share: f64| Unit::Milliseconds.text(quantile(latencies, share));
-        let mut out = format!("With {}, operations take {} (median)", inline_name(first), ms(latencies, 0.5));
-        out += &format!(" and {} (p99).", ms(latencies, 0.99));
+        let mut answer = format!("With {}, operations take {} (median)", inline_name(recommended), ms(latencies, 0.5));
+        answer += &format!(" and {} (p99).", ms(latencies, 0.99));
         if latencies.len() < 100 {
-            out += &format!(" The sample has only {} operations.", latencies.len());
+            answer += &format!(" The sample has only {} operations.", latencies.len());
         }
-        let others = series[1..].iter().map(|(name, latencies)| (name, quantile(latencies, 0.99)));
-        if let Some((other, best_p99)) = others.min_by(|a, b| a.1.total_cmp(&b.1)) {
-            let own = quantile(latencies, 0.99);
+        let other_p99s = series[1..].iter().map(|(name, latencies)| (name, quantile(latencies, 0.99)));
+        if let Some((other, best_p99)) = other_p99s.min_by(|a, b| a.1.total_cmp(&b.1)) {
+            let own_p99 = quantile(latencies, 0.99);
             let (other, ms) = (inline_name(other), Unit::Milliseconds.text(best_p99));
-            out += &match best_p99 / own {
+            answer += &match best_p99 / own_p99 {
                 ratio if ratio < 0.995 => format!(" The tail of {other} is shorter: {ms}."),
                 ratio if ratio > 1.005 => format!(" Every other tail is longer; {other} is next with {ms}."),
                 _ => format!(" The tail of {other} is equally long."),
@@ -40,9 +40,9 @@ impl Picture for TailLatency {
         }
         if let Some(goal) = self.goal_ms.filter(|goal| is_drawable(*goal)) {
             let is_met = quantile(latencies, 0.99) <= goal;
-            out += &format!(" The goal of {} is {}.", Unit::Milliseconds.text(goal), if is_met { "met" } else { "missed" });
+            answer += &format!(" The goal of {} is {}.", Unit::Milliseconds.text(goal), if is_met { "met" } else { "missed" });
         }
-        out
+        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -60,12 +60,20 @@ impl Picture for TailLatency {
             .map(|goal| Marker::configured(goal, format!("goal {}", Unit::Milliseconds.text(goal))));
         let (x, y) = (Axis::new("latency", Unit::Milliseconds), Axis::new("share of slower operations", Unit::Share));
         let extremes = series.iter().map(|(_, latencies)| (latencies[0], latencies[latencies.len() - 1]));
-        let (low, high) = extremes.fold((f64::MAX, 0.0), |(low, high), (first, last)| (low.min(first), f64::max(high, last)));
-        let spread = if low > 0.0 && high / low > 8.0 { ScaleKind::Log } else { ScaleKind::Linear };
+        let (low, high) = extremes.fold((f64::MAX, 0.0), |(low, high), (recommended, last)| (low.min(recommended), f64::max(high, last)));
+        let x_scale_kind = if low > 0.0 && high / low > 8.0 { ScaleKind::Log } else { ScaleKind::Linear };
         let y_ticks = [(1.0, "all"), (0.5, "half"), (0.1, "1 in 10"), (0.01, "1 in 100"), (0.001, "1 in 1,000")];
         let y_ticks = y_ticks.map(|(at, label)| (at, label.to_owned())).to_vec();
-        LineChart { x: &x, y: &y, lines: &lines, legend_values, markers: goal.into_iter().collect(), y_ticks, x_scale_kind: Some(spread) }
-            .draw(width, palette, self)
+        LineChart {
+            x: &x,
+            y: &y,
+            lines: &lines,
+            legend_values,
+            markers: goal.into_iter().collect(),
+            y_ticks,
+            x_scale_kind: Some(x_scale_kind),
+        }
+        .draw(width, palette, self)
     }
 }
 
@@ -93,17 +101,17 @@ fn ccdf_points(latencies: &[f64]) -> Vec<(f64, f64)> {
     let mut points = Vec::new();
     let mut share = 1.0;
     for (index, ms) in latencies.iter().enumerate() {
-        let remaining = (count - index as f64 - 1.0) / count;
+        let remaining_share = (count - index as f64 - 1.0) / count;
         // Merge a step that is too small to see with the next one.
-        if remaining > share * 0.985 && index + 1 < latencies.len() {
+        if remaining_share > share * 0.985 && index + 1 < latencies.len() {
             continue;
         }
         points.push((*ms, share));
-        if remaining < 0.001 {
+        if remaining_share < 0.001 {
             break;
         }
-        points.push((*ms, remaining));
-        share = remaining;
+        points.push((*ms, remaining_share));
+        share = remaining_share;
     }
     points
 }
@@ -121,14 +129,17 @@ mod tests {
 
     #[test]
     fn tails_are_compared_by_p99() {
-        let answer = |others: &[(&str, f64)]| {
+        let answer = |other_p99s: &[(&str, f64)]| {
             let row = |(name, factor): &(&str, f64)| Row::new(*name, (1..=100).map(|at| f64::from(at) * factor));
-            TailLatency { rows: [("raft", 1.0)].iter().chain(others).map(row).collect(), goal_ms: None }.answer()
+            TailLatency { rows: [("raft", 1.0)].iter().chain(other_p99s).map(row).collect(), goal_ms: None }.answer()
         };
-        let own = "With raft, operations take 50 ms (median) and 99 ms (p99).";
-        assert_eq!(answer(&[]), own);
-        assert_eq!(answer(&[("paxos", 1.0)]), format!("{own} The tail of paxos is equally long."));
-        assert_eq!(answer(&[("paxos", 3.0), ("epaxos", 2.0)]), format!("{own} Every other tail is longer; epaxos is next with 198 ms."));
-        assert_eq!(answer(&[("paxos", 3.0), ("epaxos", 0.5)]), format!("{own} The tail of epaxos is shorter: 50 ms."));
+        let first_sentence = "With raft, operations take 50 ms (median) and 99 ms (p99).";
+        assert_eq!(answer(&[]), first_sentence);
+        assert_eq!(answer(&[("paxos", 1.0)]), format!("{first_sentence} The tail of paxos is equally long."));
+        assert_eq!(
+            answer(&[("paxos", 3.0), ("epaxos", 2.0)]),
+            format!("{first_sentence} Every other tail is longer; epaxos is next with 198 ms.")
+        );
+        assert_eq!(answer(&[("paxos", 3.0), ("epaxos", 0.5)]), format!("{first_sentence} The tail of epaxos is shorter: 50 ms."));
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     Picture, ReadLevels, RegionLatencies, RegionReads, Row, Section, SequenceDiagram, Span, TailLatency, Unit, ValidationCurve, html, svg,
 };
 
-const NAMES: [&str; 16] = [
+const UNUSUAL_NAMES: [&str; 16] = [
     "virginia",
     "ap-northeast-1",
     "northamerica-northeast1",
@@ -27,33 +27,33 @@ const NAMES: [&str; 16] = [
     "e\u{301}\u{301}\u{301}\u{301}e",
 ];
 
-const NUMBERS: [f64; 12] = [0.0, -0.0, 1.0, 1e-9, 0.5, 99.95, 1e4, 1e9, 1e300, -5.0, f64::NAN, f64::INFINITY];
+const EXTREME_NUMBERS: [f64; 12] = [0.0, -0.0, 1.0, 1e-9, 0.5, 99.95, 1e4, 1e9, 1e300, -5.0, f64::NAN, f64::INFINITY];
 
 /// A seeded generator of test names, numbers and pictures.
 struct Generator(u64);
 
 impl Generator {
-    fn below(&mut self, end: usize) -> usize {
+    fn next_below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.0 >> 33) as usize) % end.max(1)
     }
 
     fn name(&mut self) -> String {
-        NAMES[self.below(NAMES.len())].into()
+        UNUSUAL_NAMES[self.next_below(UNUSUAL_NAMES.len())].into()
     }
 
     /// Returns an ordinary number, or occasionally an extreme one.
     fn number(&mut self) -> f64 {
-        if self.below(8) == 0 { NUMBERS[self.below(NUMBERS.len())] } else { self.below(5000) as f64 / 7.0 }
+        if self.next_below(8) == 0 { EXTREME_NUMBERS[self.next_below(EXTREME_NUMBERS.len())] } else { self.next_below(5000) as f64 / 7.0 }
     }
 
     fn vec_of<T>(&mut self, len_max: usize, make_item: impl Fn(&mut Self) -> T) -> Vec<T> {
-        (0..self.below(len_max + 1)).map(|_| make_item(self)).collect()
+        (0..self.next_below(len_max + 1)).map(|_| make_item(self)).collect()
     }
 
     fn line(&mut self) -> Line {
         let points = self.vec_of(12, |generator| (generator.number(), generator.number()));
-        let band = if self.below(2) == 0 { Vec::new() } else { points.iter().map(|_| (self.number(), self.number())).collect() };
+        let band = if self.next_below(2) == 0 { Vec::new() } else { points.iter().map(|_| (self.number(), self.number())).collect() };
         Line { name: self.name(), points, band }
     }
 
@@ -63,15 +63,15 @@ impl Generator {
 
     fn axis(&mut self) -> Axis {
         let units = [Unit::Count, Unit::Milliseconds, Unit::PerSecond, Unit::Share, Unit::Bytes, Unit::Of(self.name())];
-        Axis { name: self.name(), unit: units[self.below(units.len())].clone() }
+        Axis { name: self.name(), unit: units[self.next_below(units.len())].clone() }
     }
 
     fn optional_number(&mut self) -> Option<f64> {
-        (self.below(3) > 0).then(|| self.number())
+        (self.next_below(3) > 0).then(|| self.number())
     }
 
     fn message(&mut self) -> Message {
-        let (from, to, sent_ms) = (self.below(7), self.below(7), self.number());
+        let (from, to, sent_ms) = (self.next_below(7), self.next_below(7), self.number());
         Message { kind: self.name(), text: self.name(), from, to, sent_ms, received_ms: sent_ms + self.number() }
     }
 
@@ -84,8 +84,8 @@ impl Generator {
             cost: generator.number(),
         };
         let outcome = |generator: &mut Self| Outcome {
-            reads: generator.below(2) == 0,
-            writes: generator.below(2) == 0,
+            reads: generator.next_below(2) == 0,
+            writes: generator.next_below(2) == 0,
             pause_ms: generator.number(),
         };
         vec![
@@ -105,17 +105,17 @@ impl Generator {
                 today: self.optional_number(),
             })),
             Box::new(crate::Inputs { entries: self.vec_of(8, |generator| (generator.name(), generator.name())) }),
-            Box::new(crate::RoundTripTable { rows: self.vec_of(15, Self::row), estimated: vec![(0, 1)], sources: self.name() }),
+            Box::new(crate::RoundTripTable { rows: self.vec_of(15, Self::row), estimated_cells: vec![(0, 1)], sources: self.name() }),
             Box::new(crate::Map {
                 strategy: self.name(),
                 sites: self.vec_of(6, |generator| crate::Site {
                     name: generator.name(),
-                    position: Some((generator.below(182) as f64 - 90.0, generator.below(365) as f64 - 180.0)),
-                    clients: generator.number(),
-                    replicas: generator.below(3),
-                    leads: generator.below(4) == 0,
-                    coordinator: Some(generator.below(7)),
-                    quorum: generator.vec_of(4, |generator| generator.below(7)),
+                    position: Some((generator.next_below(182) as f64 - 90.0, generator.next_below(365) as f64 - 180.0)),
+                    client_share: generator.number(),
+                    replica_count: generator.next_below(3),
+                    is_leader: generator.next_below(4) == 0,
+                    coordinator: Some(generator.next_below(7)),
+                    quorum: generator.vec_of(4, |generator| generator.next_below(7)),
                 }),
             }),
             Box::new(RegionLatencies { regions: self.vec_of(20, Self::name), rows: self.vec_of(9, Self::row) }),
@@ -128,7 +128,7 @@ impl Generator {
             Box::new(SequenceDiagram {
                 strategy: self.name(),
                 replicas: self.vec_of(9, Self::name),
-                client_at: self.below(7),
+                client_at: self.next_below(7),
                 begins_ms: self.number(),
                 answered_ms: self.optional_number(),
                 messages: self.vec_of(20, Self::message),
@@ -157,20 +157,20 @@ impl Generator {
 
     fn page(&mut self) -> Page {
         let sections = self.pictures().into_iter().map(|picture| Section { picture, note: self.name() }).collect();
-        let made = self.vec_of(4, |generator| (generator.name(), generator.name()));
+        let provenance = self.vec_of(4, |generator| (generator.name(), generator.name()));
         Page {
             title: self.name(),
             verdict: self.name(),
             summary: self.vec_of(3, Self::name),
             run: self.vec_of(3, Self::name),
             sections,
-            made,
+            made: provenance,
         }
     }
 }
 
 /// Returns a drawing's texts with their estimated bounding boxes.
-fn text_boxes(canvas: &str) -> Vec<(crate::canvas::Rect, String)> {
+fn text_boxes(drawing: &str) -> Vec<(crate::canvas::Rect, String)> {
     use crate::canvas::{Anchor, Rect};
     let attribute =
         |tag: &str, name: &str| -> String { tag.split_once(&format!(" {name}=\"")).unwrap().1.split_once('"').unwrap().0.into() };
@@ -183,7 +183,7 @@ fn text_boxes(canvas: &str) -> Vec<(crate::canvas::Rect, String)> {
         }
         text.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"").replace("&#39;", "'").replace("&amp;", "&")
     };
-    let tags = canvas.split("<text ").skip(1).map(|rest| rest.split_once("</text>").unwrap().0);
+    let tags = drawing.split("<text ").skip(1).map(|rest| rest.split_once("</text>").unwrap().0);
     tags.map(|tag| {
         let (attributes, content) = tag.split_once('>').unwrap();
         let attributes = format!(" {attributes}");
@@ -222,14 +222,14 @@ fn text_never_overlaps_or_overflows() {
         for (index, picture) in Generator(seed).pictures().iter().enumerate() {
             let palette = Palette::new(picture.names());
             for width in [360, 720] {
-                let canvas = picture.draw(width, &palette);
-                let texts = text_boxes(&canvas);
+                let drawing = picture.draw(width, &palette);
+                let texts = text_boxes(&drawing);
                 let context = || format!("seed {seed}, picture {index}, {width} px");
                 for (position, (area, text)) in texts.iter().enumerate() {
                     assert!(area.0 >= -0.5 && area.2 <= f64::from(width) + 0.5, "{}: {text:?} is outside: {area:?}", context());
-                    for (other, second) in &texts[position + 1..] {
+                    for (other_area, other_text) in &texts[position + 1..] {
                         let inset = crate::canvas::Rect(area.0 + 0.5, area.1 + 0.5, area.2 - 0.5, area.3 - 0.5);
-                        assert!(!inset.overlaps(other), "{}: {text:?} overlaps {second:?}: {area:?} {other:?}", context());
+                        assert!(!inset.overlaps(other_area), "{}: {text:?} overlaps {other_text:?}: {area:?} {other_area:?}", context());
                     }
                 }
             }
@@ -283,8 +283,7 @@ fn empty_picture_reports_missing_data() {
 
 #[test]
 fn large_data_renders_a_small_page() {
-    let line =
-        |name: usize| Line::new(format!("candidate {name}"), (0..20_000).map(|context| (f64::from(context), f64::from(context % 977))));
+    let line = |index: usize| Line::new(format!("candidate {index}"), (0..20_000).map(|x| (f64::from(x), f64::from(x % 977))));
     let lines: Vec<Line> = (0..8).map(line).collect();
     let rows: Vec<Row> = lines.iter().map(|line| Row::new(line.name.clone(), line.points.iter().map(|point| point.1 + 1.0))).collect();
     let sections = vec![

@@ -57,22 +57,26 @@ pub(crate) fn prose_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for (index, word) in text.split(' ').enumerate() {
         if index > 0 {
-            let unit = UNITS.contains(&word.trim_end_matches(['.', ',', ';', ':', ')']));
-            out.push(if unit && out.ends_with(|character: char| character.is_ascii_digit()) { '\u{a0}' } else { ' ' });
+            let is_unit = UNITS.contains(&word.trim_end_matches(['.', ',', ';', ':', ')']));
+            out.push(if is_unit && out.ends_with(|character: char| character.is_ascii_digit()) { '\u{a0}' } else { ' ' });
         }
         out += word;
     }
-    let parts: Vec<String> = escape(&out).split('`').map(String::from).collect();
-    if parts.len().is_multiple_of(2) {
-        return parts.join("`");
+    let segments: Vec<String> = escape(&out).split('`').map(String::from).collect();
+    if segments.len().is_multiple_of(2) {
+        return segments.join("`");
     }
-    parts.iter().enumerate().map(|(index, part)| if index % 2 == 0 { part.clone() } else { format!("<code>{part}</code>") }).collect()
+    segments
+        .iter()
+        .enumerate()
+        .map(|(index, segment)| if index % 2 == 0 { segment.clone() } else { format!("<code>{segment}</code>") })
+        .collect()
 }
 
 /// Returns an upper estimate of the text's width in pixels.
 pub(crate) fn width(text: &str, style: TextStyle) -> f64 {
-    let bold = if style == TextStyle::Bold { 1.12 } else { 1.0 };
-    text.chars().map(advance_width).sum::<f64>() * style.size() * bold
+    let weight_factor = if style == TextStyle::Bold { 1.12 } else { 1.0 };
+    text.chars().map(advance_width).sum::<f64>() * style.size() * weight_factor
 }
 
 /// Returns the text, truncated with an ellipsis if it is wider than `width_max`.
@@ -82,19 +86,19 @@ pub(crate) fn truncate_to_width(text: &str, style: TextStyle, width_max: f64) ->
     if width(text, style) <= width_max + 0.01 {
         return text.to_owned();
     }
-    let mut kept = String::new();
+    let mut prefix = String::new();
     for character in text.chars() {
-        kept.push(character);
-        if width(&kept, style) + width("…", style) > width_max {
-            kept.pop();
+        prefix.push(character);
+        if width(&prefix, style) + width("…", style) > width_max {
+            prefix.pop();
             break;
         }
     }
     // Do not end on a zero-width joiner, in the middle of a grapheme cluster.
-    while kept.ends_with('\u{200d}') {
-        kept.pop();
+    while prefix.ends_with('\u{200d}') {
+        prefix.pop();
     }
-    kept.trim_end().to_owned() + "…"
+    prefix.trim_end().to_owned() + "…"
 }
 
 /// Wraps text into at most `lines_max` lines, truncating the last if necessary.
@@ -184,8 +188,8 @@ mod tests {
     fn long_text_is_truncated_to_width() {
         for text in ["a".repeat(60), "北京".repeat(30), "👩‍👩‍👧‍👦".repeat(20), "W W ".repeat(20)] {
             for width_max in [20.0, 55.5, 200.0] {
-                let short = truncate_to_width(&text, TextStyle::Bold, width_max);
-                assert!(short.ends_with('…') && width(&short, TextStyle::Bold) <= width_max.max(15.0), "{short}");
+                let truncated = truncate_to_width(&text, TextStyle::Bold, width_max);
+                assert!(truncated.ends_with('…') && width(&truncated, TextStyle::Bold) <= width_max.max(15.0), "{truncated}");
                 assert!(wrap(&text, TextStyle::Plain, width_max, 3).len() <= 3);
             }
         }

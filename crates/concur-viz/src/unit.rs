@@ -103,8 +103,8 @@ impl Unit {
             Unit::Bytes => BYTES,
         };
         // A value that would round to 1,000 ms is shown as 1 s.
-        let reached = |from: f64| value.abs() * if from >= 1e3 { 1.0005 } else { 1.0 } >= from;
-        let (_, divisor, suffix) = prefixes.iter().rev().find(|(from, ..)| reached(*from)).unwrap_or(&prefixes[0]);
+        let is_at_least = |from: f64| value.abs() * if from >= 1e3 { 1.0005 } else { 1.0 } >= from;
+        let (_, divisor, suffix) = prefixes.iter().rev().find(|(from, ..)| is_at_least(*from)).unwrap_or(&prefixes[0]);
         if value == 0.0 && *self == Unit::Milliseconds { (1.0, " ms") } else { (*divisor, suffix) }
     }
 
@@ -119,19 +119,19 @@ impl Unit {
 /// Returns the singular of a regular English plural.
 fn singular(plural: &str) -> String {
     let stem = |ending: &str, replacement: &str| plural.strip_suffix(ending).map(|stem| format!("{stem}{replacement}"));
-    let known =
+    let es_singular =
         stem("ies", "y").or_else(|| ["ches", "shes", "sses", "xes"].iter().find_map(|ending| stem(ending, &ending[..ending.len() - 2])));
-    known.or_else(|| stem("s", "")).unwrap_or_else(|| plural.into())
+    es_singular.or_else(|| stem("s", "")).unwrap_or_else(|| plural.into())
 }
 
 /// Formats a number with thousands separators and at most `decimals` decimal places.
 fn format_thousands(value: f64, decimals: usize) -> String {
     let text = format!("{:.decimals$}", value.abs());
-    let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
+    let (integer_digits, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let fraction = fraction.trim_end_matches('0');
     let mut out = String::new();
-    for (index, digit) in whole.chars().enumerate() {
-        if index > 0 && (whole.len() - index).is_multiple_of(3) {
+    for (index, digit) in integer_digits.chars().enumerate() {
+        if index > 0 && (integer_digits.len() - index).is_multiple_of(3) {
             out.push(',');
         }
         out.push(digit);
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn count_of_one_is_singular() {
-        let one = |name: &str| Unit::Of(name.into()).text(1.0);
-        assert_eq!(["replicas", "batches", "retries", "people", ""].map(one), ["1 replica", "1 batch", "1 retry", "1 people", "1"]);
+        let format_one = |name: &str| Unit::Of(name.into()).text(1.0);
+        assert_eq!(["replicas", "batches", "retries", "people", ""].map(format_one), ["1 replica", "1 batch", "1 retry", "1 people", "1"]);
         assert_eq!(Unit::Of("replicas".into()).text(1.5), "1.5 replicas");
     }
 

@@ -26,15 +26,15 @@ impl Picture for ValidationCurve {
     fn answer(&self) -> String {
         let lines = sorted_lines(&self.lines);
         let Some(first) = lines.first() else { return "No values were evaluated.".into() };
-        let (value, measure) = (|at: f64| self.knob.unit.text(at), |metric_value: f64| self.measure.unit.text(metric_value));
+        let (format_value, format_metric) = (|at: f64| self.knob.unit.text(at), |metric_value: f64| self.measure.unit.text(metric_value));
         let metric = if self.measure.name.trim().is_empty() { "result".into() } else { inline_name(&self.measure.name) };
         let best = self.best_point(first);
         if first.points.len() == 1 {
             return format!(
                 "Only {} was evaluated: with {}, the {metric} is {}.",
-                value(best.0),
+                format_value(best.0),
                 inline_name(&first.name),
-                measure(best.1)
+                format_metric(best.1)
             );
         }
         // Find the run of values around the best one that are within 5% of it.
@@ -45,23 +45,27 @@ impl Picture for ValidationCurve {
             return format!(
                 "With {}, the setting has little effect: the {metric} is about {} for all values.",
                 inline_name(&first.name),
-                measure(best.1)
+                format_metric(best.1)
             );
         }
-        let mut out = format!(
+        let mut answer = format!(
             "With {}, the {metric} is {} at {}: {}.",
             inline_name(&first.name),
             self.best_adjective(),
-            value(best.0),
-            measure(best.1)
+            format_value(best.0),
+            format_metric(best.1)
         );
-        if let Some(set) = self.set.and_then(|set| first.points.iter().find(|point| point.0 == set)).filter(|set| set.0 != best.0) {
-            out += &format!(" At the configured value of {}, it is {}.", value(set.0), measure(set.1));
+        if let Some(configured) = self
+            .set
+            .and_then(|configured| first.points.iter().find(|point| point.0 == configured))
+            .filter(|configured| configured.0 != best.0)
+        {
+            answer += &format!(" At the configured value of {}, it is {}.", format_value(configured.0), format_metric(configured.1));
         }
         if let [low, .., high] = plateau {
-            out += &format!(" From {} to {} it differs by less than 5 %.", value(low.0), value(high.0));
+            answer += &format!(" From {} to {} it differs by less than 5 %.", format_value(low.0), format_value(high.0));
         }
-        out
+        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -70,15 +74,15 @@ impl Picture for ValidationCurve {
 
     fn draw(&self, width: u32, palette: &Palette) -> String {
         let lines = sorted_lines(&self.lines);
-        let set = self
+        let configured = self
             .set
-            .filter(|set| is_drawable(*set))
-            .map(|set| Marker::configured(set, format!("configured: {}", self.knob.unit.text(set))));
+            .filter(|configured| is_drawable(*configured))
+            .map(|configured| Marker::configured(configured, format!("configured: {}", self.knob.unit.text(configured))));
         let best = lines.first().filter(|line| line.points.len() > 1).map(|line| self.best_point(line));
         let best = best
             .filter(|best| self.set != Some(best.0))
             .map(|best| Marker::computed(best.0, format!("{} at {}", self.best_adjective(), self.knob.unit.text(best.0))));
-        let markers = set.into_iter().chain(best).collect();
+        let markers = configured.into_iter().chain(best).collect();
         LineChart {
             x: &self.knob,
             y: &self.measure,
@@ -132,10 +136,10 @@ mod tests {
 
     #[test]
     fn answer_covers_flat_single_and_non_adjacent_optima() {
-        let answer = |points: &[(f64, f64)], measure: Unit| {
+        let answer = |points: &[(f64, f64)], metric_unit: Unit| {
             let lines = vec![Line::new("raft", points.iter().copied())];
-            let knob = Axis::new("number of replicas", Unit::Of("replicas".into()));
-            ValidationCurve { knob, measure: Axis::new("rate", measure), lines, set: Some(3.0) }.answer()
+            let setting = Axis::new("number of replicas", Unit::Of("replicas".into()));
+            ValidationCurve { knob: setting, measure: Axis::new("rate", metric_unit), lines, set: Some(3.0) }.answer()
         };
         let ms = Unit::Milliseconds;
         assert_eq!(answer(&[(1.0, 70.0)], ms.clone()), "Only 1 replica was evaluated: with raft, the rate is 70 ms.");

@@ -3,7 +3,7 @@
 //! cargo run --example change_members
 
 use concur::membership::{Change, Newcomer};
-use concur::{DecisionMaking, Member, PeerManagement, System, Transport, Volume};
+use concur::{DecisionMaking, Fanout, Member, PeerManagement, System, Transport};
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let members: Vec<Member> = (0..4).map(|i| Member::new(format!("n{}", i + 1), addresses[i].clone(), addresses[i + 4].clone())).collect();
     let system = System {
         members: members[..3].to_vec(),
-        network: concur::Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast },
+        network: concur::Network::Stream { protocol: Transport::Grpc, volume: Fanout::Broadcast },
         peer_management: PeerManagement::Dynamic,
         decision_making: DecisionMaking::RAFT,
         data_dir: directory.path().into(),
@@ -27,31 +27,32 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let cluster = system.concur().await?;
     cluster.ready().await?;
-    let store = cluster.members()[0].store("default").ok_or("no store")?;
-    let group = cluster.members()[0].handle("default").ok_or("no group")?;
+    let store = cluster.members()[0].store("default").ok_or("n1 does not host the namespace `default`")?;
+    let group = cluster.members()[0].handle("default").ok_or("n1 does not host the namespace `default`")?;
     store.put("before", "1").await?;
 
     // The new member starts as a learner and is promoted once it has caught up.
-    let newcomer = Newcomer { name: "n4".into(), peer: members[3].peer.clone(), client: members[3].client.clone(), ..Newcomer::default() };
-    group.reconfigure(Change::Add { newcomer, votes: true }, TIMEOUT).await?;
-    let fourth = System { members, ..system.clone() }.join("n4").await?;
+    let new_member =
+        Newcomer { name: "n4".into(), peer: members[3].peer.clone(), client: members[3].client.clone(), ..Newcomer::default() };
+    group.reconfigure(Change::Add { newcomer: new_member, votes: true }, TIMEOUT).await?;
+    let fourth_member = System { members, ..system.clone() }.join("n4").await?;
     while !group.status().await?.configuration.member_by_name("n4").is_some_and(|member| member.role.votes()) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    println!("n4 votes");
+    println!("n4 is now a voter");
 
-    let third = group.status().await?.configuration.member_by_name("n3").ok_or("n3 is gone")?.id;
-    group.reconfigure(Change::Remove { id: third }, TIMEOUT).await?;
+    let third_member_id = group.status().await?.configuration.member_by_name("n3").ok_or("n3 is not a member")?.id;
+    group.reconfigure(Change::Remove { id: third_member_id }, TIMEOUT).await?;
     let configuration = group.reconfigure(Change::Switch { strategy: "mencius".into() }, TIMEOUT).await?;
     let names: Vec<&str> = configuration.members.iter().map(|member| member.name.as_str()).collect();
     println!("epoch {}: {} with {}", configuration.epoch.0, names.join(" "), configuration.strategy);
     assert_eq!(names, ["n1", "n2", "n4"]);
 
     store.put("after", "2").await?;
-    let new_store = fourth.store("default").ok_or("no store")?;
+    let new_store = fourth_member.store("default").ok_or("n4 does not host the namespace `default`")?;
     assert_eq!(new_store.get("before").await?.as_deref(), Some(&b"1"[..]));
     assert_eq!(new_store.get("after").await?.as_deref(), Some(&b"2"[..]));
-    fourth.stop().await?;
+    fourth_member.stop().await?;
     cluster.stop().await?;
     Ok(())
 }

@@ -12,14 +12,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = system.concur().await?;
     cluster.ready().await?;
 
-    let writer = cluster.members()[0].store("default").ok_or("no store")?;
-    let reader = cluster.members()[2].store("default").ok_or("no store")?;
+    let writer = cluster.members()[0].store("default").ok_or("the first member does not host the namespace `default`")?;
+    let reader = cluster.members()[2].store("default").ok_or("the third member does not host the namespace `default`")?;
     let mut events = reader.watch(Watch { key: "jobs/1".into(), ..Watch::default() }).await?;
 
     writer.put("jobs/1", "paint the fence").await?;
     writer.put_bytes("pixel", vec![0xff, 0x00, 0x7f]).await?;
     let change = events.next().await?.remove(0);
-    println!("revision {}: {:?} at another member", change.revision, change.value);
+    println!("revision {}: {:?}, received by another member", change.revision, change.value);
     assert_eq!(change.value.as_deref(), Some(&b"paint the fence"[..]));
     assert_eq!(reader.get("jobs/1").await?.as_deref(), Some(&b"paint the fence"[..]));
 

@@ -28,7 +28,7 @@ impl StateMachine for Sum {
     }
 
     /// Must be deterministic: no clocks, no random numbers, no iteration in hash order.
-    fn apply(&mut self, command: &Bytes, _at: &ApplyContext) -> Bytes {
+    fn apply(&mut self, command: &Bytes, _context: &ApplyContext) -> Bytes {
         if let Ok(number) = <[u8; 8]>::try_from(&command[..]) {
             self.0 = self.0.wrapping_add(u64::from_le_bytes(number));
         }
@@ -78,12 +78,12 @@ async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(),
     member.ready().await?;
     let handle = member.handle("default").ok_or("this member is not a voter")?;
 
-    let number = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("no such member")?.1;
+    let number = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("the name must be n1, n2 or n3")?.1;
     add(&handle, number).await?;
-    let expected = MEMBERS.iter().map(|(_, number)| number).sum::<u64>();
+    let expected_sum = MEMBERS.iter().map(|(_, number)| number).sum::<u64>();
     loop {
         let (sum, stamp) = handle.read_with(ReadLevel::Strong, Footprint::Everything, TIMEOUT, |sum: &Sum| sum.0).await?;
-        if sum == expected {
+        if sum == expected_sum {
             println!("{name}: the sum is {sum} after {} decisions", stamp.position);
             break;
         }
@@ -113,19 +113,19 @@ fn spawn_members() -> Result<(), BoxError> {
     let listeners: Vec<TcpListener> = MEMBERS.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let peers: Vec<String> = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
     drop(listeners);
-    let start = |(name, _): &(&str, u64)| {
+    let spawn_member = |(name, _): &(&str, u64)| {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(name).arg(directory.path()).args(&peers).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
     };
-    let mut processes: Vec<Child> = MEMBERS.iter().map(start).collect::<Result<_, _>>()?;
+    let mut processes: Vec<Child> = MEMBERS.iter().map(spawn_member).collect::<Result<_, _>>()?;
     for process in &mut processes {
-        let mut stdout = std::io::BufReader::new(process.stdout.take().ok_or("no output")?);
+        let mut stdout = std::io::BufReader::new(process.stdout.take().ok_or("the member's standard output is not piped")?);
         let mut line = String::new();
         std::io::BufRead::read_line(&mut stdout, &mut line)?;
         print!("{line}");
     }
     // Closing standard input lets a member stop.
     processes.iter_mut().for_each(|process| drop(process.stdin.take()));
-    let succeeded: Vec<bool> = processes.iter_mut().map(|process| Ok(process.wait()?.success())).collect::<std::io::Result<_>>()?;
-    if succeeded.contains(&false) { Err("a member failed".into()) } else { Ok(()) }
+    let exit_successes: Vec<bool> = processes.iter_mut().map(|process| Ok(process.wait()?.success())).collect::<std::io::Result<_>>()?;
+    if exit_successes.contains(&false) { Err("a member exited with an error".into()) } else { Ok(()) }
 }

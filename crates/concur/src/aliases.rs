@@ -25,3 +25,6 @@ impl Document {
         Self::read_with_overrides(text, overrides)
     }
 }
+
+#[doc(hidden)]
+pub use concur_network::Fanout as Volume;

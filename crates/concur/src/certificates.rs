@@ -16,45 +16,52 @@ pub(crate) struct NodeTls {
 
 impl Security {
     /// Loads the certificate files, and generates any self-signed certificates in `directory`. No file is needed if no address uses TLS.
-    pub(crate) fn open(&self, directory: &Path, client: &[String], peer: &[String], members: &[String]) -> Result<NodeTls, TlsError> {
-        let mut peers = self.peer.clone();
-        let peer = self.listener_tls(&mut peers, "peers", "peer-", peer, directory)?;
-        let mut clients = self.client.clone();
-        let client = self.listener_tls(&mut clients, "clients", "", client, directory)?;
-        let needs_dialer = peer.is_some() || members.iter().any(|address| is_tls(address));
+    pub(crate) fn load_tls(
+        &self,
+        directory: &Path,
+        client_addresses: &[String],
+        peer_addresses: &[String],
+        member_addresses: &[String],
+    ) -> Result<NodeTls, TlsError> {
+        let mut peer_options = self.peer.clone();
+        let peer_addresses = self.listener_tls(&mut peer_options, "peers", "peer-", peer_addresses, directory)?;
+        let mut client_options = self.client.clone();
+        let client_addresses = self.listener_tls(&mut client_options, "clients", "", client_addresses, directory)?;
+        let needs_dialer = peer_addresses.is_some() || member_addresses.iter().any(|address| is_tls(address));
         // A member's address can change to https while this node runs.
-        let may_dial = peers != TlsOptions::default();
-        let dialer = match (needs_dialer || may_dial).then(|| Dialer::new(peers, self.rules.clone(), false)).transpose() {
+        let may_dial = peer_options != TlsOptions::default();
+        let dialer = match (needs_dialer || may_dial).then(|| Dialer::new(peer_options, self.rules.clone(), false)).transpose() {
             Err(error) if !needs_dialer => {
                 tracing::warn!("this node cannot connect to peers that switch to TLS: {error}");
                 Dialer::default()
             }
             dialer => dialer?.unwrap_or_default(),
         };
-        if peer.is_some() && self.peer.trusted_ca_file.as_os_str().is_empty() && !self.peer.client_cert_auth {
+        if peer_addresses.is_some() && self.peer.trusted_ca_file.as_os_str().is_empty() && !self.peer.client_cert_auth {
             tracing::warn!(
                 "the peer listener accepts connections without a client certificate: require one with --peer-client-cert-auth and \
                  --peer-trusted-ca-file"
             );
         }
-        Ok(NodeTls { client, peer, dialer })
+        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer })
     }
 
     fn listener_tls(
         &self,
         options: &mut TlsOptions,
-        whom: &'static str,
-        prefix: &'static str,
+        listener_kind: &'static str,
+        flag_prefix: &'static str,
         addresses: &[String],
         directory: &Path,
     ) -> Result<Option<Arc<ServerTls>>, TlsError> {
-        let Some(first) = addresses.iter().find(|address| is_tls(address)) else { return Ok(None) };
+        let Some(first_tls_address) = addresses.iter().find(|address| is_tls(address)) else { return Ok(None) };
         if !options.has_certificate() {
             if !options.auto {
-                return Err(TlsError::NoCertificate { address: first.clone(), whom, prefix });
+                return Err(TlsError::NoCertificate { address: first_tls_address.clone(), whom: listener_kind, prefix: flag_prefix });
             }
             let hosts = certificate_hosts(addresses);
-            (options.cert_file, options.key_file) = self_signed(&directory.join("tls").join(whom), &hosts, self.self_signed_years)?;
+            (options.cert_file, options.key_file) =
+                self_signed(&directory.join("tls").join(listener_kind), &hosts, self.self_signed_years)?;
         }
         ServerTls::new(options.clone(), self.rules.clone()).map(Arc::new).map(Some)
     }
@@ -73,8 +80,9 @@ impl NodeTls {
 /// Returns the hosts of `addresses` and the loopback names, sorted and deduplicated.
 fn certificate_hosts(addresses: &[String]) -> Vec<String> {
     let host = |address: &String| host_port(address).rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
-    let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let mut hosts: Vec<String> = addresses.iter().filter(|address| unix_path(address).is_none()).filter_map(host).chain(loopback).collect();
+    let loopback_names = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let mut hosts: Vec<String> =
+        addresses.iter().filter(|address| unix_path(address).is_none()).filter_map(host).chain(loopback_names).collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts

@@ -34,20 +34,20 @@ pub struct RunningMember<M> {
     node: NodeHandles,
     machine: PhantomData<fn() -> M>,
     /// The default read level of each namespace.
-    pub(crate) reads: BTreeMap<String, Freshness>,
+    pub(crate) default_read_levels: BTreeMap<String, Freshness>,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<Result<(), RunError>>>,
 }
 
-/// The state machines of a member's namespaces.
+/// The source of a member's state machines: the built-in key-value store, or the application's factory.
 #[derive(Clone)]
-pub(crate) enum Machines {
+pub(crate) enum StateMachineSource {
     Stores { quota_bytes: u64 },
     Custom(Kinds),
 }
 
-impl Machines {
-    /// State machines that `factory` creates from the name of their namespace.
+impl StateMachineSource {
+    /// Returns a source that calls `factory` with each namespace's name.
     pub(crate) fn custom<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
         Self::Custom(Kinds::new("custom", move |group: &GroupOptions| factory(&group.name)))
     }
@@ -58,7 +58,7 @@ pub(crate) struct MemberTransport {
     pub(crate) name: String,
     pub(crate) transport: PeerTransport,
     #[cfg(feature = "serve")]
-    pub(crate) clients: Option<Listeners>,
+    pub(crate) client_listeners: Option<Listeners>,
 }
 
 /// The handles that a node's thread sends back once the node is open.
@@ -66,8 +66,8 @@ pub(crate) struct MemberTransport {
 struct NodeHandles {
     groups: Groups,
     #[cfg(feature = "serve")]
-    clients: Vec<SocketAddr>,
-    ready: watch::Receiver<bool>,
+    client_addresses: Vec<SocketAddr>,
+    readiness: watch::Receiver<bool>,
 }
 
 /// Spawns a thread, and opens and runs a node on it.
@@ -75,40 +75,45 @@ pub(crate) async fn start_member<M: StateMachine>(
     system: &System,
     member: MemberTransport,
     options: NodeOptions,
-    machines: Machines,
+    state_machines: StateMachineSource,
 ) -> Result<RunningMember<M>, RunError> {
     let name = member.name;
-    let (stop, stopped) = watch::channel(false);
-    let (sender, opened) = oneshot::channel();
+    let (stop, stop_receiver) = watch::channel(false);
+    let (sender, handles) = oneshot::channel();
     let node_name = name.clone();
     #[cfg(feature = "serve")]
-    let frontend = system.client_frontend(&name, &options, member.clients.unwrap_or_default())?;
-    let kinds = match machines {
-        Machines::Stores { quota_bytes } => options.store_kinds(quota_bytes),
-        Machines::Custom(kinds) => kinds,
+    let frontend = system.client_frontend(&name, &options, member.client_listeners.unwrap_or_default())?;
+    let kinds = match state_machines {
+        StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
+        StateMachineSource::Custom(kinds) => kinds,
     };
-    let run = move || {
+    let run_node = move || {
         let node_error = |error| RunError::Node { name: node_name.clone(), error };
         let node = Node::open(options.node_config(), kinds, member.transport).map_err(node_error)?;
         #[cfg(feature = "serve")]
-        let (clients, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend));
+        let (client_addresses, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
-        let opened = NodeHandles {
+        let handles = NodeHandles {
             groups: node.groups().clone(),
             #[cfg(feature = "serve")]
-            clients,
-            ready: node.ready(),
+            client_addresses,
+            readiness: node.ready_sender(),
         };
-        let _ = sender.send(opened);
-        runtime.block_on(node.run(stopped)).map_err(node_error)
+        let _ = sender.send(handles);
+        runtime.block_on(node.run(stop_receiver)).map_err(node_error)
     };
-    let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run);
+    let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run_node);
     let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
-    match opened.await {
-        Ok(opened) => {
-            Ok(RunningMember { name, node: opened, machine: PhantomData, reads: system.read_levels(), stop, thread: Some(thread) })
-        }
+    match handles.await {
+        Ok(handles) => Ok(RunningMember {
+            name,
+            node: handles,
+            machine: PhantomData,
+            default_read_levels: system.read_levels(),
+            stop,
+            thread: Some(thread),
+        }),
         Err(_) => Err(match thread.join() {
             Ok(Err(error)) => error,
             _ => RunError::Io { what: format!("{name} stopped during startup"), source: std::io::ErrorKind::Other.into() },
@@ -178,8 +183,8 @@ impl<M: StateMachine> RunningMember<M> {
     ///
     /// Returns [`RunError::Io`] if the member stops before it is ready.
     pub async fn ready(&self) -> Result<(), RunError> {
-        let waited = self.node.ready.clone().wait_for(|ready| *ready).await.map(drop);
-        waited.map_err(|_| RunError::Io {
+        let wait_result = self.node.readiness.clone().wait_for(|ready| *ready).await.map(drop);
+        wait_result.map_err(|_| RunError::Io {
             what: format!("{} stopped before it was ready; `RunningMember::stop` returns the error", self.name),
             source: std::io::ErrorKind::Other.into(),
         })
@@ -188,7 +193,7 @@ impl<M: StateMachine> RunningMember<M> {
     /// Returns the addresses of the client listeners.
     #[cfg(feature = "serve")]
     pub fn client_addresses(&self) -> &[SocketAddr] {
-        &self.node.clients
+        &self.node.client_addresses
     }
 
     /// Stops the member gracefully: it transfers leadership, responds to pending requests and makes its state durable.
@@ -229,9 +234,9 @@ impl<M> Drop for Cluster<M> {
 
 /// Joins a thread without blocking the caller's runtime.
 async fn join_thread(thread: JoinHandle<Result<(), RunError>>) -> Result<(), RunError> {
-    let (sender, ended) = oneshot::channel();
+    let (sender, join_result) = oneshot::channel();
     std::thread::spawn(move || sender.send(thread.join()));
-    match ended.await {
+    match join_result.await {
         Ok(Ok(result)) => result,
         _ => Err(RunError::Io { what: "a node's thread panicked".into(), source: std::io::ErrorKind::Other.into() }),
     }
@@ -239,8 +244,8 @@ async fn join_thread(thread: JoinHandle<Result<(), RunError>>) -> Result<(), Run
 
 /// Creates a temporary directory that only its owner can access.
 pub(crate) fn create_temp_dir() -> Result<TempDir, RunError> {
-    let created = tempfile::Builder::new().prefix("concur-").permissions(Permissions::from_mode(0o700)).tempdir();
-    created.map_err(|source| RunError::Io { what: format!("cannot create a directory in {}", std::env::temp_dir().display()), source })
+    let result = tempfile::Builder::new().prefix("concur-").permissions(Permissions::from_mode(0o700)).tempdir();
+    result.map_err(|source| RunError::Io { what: format!("cannot create a directory in {}", std::env::temp_dir().display()), source })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! The long explanation of each diagnostic code, as printed by `concur explain`.
+//! The long explanation of each finding's code, as printed by `concur explain`.
 
-/// The explanation of a diagnostic code.
+/// The explanation of a [finding](crate::Finding)'s code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Explanation {
     /// The code, such as `C020`.

@@ -1,4 +1,5 @@
-//! Diagnostics for a system description. A [`Finding`] has a code, a location, the problem, its consequence and a fix.
+//! Diagnostics for a system's configuration. A *finding* is one error or warning: a code, a location, the problem, its consequence and a
+//! fix.
 
 use serde::Serialize;
 use std::fmt;
@@ -91,7 +92,7 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}[{}]", self.severity, self.code)?;
         match self.place {
-            Some(place) => write!(f, " at {}:{} ({})", place.line, place.column, self.field)?,
+            Some(location) => write!(f, " at {}:{} ({})", location.line, location.column, self.field)?,
             None => write!(f, " in {}", self.field)?,
         }
         write!(f, ": {}\n  why: {}\n  do:  {}", self.what, self.why, self.fix)

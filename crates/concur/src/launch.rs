@@ -4,12 +4,12 @@
 
 #[cfg(not(feature = "serve"))]
 use crate::cluster::MemberTransport;
-use crate::cluster::{Cluster, Machines, create_temp_dir, start_member};
+use crate::cluster::{Cluster, StateMachineSource, create_temp_dir, start_member};
 use crate::{Member, Namespace, Network, Order, PeerManagement, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
-use concur_kv_service::watch::HubLimits;
-use concur_network::Volume;
+use concur_kv_service::watch::WatchLimits;
+use concur_network::Fanout;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
 use concur_node::{GroupOptions, NodeError, NodeMember, group_id};
@@ -69,7 +69,7 @@ const STANDALONE_SEGMENT_BYTES: u64 = 32 << 20;
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// How long a leaderless group runs without an absent voter before demoting it. The voter is promoted again when it returns.
-const ABSENCE_MAX: Duration = Duration::from_secs(60);
+const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl System {
     /// Runs all members in this process, with a key-value store in each namespace.
@@ -93,7 +93,7 @@ impl System {
     /// # }
     /// ```
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
-        self.start_all(self.stores()).await
+        self.start_all(self.store_state_machines()).await
     }
 
     /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
@@ -124,7 +124,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.start_all(Machines::custom(factory)).await
+        self.start_all(StateMachineSource::custom(factory)).await
     }
 
     /// Returns the node options of the member `name`.
@@ -134,24 +134,24 @@ impl System {
     /// Returns [`RunError::NoSuchMember`] if no member has that name.
     pub fn node_options(&self, name: &str) -> Result<NodeOptions, RunError> {
         let members = self.numbered_members();
-        let me = members.iter().position(|member| member.name == name).ok_or_else(|| {
+        let own_index = members.iter().position(|member| member.name == name).ok_or_else(|| {
             let members = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
             RunError::NoSuchMember { name: name.into(), members }
         })?;
         let data_dir = self.data_dir_of(name);
         Ok(NodeOptions {
             cluster_token: self.cluster_token.clone(),
-            members: members.into_iter().map(node_member).collect(),
-            me: ReplicaId(me as u8),
+            members: members.into_iter().map(to_node_member).collect(),
+            me: ReplicaId(own_index as u8),
             joins: false,
             described_once: false,
             dynamic: self.peer_management == PeerManagement::Dynamic,
             strategies: concur_decision::find,
             lead: self.lead.clone(),
-            absence_max: (self.peer_management == PeerManagement::Dynamic).then_some(ABSENCE_MAX),
+            absence_max: (self.peer_management == PeerManagement::Dynamic).then_some(ABSENT_VOTER_TIMEOUT),
             data_dir,
-            groups: self.groups(),
-            etcd_group: self.etcd_group(),
+            groups: self.group_options(),
+            etcd_group: self.etcd_group_id(),
             heartbeat: self.timeouts.heartbeat,
             election: self.timeouts.election,
             request_time_max: self.timeouts.request,
@@ -176,7 +176,7 @@ impl System {
             #[cfg(feature = "serve")]
             serve: concur_http::ServeLimits::default(),
             txn_ops_max: concur_kv::TXN_OPS_MAX,
-            notify_interval: HubLimits::default().notify_interval,
+            notify_interval: WatchLimits::default().notify_interval,
             #[cfg(feature = "serve")]
             auth: concur_kv_service::auth::AuthOptions::default(),
         })
@@ -187,43 +187,43 @@ impl System {
         if self.data_dir.as_os_str().is_empty() { PathBuf::from(format!("{name}.concur")) } else { self.data_dir.join(name) }
     }
 
-    pub(crate) fn stores(&self) -> Machines {
-        Machines::Stores { quota_bytes: self.limits.quota_bytes }
+    pub(crate) fn store_state_machines(&self) -> StateMachineSource {
+        StateMachineSource::Stores { quota_bytes: self.limits.quota_bytes }
     }
 
-    fn etcd_group(&self) -> GroupId {
+    fn etcd_group_id(&self) -> GroupId {
         group_id(if self.etcd_namespace.is_empty() { "default" } else { &self.etcd_namespace })
     }
 
-    fn groups(&self) -> Vec<GroupOptions> {
+    fn group_options(&self) -> Vec<GroupOptions> {
         let volume = match self.network {
             Network::Stream { volume, .. } => volume,
-            Network::InProcess => Volume::Broadcast,
+            Network::InProcess => Fanout::Broadcast,
         };
-        let group = |name: &str, decision_making: crate::DecisionMaking, order, quorums| GroupOptions {
+        let group = |name: &str, strategy: crate::DecisionMaking, order, quorums| GroupOptions {
             id: group_id(name),
             name: name.to_owned(),
             kind: String::new(),
-            strategy: decision_making.0,
+            strategy: strategy.0,
             order: match order {
                 Order::Total => Ordering::Total,
                 // A strategy with a single lane is totally ordered even if per-key order is requested.
-                Order::PerKey => decision_making.0.traits.order,
+                Order::PerKey => strategy.0.traits.order,
             },
             quorums,
             volume,
             checkpoint_bytes: self.limits.checkpoint_bytes,
         };
         let default_group = group("default", self.decision_making, self.order, self.quorum_system());
-        let others = self.namespaces.iter().map(|namespace: &Namespace| {
-            let decision_making = namespace.decision_making.unwrap_or(self.decision_making);
-            group(&namespace.name, decision_making, namespace.order, self.namespace_quorums(namespace))
+        let other_groups = self.namespaces.iter().map(|namespace: &Namespace| {
+            let strategy = namespace.decision_making.unwrap_or(self.decision_making);
+            group(&namespace.name, strategy, namespace.order, self.namespace_quorums(namespace))
         });
-        std::iter::once(default_group).chain(others).collect()
+        std::iter::once(default_group).chain(other_groups).collect()
     }
 
     /// Starts every member.
-    async fn start_all<M: StateMachine>(&self, machines: Machines) -> Result<Cluster<M>, RunError> {
+    async fn start_all<M: StateMachine>(&self, state_machines: StateMachineSource) -> Result<Cluster<M>, RunError> {
         self.validate()?;
 
         let mut system = self.clone();
@@ -233,11 +233,11 @@ impl System {
         }
         system.members = self.numbered_members();
         #[cfg(feature = "serve")]
-        let (wired, dialer) = system.bind_members()?;
+        let (transports, dialer) = system.bind_members()?;
         #[cfg(not(feature = "serve"))]
-        let wired = system.bind_members()?;
+        let transports = system.bind_members()?;
         let mut members = Vec::new();
-        for member in wired {
+        for member in transports {
             let options = NodeOptions {
                 segment_bytes: IN_PROCESS_SEGMENT_BYTES,
                 reserve_bytes: 0,
@@ -245,7 +245,7 @@ impl System {
                 dialer: dialer.clone(),
                 ..system.node_options(&member.name)?
             };
-            members.push(start_member(self, member, options, machines.clone()).await?);
+            members.push(start_member(self, member, options, state_machines.clone()).await?);
         }
         Ok(Cluster { members, _temp_dir: temp_dir })
     }
@@ -257,17 +257,17 @@ impl System {
             let what = "`network` is a stream network, but this binary was built without the `serve` feature".to_owned();
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
-        let local = concur_node::InProcessTransport::default();
+        let network = concur_node::InProcessTransport::default();
         Ok(self
             .members
             .iter()
-            .map(|member| MemberTransport { name: member.name.clone(), transport: PeerTransport::InProcess(local.clone()) })
+            .map(|member| MemberTransport { name: member.name.clone(), transport: PeerTransport::InProcess(network.clone()) })
             .collect())
     }
 }
 
 /// Normalises a member's addresses to `host:port` or `https://host:port`, because members compare addresses as text.
-fn node_member(member: Member) -> NodeMember {
+fn to_node_member(member: Member) -> NodeMember {
     let address = |address: &str| concur_tls::address(address);
     NodeMember { name: member.name, region: member.region, peer: address(&member.peer), client: address(&member.client) }
 }

@@ -68,7 +68,7 @@ pub use concur_kv::{Kv, KvError, Retention};
 pub use concur_kv_service::ETCD_VERSION;
 #[cfg(feature = "serve")]
 pub use concur_kv_service::auth::AuthOptions;
-pub use concur_network::Volume;
+pub use concur_network::Fanout;
 pub use concur_node::NodeError;
 pub use concur_node::handle::{
     Answer, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,

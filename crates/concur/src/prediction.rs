@@ -1,9 +1,10 @@
 //! Predicts a system's fault tolerance and, where round trips are known, its write latencies.
 //!
-//! Latencies come from the closed forms of the strategy's [`Delay`](concur_core::Delay) for an idle system: no queueing, disk or CPU time,
-//! a stable leader, and no conflicts unless stated. Behaviour under load is not predicted.
+//! Latencies come from the *closed form* of the strategy's [`Delay`](concur_core::Delay): a formula over round-trip times, without
+//! simulation. It assumes an idle system: no queueing, disk or CPU time, a stable leader, and no conflicts unless stated. Behaviour under
+//! load is not predicted.
 
-use crate::regions::identity;
+use crate::regions::canonical_name;
 use crate::validation::DURATION_MAX;
 use crate::{RoundTripSource, RoundTrips, System};
 use concur_core::{Phase, QuorumSystem, ReplicaSet};
@@ -66,27 +67,30 @@ pub(crate) fn predict(system: &System) -> Prediction {
     let mut prediction = Prediction {
         voters: quorums.voters.len(),
         quorum: quorums.size(Phase::Accept),
-        failures_survived: quorums.tolerates(),
+        failures_survived: quorums.tolerated_failures(),
         ..Prediction::default()
     };
-    for (region, lost) in replicas_by_region(system) {
-        let survivors = quorums.voters.minus(lost);
-        let survives = quorums.is_quorum(Phase::Prepare, survivors) && quorums.is_quorum(Phase::Accept, survivors);
-        if survives { &mut prediction.regions_survived } else { &mut prediction.regions_needed }.push(region);
+    for (region, region_replicas) in replicas_by_region(system) {
+        let survivors = quorums.voters.minus(region_replicas);
+        let is_tolerated = quorums.is_quorum(Phase::Prepare, survivors) && quorums.is_quorum(Phase::Accept, survivors);
+        if is_tolerated { &mut prediction.regions_survived } else { &mut prediction.regions_needed }.push(region);
     }
     for namespace in &system.namespaces {
-        let own = system.namespace_quorums(namespace);
-        let loses_quorum =
-            |lost: &ReplicaSet| [Phase::Prepare, Phase::Accept].iter().any(|phase| !own.is_quorum(*phase, own.voters.minus(*lost)));
-        let needed = replicas_by_region(system)
+        let namespace_quorums = system.namespace_quorums(namespace);
+        let loses_quorum = |region_replicas: &ReplicaSet| {
+            [Phase::Prepare, Phase::Accept]
+                .iter()
+                .any(|phase| !namespace_quorums.is_quorum(*phase, namespace_quorums.voters.minus(*region_replicas)))
+        };
+        let required_regions = replicas_by_region(system)
             .into_iter()
-            .filter(|(region, lost)| prediction.regions_survived.contains(region) && loses_quorum(lost));
-        let needed: Vec<String> = needed.map(|(region, _)| region).collect();
-        prediction.namespaces_needing.extend((!needed.is_empty()).then(|| (namespace.name.clone(), needed)));
+            .filter(|(region, region_replicas)| prediction.regions_survived.contains(region) && loses_quorum(region_replicas));
+        let required_regions: Vec<String> = required_regions.map(|(region, _)| region).collect();
+        prediction.namespaces_needing.extend((!required_regions.is_empty()).then(|| (namespace.name.clone(), required_regions)));
     }
-    if let Some((table, source)) = round_trip_matrix(system) {
+    if let Some((rtt_matrix, source)) = round_trip_matrix(system) {
         prediction.source = Some(source);
-        predict_latencies(system, &quorums, &table, &mut prediction);
+        predict_latencies(system, &quorums, &rtt_matrix, &mut prediction);
     }
     prediction
 }
@@ -96,8 +100,8 @@ pub(crate) fn replicas_by_region(system: &System) -> BTreeMap<String, ReplicaSet
     let mut regions: BTreeMap<String, ReplicaSet> = BTreeMap::new();
     for (i, member) in system.numbered_members().iter().enumerate().take(concur_core::REPLICAS_MAX) {
         if !member.region.is_empty() {
-            let spelling = regions.keys().find(|name| identity(name) == identity(&member.region)).unwrap_or(&member.region);
-            regions.entry(spelling.clone()).or_default().insert(concur_core::ReplicaId(i as u8));
+            let region_name = regions.keys().find(|name| canonical_name(name) == canonical_name(&member.region)).unwrap_or(&member.region);
+            regions.entry(region_name.clone()).or_default().insert(concur_core::ReplicaId(i as u8));
         }
     }
     regions
@@ -106,46 +110,47 @@ pub(crate) fn replicas_by_region(system: &System) -> BTreeMap<String, ReplicaSet
 /// Returns the round trips between members and their least reliable source, if all are known. Within a region, the round trip is 0 unless a
 /// link sets it.
 pub(crate) fn round_trip_matrix(system: &System) -> Option<(Vec<Vec<Duration>>, RoundTripSource)> {
-    let (members, known) = (system.numbered_members(), RoundTrips::new(&system.links));
-    let mut source = (!system.links.is_empty()).then_some(RoundTripSource::Given);
-    let mut table = vec![vec![Duration::ZERO; members.len()]; members.len()];
+    let (members, round_trips) = (system.numbered_members(), RoundTrips::new(&system.links));
+    let mut source = (!system.links.is_empty()).then_some(RoundTripSource::Configured);
+    let mut rtt_matrix = vec![vec![Duration::ZERO; members.len()]; members.len()];
     for (i, a) in members.iter().enumerate() {
         for (j, b) in members.iter().enumerate().filter(|(j, _)| *j != i) {
-            match known.between(&a.region, &b.region) {
+            match round_trips.between(&a.region, &b.region) {
                 Some(round_trip) => {
-                    table[i][j] = round_trip.time.min(DURATION_MAX);
+                    rtt_matrix[i][j] = round_trip.time.min(DURATION_MAX);
                     source = source.max(Some(round_trip.source));
                 }
-                None if identity(&a.region) == identity(&b.region) => {}
+                None if canonical_name(&a.region) == canonical_name(&b.region) => {}
                 None => return None,
             }
         }
     }
-    Some((table, source?))
+    Some((rtt_matrix, source?))
 }
 
-fn predict_latencies(system: &System, quorums: &QuorumSystem, table: &[Vec<Duration>], prediction: &mut Prediction) {
+fn predict_latencies(system: &System, quorums: &QuorumSystem, rtt_matrix: &[Vec<Duration>], prediction: &mut Prediction) {
     let members = system.numbered_members();
     let traits = system.decision_making.0.traits;
-    let worst_case = |leader: usize, site: usize| traits.delay.max_latency(quorums, table, leader, site);
-    let sum = |leader: &usize| (0..members.len()).map(|site| worst_case(*leader, site)).fold(Duration::ZERO, Duration::saturating_add);
+    let worst_case_latency = |leader: usize, site: usize| traits.delay.max_latency(quorums, rtt_matrix, leader, site);
+    let total_latency =
+        |leader: &usize| (0..members.len()).map(|site| worst_case_latency(*leader, site)).fold(Duration::ZERO, Duration::saturating_add);
     let preference = |leader: usize| system.leader_preference(&members[leader]).unwrap_or(usize::MAX);
-    let preferred = (0..members.len()).filter(|&leader| preference(leader) < usize::MAX).min_by_key(|&leader| preference(leader));
-    let leader = preferred.or_else(|| (0..members.len()).min_by_key(sum)).unwrap_or(0);
+    let preferred_leader = (0..members.len()).filter(|&leader| preference(leader) < usize::MAX).min_by_key(|&leader| preference(leader));
+    let leader = preferred_leader.or_else(|| (0..members.len()).min_by_key(total_latency)).unwrap_or(0);
     for (site, member) in members.iter().enumerate() {
-        let (usual, collided) = (traits.delay.min_latency(quorums, table, leader, site), worst_case(leader, site));
+        let (usual, collided) = (traits.delay.min_latency(quorums, rtt_matrix, leader, site), worst_case_latency(leader, site));
         prediction.latencies.push(Latency { region: member.region.clone(), member: member.name.clone(), usual, collided });
     }
     prediction.leader = members.get(leader).filter(|_| traits.has_leader).map(|member| member.name.clone());
-    prediction.leader_preferred = traits.has_leader && preferred.is_some();
+    prediction.leader_preferred = traits.has_leader && preferred_leader.is_some();
 }
 
 /// Returns each member's round trip to its nearest quorum, which bounds the write latency of every strategy from below.
 pub(crate) fn latency_lower_bounds(system: &System) -> Option<(Vec<(String, Duration)>, RoundTripSource)> {
-    let (table, source) = round_trip_matrix(system)?;
+    let (rtt_matrix, source) = round_trip_matrix(system)?;
     let quorums = system.quorum_system();
-    let bound = |i: usize| concur_core::nearest_quorum_rtt(&quorums, Phase::Accept, &table[i]);
-    Some((system.numbered_members().iter().enumerate().map(|(i, m)| (m.name.clone(), bound(i))).collect(), source))
+    let nearest_quorum_rtt = |i: usize| concur_core::nearest_quorum_rtt(&quorums, Phase::Accept, &rtt_matrix[i]);
+    Some((system.numbered_members().iter().enumerate().map(|(i, m)| (m.name.clone(), nearest_quorum_rtt(i))).collect(), source))
 }
 
 impl System {

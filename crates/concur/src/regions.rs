@@ -40,8 +40,8 @@ pub fn all() -> &'static [CloudRegion] {
 /// have a region in a city, AWS is preferred, then Google Cloud, unless a prefix such as `azure:` selects the provider.
 pub fn find(name: &str) -> Option<&'static CloudRegion> {
     let name = normalize(name);
-    let prefixed = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
-    let (name, provider) = PROVIDER_PREFIXES.iter().find_map(prefixed).unwrap_or((&name, None));
+    let strip_provider_prefix = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
+    let (name, provider) = PROVIDER_PREFIXES.iter().find_map(strip_provider_prefix).unwrap_or((&name, None));
     let lookup = |name: &str| lookup(name.trim_matches('-'), provider);
     lookup(name).or_else(|| {
         // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
@@ -54,20 +54,20 @@ pub fn find(name: &str) -> Option<&'static CloudRegion> {
 
 /// Returns the catalog name closest to a misspelt name, if one is close enough.
 pub fn suggest(name: &str) -> Option<&'static str> {
-    crate::spelling::nearest(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
+    crate::spelling::closest_match(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
 }
 
 /// Returns the canonical name of a region: its catalog ID, or `name` itself if it is not in the catalog.
-pub fn identity(name: &str) -> &str {
+pub fn canonical_name(name: &str) -> &str {
     find(name).map_or(name, |region| region.id)
 }
 
 impl CloudRegion {
-    /// Returns whether the region is in a jurisdiction: `EU`, `EEA`, or a country code.
+    /// Returns whether the region is in a jurisdiction: `EU_COUNTRIES`, `EEA`, or a country code.
     pub fn is_in(&self, jurisdiction: &str) -> bool {
         match jurisdiction.to_ascii_uppercase().as_str() {
-            "EU" => EU.contains(&self.country),
-            "EEA" => EU.contains(&self.country) || ["IS", "LI", "NO"].contains(&self.country),
+            "EU" => EU_COUNTRIES.contains(&self.country),
+            "EEA" => EU_COUNTRIES.contains(&self.country) || ["IS", "LI", "NO"].contains(&self.country),
             "UK" => self.country == "GB",
             "USA" => self.country == "US",
             country => self.country == country,
@@ -78,13 +78,14 @@ impl CloudRegion {
     pub fn distance_km(&self, other: &Self) -> f64 {
         const EARTH_RADIUS_KM: f64 = 6371.0;
         let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
-        let parallels = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
-        let angle = haversine(other.latitude - self.latitude) + parallels * haversine(other.longitude - self.longitude);
-        2.0 * EARTH_RADIUS_KM * angle.sqrt().min(1.0).asin()
+        let latitude_factor = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
+        let central_angle_haversine =
+            haversine(other.latitude - self.latitude) + latitude_factor * haversine(other.longitude - self.longitude);
+        2.0 * EARTH_RADIUS_KM * central_angle_haversine.sqrt().min(1.0).asin()
     }
 }
 
-const EU: [&str; 27] = [
+const EU_COUNTRIES: [&str; 27] = [
     "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV", "MT", "NL", "PL",
     "PT", "RO", "SE", "SI", "SK",
 ];
@@ -102,7 +103,7 @@ static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
 });
 
 /// Maps each name, without separators, to its regions in catalog order.
-static BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
+static REGIONS_BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
     let mut index: HashMap<String, Vec<_>> = HashMap::new();
     for region in all() {
         for name in std::iter::once(&region.id).chain(&region.aliases) {
@@ -113,15 +114,18 @@ static BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock:
 });
 
 fn lookup(name: &str, provider: Option<&str>) -> Option<&'static CloudRegion> {
-    let mut regions =
-        BY_NAME.get(&strip_separators(name))?.iter().copied().filter(|region| provider.is_none_or(|provider| region.provider == provider));
+    let mut regions = REGIONS_BY_NAME
+        .get(&strip_separators(name))?
+        .iter()
+        .copied()
+        .filter(|region| provider.is_none_or(|provider| region.provider == provider));
     // AWS's `us-east-1` and Google Cloud's `us-east1` differ only in a separator.
     regions.clone().find(|region| region.id == name).or_else(|| regions.next())
 }
 
 /// Lowercases `name`, removes accents and joins its words with `-`.
 fn normalize(name: &str) -> String {
-    let unaccented = |character: char| match character {
+    let remove_accent = |character: char| match character {
         'à'..='å' => 'a',
         'ç' => 'c',
         'è'..='ë' => 'e',
@@ -132,7 +136,7 @@ fn normalize(name: &str) -> String {
         character => character,
     };
     let is_combining_accent = |character: &char| ('\u{300}'..='\u{36f}').contains(character);
-    let characters: String = name.to_lowercase().chars().filter(|character| !is_combining_accent(character)).map(unaccented).collect();
+    let characters: String = name.to_lowercase().chars().filter(|character| !is_combining_accent(character)).map(remove_accent).collect();
     let words =
         characters.split(|character: char| character.is_whitespace() || "-_.:/‐‑–".contains(character)).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
@@ -148,8 +152,8 @@ mod tests {
 
     #[test]
     fn every_catalog_entry_is_found_by_id() {
-        let lines = include_str!("../regions/catalog.csv").lines().filter(|line| !line.starts_with('#')).count();
-        assert_eq!(all().len(), lines - 1);
+        let line_count = include_str!("../regions/catalog.csv").lines().filter(|line| !line.starts_with('#')).count();
+        assert_eq!(all().len(), line_count - 1);
         for region in all() {
             assert_eq!(find(region.id), Some(region));
             assert_eq!(find(&region.id.to_uppercase().replace('-', "_")), Some(region));
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn common_spellings_share_one_identity() {
+    fn common_spellings_share_one_canonical_name() {
         let spellings = [
             ("sa-east-1", &["São Paulo", "Sa\u{303}o Paulo", "sao_paulo", "SaoPaulo", "South America (São Paulo)"][..]),
             ("us-east-1", &["virginia", "US East (N. Virginia)", "aws:us-east-1", "us-east-1 (Virginia)"]),
@@ -168,7 +172,7 @@ mod tests {
             ("canadacentral", &["Canada Central"]),
         ];
         for (id, names) in spellings {
-            names.iter().for_each(|name| assert_eq!(identity(name), id, "{name}"));
+            names.iter().for_each(|name| assert_eq!(canonical_name(name), id, "{name}"));
         }
         for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a"] {
             assert_eq!(find(name), None, "{name}");

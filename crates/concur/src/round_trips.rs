@@ -3,7 +3,7 @@
 //! `validate`, `check --latency` and the lab all use this module.
 
 use crate::Link;
-use crate::regions::{self, CloudRegion, identity};
+use crate::regions::{self, CloudRegion, canonical_name};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::LazyLock;
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// ```
 #[derive(Debug, Clone)]
 pub struct RoundTrips<'s> {
-    given: BTreeMap<(&'s str, &'s str), Duration>,
+    configured_rtts: BTreeMap<(&'s str, &'s str), Duration>,
 }
 
 /// A round trip and its source.
@@ -38,7 +38,7 @@ pub struct RoundTrip {
 #[non_exhaustive]
 pub enum RoundTripSource {
     /// A `[[link]]`.
-    Given,
+    Configured,
     /// A published measurement.
     Measured {
         /// The month of the measurement, such as "June 2020".
@@ -54,19 +54,19 @@ pub enum RoundTripSource {
 impl<'s> RoundTrips<'s> {
     /// Indexes the links.
     pub fn new(links: &'s [Link]) -> Self {
-        Self { given: links.iter().rev().map(|link| (region_pair(&link.between.0, &link.between.1), link.round_trip)).collect() }
+        Self { configured_rtts: links.iter().rev().map(|link| (region_pair(&link.between.0, &link.between.1), link.round_trip)).collect() }
     }
 
     /// Returns the round trip between two regions, if it is known. Within one region, only a link can provide it.
     pub fn between(&self, a: &str, b: &str) -> Option<RoundTrip> {
         let (a, b) = region_pair(a, b);
-        if let Some(&time) = self.given.get(&(a, b)) {
-            return Some(RoundTrip { time, source: RoundTripSource::Given });
+        if let Some(&time) = self.configured_rtts.get(&(a, b)) {
+            return Some(RoundTrip { time, source: RoundTripSource::Configured });
         }
         let (a, b) = (regions::find(a)?, regions::find(b).filter(|_| a != b)?);
-        let (ms, source) = match MEASURED.get(&(a.id, b.id)) {
-            Some(&ms) => (ms, RoundTripSource::Measured { date: MEASURED_IN }),
-            None => (estimate_ms(a, b, &[]).round(), RoundTripSource::Estimated { error_percent: *ERROR_PERCENT }),
+        let (ms, source) = match MEASURED_RTTS_MS.get(&(a.id, b.id)) {
+            Some(&ms) => (ms, RoundTripSource::Measured { date: MEASUREMENT_DATE }),
+            None => (estimate_ms(a, b, &[]).round(), RoundTripSource::Estimated { error_percent: *ESTIMATE_ERROR_PERCENT }),
         };
         Some(RoundTrip { time: Duration::from_micros((ms * 1e3).round() as u64), source })
     }
@@ -82,7 +82,7 @@ impl serde::Serialize for RoundTripSource {
 impl fmt::Display for RoundTripSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Given => f.write_str("given in the file"),
+            Self::Configured => f.write_str("given in the file"),
             Self::Measured { date } => write!(f, "measured in {date}"),
             Self::Estimated { error_percent } => write!(f, "estimated from distance (±{error_percent}%)"),
         }
@@ -91,18 +91,18 @@ impl fmt::Display for RoundTripSource {
 
 /// Returns the canonical names of two regions, sorted so that the direction does not matter.
 pub(crate) fn region_pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
-    let (a, b) = (identity(a), identity(b));
+    let (a, b) = (canonical_name(a), canonical_name(b));
     (a.min(b), a.max(b))
 }
 
-const TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
-const MEASURED_IN: &str = "June 2020";
+const MEASUREMENT_TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
+const MEASUREMENT_DATE: &str = "June 2020";
 
 /// Measured round trips in milliseconds, keyed by [`region_pair`].
-static MEASURED: LazyLock<HashMap<(&str, &str), f64>> = LazyLock::new(|| measurements().collect());
+static MEASURED_RTTS_MS: LazyLock<HashMap<(&str, &str), f64>> = LazyLock::new(|| measurements().collect());
 
 fn measurements() -> impl Iterator<Item = ((&'static str, &'static str), f64)> {
-    TABLES.into_iter().flat_map(|table| {
+    MEASUREMENT_TABLES.into_iter().flat_map(|table| {
         let mut rows = table.lines().filter(|line| !line.starts_with('#')).map(|line| line.split(','));
         let columns: Vec<&str> = rows.next().into_iter().flatten().skip(1).collect();
         rows.flat_map(move |mut cells| {
@@ -119,22 +119,22 @@ struct LinearFit {
     ms_per_km: f64,
 }
 
-static FIT: LazyLock<LinearFit> = LazyLock::new(|| {
+static DISTANCE_FIT: LazyLock<LinearFit> = LazyLock::new(|| {
     let distance_km = |a, b| Some(CloudRegion::distance_km(regions::find(a)?, regions::find(b)?));
     let points: Vec<(f64, f64)> = measurements().filter_map(|((a, b), ms)| Some((distance_km(a, b)?, ms))).collect();
     // Minimise the squared relative error, so that the many long routes do not dominate the short ones.
-    let sum = |term: &dyn Fn(f64, f64) -> f64| points.iter().map(|&(km, ms)| term(km, ms) / (ms * ms)).sum::<f64>();
-    let weight = sum(&|_, _| 1.0);
-    let (mean_km, mean_ms) = (sum(&|km, _| km) / weight, sum(&|_, ms| ms) / weight);
-    let ms_per_km = sum(&|km, ms| (km - mean_km) * (ms - mean_ms)) / sum(&|km, _| (km - mean_km).powi(2));
+    let weighted_sum = |term: &dyn Fn(f64, f64) -> f64| points.iter().map(|&(km, ms)| term(km, ms) / (ms * ms)).sum::<f64>();
+    let total_weight = weighted_sum(&|_, _| 1.0);
+    let (mean_km, mean_ms) = (weighted_sum(&|km, _| km) / total_weight, weighted_sum(&|_, ms| ms) / total_weight);
+    let ms_per_km = weighted_sum(&|km, ms| (km - mean_km) * (ms - mean_ms)) / weighted_sum(&|km, _| (km - mean_km).powi(2));
     LinearFit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km }
 });
 
 /// The regions in each measurement table.
 static MEASURED_REGIONS: LazyLock<[Vec<&CloudRegion>; 2]> =
-    LazyLock::new(|| TABLES.map(|table| table.lines().filter_map(|line| regions::find(line.split_once(',')?.0)).collect()));
+    LazyLock::new(|| MEASUREMENT_TABLES.map(|table| table.lines().filter_map(|line| regions::find(line.split_once(',')?.0)).collect()));
 
-static ERROR_PERCENT: LazyLock<u32> = LazyLock::new(|| {
+static ESTIMATE_ERROR_PERCENT: LazyLock<u32> = LazyLock::new(|| {
     let error = |((a, b), ms): ((&str, &str), f64)| Some((ms / estimate_ms(regions::find(a)?, regions::find(b)?, &[a, b]) - 1.0).abs());
     let mut errors: Vec<f64> = measurements().filter_map(error).collect();
     errors.sort_by(f64::total_cmp);
@@ -143,19 +143,24 @@ static ERROR_PERCENT: LazyLock<u32> = LazyLock::new(|| {
 
 /// Estimates a round trip from distance. Cables take detours, so the estimate is scaled by the measured route between the regions' nearest
 /// neighbours, provided that those neighbours are close relative to the distance between `a` and `b`.
-fn estimate_ms(a: &CloudRegion, b: &CloudRegion, ignored: &[&str]) -> f64 {
+fn estimate_ms(a: &CloudRegion, b: &CloudRegion, excluded_regions: &[&str]) -> f64 {
     let km = a.distance_km(b);
-    let route = |table: &Vec<&'static CloudRegion>| {
-        let nearest = |to: &CloudRegion| {
-            let others = table.iter().filter(|region| !ignored.contains(&region.id)).map(|region| (region.distance_km(to), *region));
-            others.min_by(|x, y| x.0.total_cmp(&y.0))
+    let measured_detour = |table: &Vec<&'static CloudRegion>| {
+        let nearest_measured_region = |to: &CloudRegion| {
+            let candidates =
+                table.iter().filter(|region| !excluded_regions.contains(&region.id)).map(|region| (region.distance_km(to), *region));
+            candidates.min_by(|x, y| x.0.total_cmp(&y.0))
         };
-        let ((a_km, near_a), (b_km, near_b)) = (nearest(a)?, nearest(b)?);
-        let measured_ms = MEASURED.get(&(near_a.id.min(near_b.id), near_a.id.max(near_b.id)))?;
-        (a_km + b_km < km / 2.0).then(|| (a_km + b_km, measured_ms / FIT.estimate_ms(near_a.distance_km(near_b))))
+        let ((a_km, near_a), (b_km, near_b)) = (nearest_measured_region(a)?, nearest_measured_region(b)?);
+        let measured_ms = MEASURED_RTTS_MS.get(&(near_a.id.min(near_b.id), near_a.id.max(near_b.id)))?;
+        (a_km + b_km < km / 2.0).then(|| (a_km + b_km, measured_ms / DISTANCE_FIT.estimate_ms(near_a.distance_km(near_b))))
     };
-    let detour = MEASURED_REGIONS.iter().filter_map(route).min_by(|x, y| x.0.total_cmp(&y.0)).map_or(1.0, |(_, detour)| detour);
-    FIT.estimate_ms(km) * detour
+    let detour_factor = MEASURED_REGIONS
+        .iter()
+        .filter_map(measured_detour)
+        .min_by(|x, y| x.0.total_cmp(&y.0))
+        .map_or(1.0, |(_, detour_factor)| detour_factor);
+    DISTANCE_FIT.estimate_ms(km) * detour_factor
 }
 
 impl LinearFit {
@@ -171,8 +176,8 @@ mod tests {
     #[test]
     fn links_take_precedence_under_any_spelling() {
         let links = [Link { between: ("Tokyo".into(), "us-east-1".into()), round_trip: Duration::from_millis(7) }];
-        let given = RoundTrips::new(&links).between("virginia", "ap-northeast-1").unwrap();
-        assert_eq!((given.time, given.source), (Duration::from_millis(7), RoundTripSource::Given));
+        let configured = RoundTrips::new(&links).between("virginia", "ap-northeast-1").unwrap();
+        assert_eq!((configured.time, configured.source), (Duration::from_millis(7), RoundTripSource::Configured));
         let measured = RoundTrips::new(&[]).between("virginia", "ap-northeast-1").unwrap();
         assert_eq!((measured.time, measured.source), (Duration::from_micros(152_400), RoundTripSource::Measured { date: "June 2020" }));
         assert_eq!(RoundTrips::new(&links).between("virginia", "basement"), None);
@@ -181,8 +186,8 @@ mod tests {
 
     #[test]
     fn every_measured_region_is_in_the_catalog() {
-        assert_eq!(MEASURED.len(), 19 * 18 / 2 + 20 * 19 / 2);
-        assert!(MEASURED.keys().all(|(a, b)| regions::find(a).is_some() && regions::find(b).is_some()));
+        assert_eq!(MEASURED_RTTS_MS.len(), 19 * 18 / 2 + 20 * 19 / 2);
+        assert!(MEASURED_RTTS_MS.keys().all(|(a, b)| regions::find(a).is_some() && regions::find(b).is_some()));
     }
 
     #[test]
@@ -196,6 +201,11 @@ mod tests {
     #[test]
     fn estimates_are_slower_than_light_in_fibre() {
         const KM_PER_MS: f64 = 200.0;
-        assert!(FIT.base_ms > 1.0 && FIT.ms_per_km > 2.0 / KM_PER_MS, "{} + {} per km", FIT.base_ms, FIT.ms_per_km);
+        assert!(
+            DISTANCE_FIT.base_ms > 1.0 && DISTANCE_FIT.ms_per_km > 2.0 / KM_PER_MS,
+            "{} + {} per km",
+            DISTANCE_FIT.base_ms,
+            DISTANCE_FIT.ms_per_km
+        );
     }
 }

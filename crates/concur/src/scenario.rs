@@ -128,7 +128,7 @@ pub struct Workload {
     /// The clients' API; if `None`, the lab reports on both.
     pub api: Option<Api>,
     /// The features that the clients need.
-    pub needs: Vec<Feature>,
+    pub required_features: Vec<Feature>,
 }
 
 impl Default for Workload {
@@ -143,7 +143,7 @@ impl Default for Workload {
             freshness: None,
             conflicting_clients: 0.0,
             api: None,
-            needs: Vec::new(),
+            required_features: Vec::new(),
         }
     }
 }
@@ -161,7 +161,7 @@ impl Workload {
 
     /// Returns whether the workload rules out per-key order.
     pub fn needs_total_order(&self) -> bool {
-        self.api == Some(Api::Etcd) || !self.needs.is_empty()
+        self.api == Some(Api::Etcd) || !self.required_features.is_empty()
     }
 }
 
@@ -192,10 +192,10 @@ impl FailureScenario {
 impl Scenario {
     /// Returns every region name in the scenario as it was spelt, possibly with duplicates. The system's regions come first.
     pub fn region_names(&self) -> impl Iterator<Item = &String> {
-        let members = self.system.members.iter().map(|member| &member.region).filter(|region| !region.is_empty());
+        let member_regions = self.system.members.iter().map(|member| &member.region).filter(|region| !region.is_empty());
         let clients = self.clients.iter().chain(self.namespaces.iter().flat_map(|namespace| &namespace.clients)).map(|(region, _)| region);
-        let failures = self.fears.iter().flat_map(FailureScenario::regions);
-        members.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions).chain(failures)
+        let failure_regions = self.fears.iter().flat_map(FailureScenario::regions);
+        member_regions.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions).chain(failure_regions)
     }
 
     /// Parses a scenario. The system need not meet its goals or jurisdictions yet: they are kept as constraints for the lab, which chooses
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const FILE: &str = "
+    const SCENARIO_TOML: &str = "
 [goals]
 write_latency = \"250 ms\"
 regions_lost = 1
@@ -254,7 +254,7 @@ cut = [\"us-east-1\", \"eu-west-1\"]
 
     #[test]
     fn scenario_is_parsed_from_system_file() {
-        let scenario = Scenario::from_toml(FILE).expect("a scenario may have goals without members");
+        let scenario = Scenario::from_toml(SCENARIO_TOML).expect("a scenario may have goals without members");
         assert_eq!(scenario.clients, [("eu-west-1".into(), 0.4), ("us-east-1".into(), 0.6)]);
         assert_eq!((scenario.system.goals.write_latency, scenario.system.goals.regions_lost), (Some(Duration::from_millis(250)), 1));
         assert_eq!((&scenario.candidates.replicas[..], scenario.candidates.strategies.len()), (&[3, 5][..], 2));
@@ -268,7 +268,7 @@ cut = [\"us-east-1\", \"eu-west-1\"]
 
     #[test]
     fn scenario_errors_have_locations() {
-        for (invalid, code) in [
+        for (invalid_toml, code) in [
             ("[workload]\nreads = \"many\"", "C004"),
             ("[workload]\nreads = 1.5", "C004"),
             ("[workload]\nclients = 0", "C004"),
@@ -279,7 +279,7 @@ cut = [\"us-east-1\", \"eu-west-1\"]
             ("[[fear]]\nslow = \"a\"\nslow_disk = \"b\"", "C080"),
             ("[clients]\na = \"some\"", "C004"),
         ] {
-            let findings = Scenario::from_toml(invalid).expect_err(invalid).findings;
+            let findings = Scenario::from_toml(invalid_toml).expect_err(invalid_toml).findings;
             assert!(
                 findings.iter().any(|finding| finding.code == code && finding.place.is_some_and(|place| place.line > 0)),
                 "{findings:?}"

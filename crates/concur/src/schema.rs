@@ -13,7 +13,7 @@ mod value;
 pub(crate) use key::{Key, Presence, Table};
 pub(crate) use value::{Field, Kind, Value};
 
-use crate::{Execution, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version, Volume};
+use crate::{Execution, Fanout, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version};
 use concur_core::{Freshness, Level, Phase};
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
@@ -23,12 +23,15 @@ use value::keywords;
 pub(crate) const TABLES: &[Table] = &[
     Table::new("system", SYSTEM),
     Table::new("network", NETWORK),
-    Table { prepare: fix_quorum_sizes, ..Table::new("quorums", QUORUMS) },
+    Table { before_read: make_quorum_sizes_explicit, ..Table::new("quorums", QUORUMS) },
     Table::new("timeouts", TIMEOUTS),
     Table::new("limits", LIMITS),
     Table::new("goals", GOALS),
     Table::new("etcd", ETCD),
-    Table { tables: &[Table::new("client", tls_keys!(client)), Table::new("peer", tls_keys!(peer))], ..Table::new("security", SECURITY) },
+    Table {
+        subtables: &[Table::new("client", tls_keys!(client)), Table::new("peer", tls_keys!(peer))],
+        ..Table::new("security", SECURITY)
+    },
 ];
 
 const SYSTEM: &[Key<System>] = &[
@@ -96,10 +99,15 @@ macro_rules! tls_keys {
             key!("client_key_file", Text, System.security.$side.client_key_file, "The private key for outgoing connections"),
             key!("trusted_ca_file", Text, System.security.$side.trusted_ca_file, "The trusted CA certificates"),
             key!("crl_file", Text, System.security.$side.crl_file, "The certificate revocation list"),
-            key!("client_cert_auth", Boolean, System.security.$side.client_cert_auth, "Whether callers must present a certificate"),
+            key!(
+                "client_cert_auth",
+                Boolean,
+                System.security.$side.client_cert_auth,
+                "Whether clients or peers must present a certificate"
+            ),
             key!("auto", Boolean, System.security.$side.auto, "Whether to generate a self-signed certificate"),
-            key!("allowed_names", Texts, System.security.$side.allowed_names, "The allowed common names of callers"),
-            key!("allowed_hosts", Texts, System.security.$side.allowed_hosts, "The allowed host names of callers"),
+            key!("allowed_names", Texts, System.security.$side.allowed_names, "The allowed common names of clients or peers"),
+            key!("allowed_hosts", Texts, System.security.$side.allowed_hosts, "The allowed host names of clients or peers"),
         ]
     };
 }
@@ -137,7 +145,7 @@ keywords! {
     EXECUTIONS: Execution { "on-commit" => OnCommit }
     PEER_MANAGEMENTS: PeerManagement { "static" => Static, "dynamic" => Dynamic }
     ORDERS: Order { "total" => Total, "per-key" => PerKey }
-    VOLUMES: Volume { "broadcast" => Broadcast, "thrifty" => Thrifty }
+    VOLUMES: Fanout { "broadcast" => Broadcast, "thrifty" => Thrifty }
     PROTOCOLS: Protocol { "grpc" => Grpc, "in-process" => InProcess }
     TLS_VERSIONS: Version { "TLS1.2" => V12, "TLS1.3" => V13 }
 }
@@ -157,25 +165,25 @@ fn protocol(system: &System) -> Protocol {
 
 fn set_protocol(system: &mut System, protocol: Protocol) {
     system.network = match protocol {
-        Protocol::Grpc => Network::Stream { protocol: Transport::Grpc, volume: volume(system).unwrap_or(Volume::Broadcast) },
+        Protocol::Grpc => Network::Stream { protocol: Transport::Grpc, volume: volume(system).unwrap_or(Fanout::Broadcast) },
         Protocol::InProcess => Network::InProcess,
     };
 }
 
-fn volume(system: &System) -> Option<Volume> {
+fn volume(system: &System) -> Option<Fanout> {
     match system.network {
         Network::Stream { volume, .. } => Some(volume),
         Network::InProcess => None,
     }
 }
 
-fn set_volume(system: &mut System, new: Volume) {
+fn set_volume(system: &mut System, new_value: Fanout) {
     if let Network::Stream { volume, .. } = &mut system.network {
-        *volume = new;
+        *volume = new_value;
     }
 }
 
-/// A key of `[quorums]`. It has a value only after [`fix_quorum_sizes`].
+/// A key of `[quorums]`. It has a value only after [`make_quorum_sizes_explicit`].
 macro_rules! quorum_key {
     ($phase:ident, $doc:literal) => {
         key!(
@@ -192,19 +200,19 @@ macro_rules! quorum_key {
 use quorum_key;
 
 /// Makes the current quorum sizes explicit, so that a phase that the file omits keeps the strategy's size.
-fn fix_quorum_sizes(system: &mut System) {
+fn make_quorum_sizes_explicit(system: &mut System) {
     let quorums = system.quorum_system();
     let [prepare, accept, fast] = [Phase::Prepare, Phase::Accept, Phase::Fast].map(|phase| quorums.size(phase));
     system.quorums = Quorums::Counts { prepare, accept, fast };
 }
 
-fn set_namespace_read_level(namespace: &mut Namespace, new: Freshness) {
-    set_read_level(&mut namespace.reads, &mut namespace.freshness, new);
+fn set_namespace_read_level(namespace: &mut Namespace, new_value: Freshness) {
+    set_read_level(&mut namespace.reads, &mut namespace.freshness, new_value);
 }
 
-/// Stores a read level in `level` if it is one of those two, and otherwise in `freshness`.
-pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Freshness>, new: Freshness) {
-    match new {
+/// Stores `Strong` or `Eventual` in `level`, and any other read level in `freshness`.
+pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Freshness>, new_value: Freshness) {
+    match new_value {
         Freshness::Strong => (*level, *freshness) = (Level::Strong, None),
         Freshness::Eventual => (*level, *freshness) = (Level::Eventual, None),
         other => *freshness = Some(other),

@@ -29,7 +29,7 @@ mod tests {
     use crate::{Document, System, Version};
     use std::path::Path;
 
-    const FILE: &str = "
+    const SYSTEM_TOML: &str = "
 [security]
 tls_version_min = \"TLS1.3\"
 self_signed_years = 2
@@ -52,7 +52,7 @@ client = \"https://10.0.0.1:2379\"
 
     #[test]
     fn security_tables_are_parsed_and_validated() {
-        let security = System::from_toml(FILE).expect("non-loopback addresses are allowed with TLS").security;
+        let security = System::from_toml(SYSTEM_TOML).expect("non-loopback addresses are allowed with TLS").security;
         assert_eq!((security.rules.version_min, security.self_signed_years), (Version::V13, 2));
         assert!(security.client.client_cert_auth && security.peer.auto);
         assert_eq!(
@@ -60,9 +60,9 @@ client = \"https://10.0.0.1:2379\"
             (Path::new("ca.pem"), &["peer".to_owned()][..])
         );
         let codes = |text: &str| Document::read(text).findings().iter().map(|finding| finding.code).collect::<Vec<_>>();
-        assert!(codes(&FILE.replace("key_file = \"c.key\"\n", "")).contains(&"C064"), "certificate without a key");
-        assert!(codes(&FILE.replace("auto = true\n", "")).contains(&"C064"), "no certificate for peers");
-        assert!(codes(&FILE.replace("[security.client]", "cipher_suites = [\"RC4\"]\n[security.client]")).contains(&"C069"));
-        assert!(codes(&FILE.replace("https://10.0.0.1:2379", "10.0.0.1:2379")).contains(&"C060"), "plaintext listener");
+        assert!(codes(&SYSTEM_TOML.replace("key_file = \"c.key\"\n", "")).contains(&"C064"), "certificate without a key");
+        assert!(codes(&SYSTEM_TOML.replace("auto = true\n", "")).contains(&"C064"), "no certificate for peers");
+        assert!(codes(&SYSTEM_TOML.replace("[security.client]", "cipher_suites = [\"RC4\"]\n[security.client]")).contains(&"C069"));
+        assert!(codes(&SYSTEM_TOML.replace("https://10.0.0.1:2379", "10.0.0.1:2379")).contains(&"C060"), "plaintext listener");
     }
 }

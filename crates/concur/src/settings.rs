@@ -20,34 +20,36 @@ impl System {
     pub fn settings(&self) -> Vec<Setting> {
         let mut settings = Vec::new();
         for (path, table) in schema::TABLES.iter().flat_map(Table::flatten) {
-            settings.extend(list(&path, table.keys, self));
+            settings.extend(list_settings(&path, table.keys, self));
         }
         for (name, region) in &self.regions {
-            settings.extend(list(&format!("regions.{name}"), schema::REGION, region));
+            settings.extend(list_settings(&format!("regions.{name}"), schema::REGION, region));
         }
         for (i, link) in self.links.iter().enumerate() {
-            settings.extend(list(&format!("link[{i}]"), schema::LINK, link));
+            settings.extend(list_settings(&format!("link[{i}]"), schema::LINK, link));
         }
         for (i, member) in self.members.iter().enumerate() {
-            settings.extend(list(&format!("members[{i}]"), schema::MEMBER, member));
+            settings.extend(list_settings(&format!("members[{i}]"), schema::MEMBER, member));
         }
         for (i, namespace) in self.namespaces.iter().enumerate() {
-            let effective = Namespace { decision_making: namespace.decision_making.or(Some(self.decision_making)), ..namespace.clone() };
-            settings.extend(list(&format!("namespace[{i}]"), schema::NAMESPACE, &effective));
+            let effective_namespace =
+                Namespace { decision_making: namespace.decision_making.or(Some(self.decision_making)), ..namespace.clone() };
+            settings.extend(list_settings(&format!("namespace[{i}]"), schema::NAMESPACE, &effective_namespace));
         }
         settings
     }
 }
 
-fn list<T>(table: &str, keys: &[Key<T>], owner: &T) -> Vec<Setting> {
+fn list_settings<T>(table: &str, keys: &[Key<T>], owner: &T) -> Vec<Setting> {
     let mut keys: Vec<_> = keys.iter().collect();
     keys.sort_by_key(|key| !key.is_listed_first);
-    let setting =
-        |key: &Key<T>| Some(Setting { path: format!("{table}.{}", key.name), value: display(&(key.get)(owner)?), description: key.doc });
+    let setting = |key: &Key<T>| {
+        Some(Setting { path: format!("{table}.{}", key.name), value: format_value(&(key.get)(owner)?), description: key.description })
+    };
     keys.into_iter().filter_map(setting).collect()
 }
 
-fn display(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Boolean(flag) => flag.to_string(),
         Value::Integer(number) => number.to_string(),

@@ -1,7 +1,7 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::certificates::NodeTls;
-use crate::cluster::{Machines, MemberTransport, RunningMember, start_member};
+use crate::cluster::{MemberTransport, RunningMember, StateMachineSource, start_member};
 use crate::{Network, RunError, System};
 use concur_core::StateMachine;
 use concur_http::HttpRules;
@@ -68,8 +68,8 @@ pub struct ServeOptions {
 }
 
 impl System {
-    /// Runs one member on this thread until `stop` completes. Calls `ready` once the member knows the leader of each of its groups, or is
-    /// in contact with a quorum in leaderless ones.
+    /// Runs one member on this thread until `stop` completes. Calls `on_ready` once the member knows the leader of each of its groups, or
+    /// is in contact with a quorum in leaderless ones.
     ///
     /// # Errors
     ///
@@ -92,9 +92,9 @@ impl System {
         name: &str,
         serve_options: &ServeOptions,
         stop: impl Future<Output = ()> + Send + 'static,
-        ready: impl FnOnce() + Send + 'static,
+        on_ready: impl FnOnce() + Send + 'static,
     ) -> Result<(), RunError> {
-        self.serve_until(name, serve_options, Box::pin(stop), Box::new(ready))
+        self.serve_until(name, serve_options, Box::pin(stop), Box::new(on_ready))
     }
 
     /// The non-generic body of [`System::serve`], so that the node's code is compiled in this crate, at its optimisation level.
@@ -103,7 +103,7 @@ impl System {
         name: &str,
         serve_options: &ServeOptions,
         stop: Pin<Box<dyn Future<Output = ()> + Send>>,
-        ready: Box<dyn FnOnce() + Send>,
+        on_ready: Box<dyn FnOnce() + Send>,
     ) -> Result<(), RunError> {
         self.validate()?;
         let mut options = self.node_options(name)?;
@@ -119,25 +119,28 @@ impl System {
         options.notify_interval = serve_options.notify_interval.unwrap_or(options.notify_interval);
         options.log_dsync = serve_options.log_dsync;
         options.segment_bytes = serve_options.segment_bytes.unwrap_or(options.segment_bytes);
-        let own = &options.members[usize::from(options.me.0)];
-        let listen = |requested: &[String], own: &String| {
-            let own = Some(own.clone()).filter(|own| !own.is_empty() && requested.is_empty());
-            requested.iter().cloned().chain(own).collect::<Vec<_>>()
+        let own_member = &options.members[usize::from(options.me.0)];
+        let listen_addresses = |requested_addresses: &[String], own_member: &String| {
+            let own_member = Some(own_member.clone()).filter(|own_member| !own_member.is_empty() && requested_addresses.is_empty());
+            requested_addresses.iter().cloned().chain(own_member).collect::<Vec<_>>()
         };
-        if own.peer.is_empty() && serve_options.listen_peer.is_empty() && options.members.len() > 1 {
+        if own_member.peer.is_empty() && serve_options.listen_peer.is_empty() && options.members.len() > 1 {
             return Err(RunError::NoAddress { name: name.into() });
         }
         let node_error = |error| RunError::Node { name: name.into(), error };
-        let (peer, client) = (listen(&serve_options.listen_peer, &own.peer), listen(&serve_options.listen_client, &own.client));
-        let all = [&client[..], &serve_options.listen_metrics].concat();
-        let tls = self.open_tls(name, &options, &all, &peer)?;
+        let (peer, client) = (
+            listen_addresses(&serve_options.listen_peer, &own_member.peer),
+            listen_addresses(&serve_options.listen_client, &own_member.client),
+        );
+        let client_and_admin_addresses = [&client[..], &serve_options.listen_metrics].concat();
+        let tls = self.open_tls(name, &options, &client_and_admin_addresses, &peer)?;
         options.dialer = tls.dialer.clone();
         let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
         let clients = tls.bind_clients(&client).map_err(node_error)?;
         let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
         if serve_options.force_new_cluster {
-            for forced in offline::force_new_cluster(&options.data_dir, options.strategies)? {
-                let (members, revision) = (forced.before.members.len(), forced.revision);
+            for recovered_group in offline::force_new_cluster(&options.data_dir, options.strategies)? {
+                let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
                 tracing::warn!(members, revision, "forced a new single-member cluster: writes that this member never received are lost");
             }
         }
@@ -146,7 +149,7 @@ impl System {
         let config = NodeConfig { threads_max: serve_options.group_threads.unwrap_or(1), ..options.node_config() };
         let node = Node::open(config, options.store_kinds(self.limits.quota_bytes), transport).map_err(node_error)?.with_frontend(frontend);
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
-        node.run_until(ready, stop).map_err(node_error)
+        node.run_until(on_ready, stop).map_err(node_error)
     }
 
     /// Runs one member in this process, with key-value stores. The other members run elsewhere.
@@ -168,7 +171,7 @@ impl System {
     /// # }
     /// ```
     pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        self.start_one(name, self.stores(), false).await
+        self.start_single_member(name, self.store_state_machines(), false).await
     }
 
     /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
@@ -181,7 +184,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.start_one(name, Machines::custom(factory), false).await
+        self.start_single_member(name, StateMachineSource::custom(factory), false).await
     }
 
     /// Runs one member in this process, with key-value stores, and joins a running cluster.
@@ -208,7 +211,7 @@ impl System {
     /// # }
     /// ```
     pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        self.with_all_members_voting().start_one(name, self.stores(), true).await
+        self.with_all_members_voting().start_single_member(name, self.store_state_machines(), true).await
     }
 
     /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
@@ -221,7 +224,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.with_all_members_voting().start_one(name, Machines::custom(factory), true).await
+        self.with_all_members_voting().start_single_member(name, StateMachineSource::custom(factory), true).await
     }
 
     /// Sets `quorum_size` to the number of listed members, so that validation passes. A joining node learns the real voters from the
@@ -270,75 +273,85 @@ impl System {
         // Self-signed certificates are written to the data directory, so check first that it is not etcd's.
         reject_etcd_directory(&options.data_dir).map_err(|error| RunError::Node { name: name.into(), error })?;
         let members: Vec<String> = options.members.iter().map(|member| member.peer.clone()).collect();
-        let opened = self.security.open(&options.data_dir, client, peer, &members);
-        opened.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
+        let tls_result = self.security.load_tls(&options.data_dir, client, peer, &members);
+        tls_result.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
     }
 
-    async fn start_one<M: StateMachine>(&self, name: &str, machines: Machines, joins: bool) -> Result<RunningMember<M>, RunError> {
+    async fn start_single_member<M: StateMachine>(
+        &self,
+        name: &str,
+        state_machines: StateMachineSource,
+        joins: bool,
+    ) -> Result<RunningMember<M>, RunError> {
         self.validate()?;
         let mut options = NodeOptions { joins, ..self.node_options(name)? };
-        let own = &options.members[usize::from(options.me.0)];
-        if own.peer.is_empty() {
+        let own_member = &options.members[usize::from(options.me.0)];
+        if own_member.peer.is_empty() {
             return Err(RunError::NoAddress { name: name.into() });
         }
         let node_error = |error| RunError::Node { name: name.into(), error };
-        let peer = [own.peer.clone()];
-        let client: Vec<String> = Some(own.client.clone()).filter(|address| !address.is_empty()).into_iter().collect();
+        let peer = [own_member.peer.clone()];
+        let client: Vec<String> = Some(own_member.client.clone()).filter(|address| !address.is_empty()).into_iter().collect();
         let tls = self.open_tls(name, &options, &client, &peer)?;
         options.dialer = tls.dialer.clone();
         let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
         let clients = tls.bind_clients(&client).map_err(node_error)?;
-        start_member(self, MemberTransport { name: name.to_owned(), transport, clients: Some(clients) }, options, machines).await
+        start_member(self, MemberTransport { name: name.to_owned(), transport, client_listeners: Some(clients) }, options, state_machines)
+            .await
     }
 
-    /// The frontend that serves a member's clients.
+    /// Builds the frontend that serves a member's clients.
     pub(crate) fn client_frontend(&self, name: &str, options: &NodeOptions, listeners: Listeners) -> Result<ClientFrontend, RunError> {
         let mut frontend = ClientFrontend::new(options, listeners).map_err(|error| RunError::Node { name: name.into(), error })?;
-        (frontend.default_read_levels, frontend.unrestricted) = (self.read_levels(), self.unrestricted_namespaces());
+        (frontend.default_read_levels, frontend.unrestricted_namespaces) = (self.read_levels(), self.unrestricted_namespaces());
         Ok(frontend)
     }
 
-    /// The namespaces that any member may hold.
+    /// Returns the namespaces that any member may host: those without a member list or a jurisdiction.
     fn unrestricted_namespaces(&self) -> BTreeSet<String> {
-        let unrestricted = self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
-        unrestricted.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
+        let unrestricted_namespaces =
+            self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
+        unrestricted_namespaces.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
     }
 
     /// Binds every member's listeners, and assigns free ports to members without addresses.
     pub(crate) fn bind_members(&mut self) -> Result<(Vec<MemberTransport>, Dialer), RunError> {
-        let local = InProcessTransport::default();
+        let in_process_network = InProcessTransport::default();
         let (client, peer) = self.members.iter().map(|member| (member.client.clone(), member.peer.clone())).collect::<(Vec<_>, Vec<_>)>();
         reject_etcd_directory(&self.data_dir).map_err(|error| RunError::Node { name: self.members[0].name.clone(), error })?;
-        let tls = self.security.open(&self.data_dir, &client, &peer, &[]);
+        let tls = self.security.load_tls(&self.data_dir, &client, &peer, &[]);
         let tls = tls.map_err(|error| RunError::Node { name: self.members[0].name.clone(), error: error.into() })?;
-        let in_process = self.network == Network::InProcess;
-        let mut wired = Vec::new();
+        let is_in_process = self.network == Network::InProcess;
+        let mut transports = Vec::new();
         for member in &mut self.members {
             let node_error = |error| RunError::Node { name: member.name.clone(), error };
-            let transport = if in_process {
-                PeerTransport::InProcess(local.clone())
+            let transport = if is_in_process {
+                PeerTransport::InProcess(in_process_network.clone())
             } else {
-                PeerTransport::Streams(bind(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?)
+                PeerTransport::Streams(bind_and_update_address(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?)
             };
             let node_error = |error| RunError::Node { name: member.name.clone(), error };
-            let listens = !in_process || !member.client.is_empty();
-            let clients =
-                if listens { Some(bind(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?) } else { None };
-            wired.push(MemberTransport { name: member.name.clone(), transport, clients });
+            let has_client_listener = !is_in_process || !member.client.is_empty();
+            let client_listeners = if has_client_listener {
+                Some(bind_and_update_address(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?)
+            } else {
+                None
+            };
+            transports.push(MemberTransport { name: member.name.clone(), transport, client_listeners });
         }
-        Ok((wired, tls.dialer))
+        Ok((transports, tls.dialer))
     }
 }
 
 /// Binds `address`, or a free port if it is empty, and writes the bound address back.
-fn bind(address: &mut String, bind: impl Fn(&[String]) -> Result<Listeners, NodeError>) -> Result<Listeners, NodeError> {
-    let requested = if address.is_empty() { "127.0.0.1:0" } else { address.as_str() };
-    let listeners = bind(&[requested.to_owned()])?;
-    if let Some(bound) = listeners.addresses().first() {
+fn bind_and_update_address(address: &mut String, bind: impl Fn(&[String]) -> Result<Listeners, NodeError>) -> Result<Listeners, NodeError> {
+    let requested_addresses = if address.is_empty() { "127.0.0.1:0" } else { address.as_str() };
+    let listeners = bind(&[requested_addresses.to_owned()])?;
+    if let Some(bound_address) = listeners.addresses().first() {
         // Take only the port from the socket: certificates may name the requested host rather than the bound IP address.
-        let host = concur_tls::host_port(requested).rsplit_once(':').map_or(requested, |(host, _)| host);
-        let scheme = if concur_tls::is_tls(requested) { concur_tls::HTTPS } else { "" };
-        *address = format!("{scheme}{host}:{}", bound.port());
+        let host = concur_tls::host_port(requested_addresses).rsplit_once(':').map_or(requested_addresses, |(host, _)| host);
+        let scheme = if concur_tls::is_tls(requested_addresses) { concur_tls::HTTPS } else { "" };
+        *address = format!("{scheme}{host}:{}", bound_address.port());
     }
     Ok(listeners)
 }

@@ -31,9 +31,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 #[derive(Debug, Clone)]
 pub struct Store {
     handle: Handle<Kv>,
-    store: Option<StoreHandle>,
-    /// The default read level.
-    reads: Freshness,
+    store_handle: Option<StoreHandle>,
+    default_read_level: Freshness,
     timeout: Duration,
 }
 
@@ -84,9 +83,9 @@ pub struct Watch {
 /// An open watch on one member.
 #[derive(Debug)]
 pub struct WatchStream {
-    events: Subscription,
+    subscription: Subscription,
     /// The changes that arrived with the first response.
-    buffered: Vec<KeyChange>,
+    initial_changes: Vec<KeyChange>,
     /// All changes up to this revision have been returned.
     revision: u64,
 }
@@ -111,8 +110,13 @@ pub enum WatchError {
 impl RunningMember<Kv> {
     /// Returns the store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
-        let reads = self.reads.get(namespace).copied().unwrap_or_default();
-        Some(Store { handle: self.handle(namespace)?, store: self.store_handle(namespace), reads, timeout: REQUEST_TIMEOUT })
+        let default_read_level = self.default_read_levels.get(namespace).copied().unwrap_or_default();
+        Some(Store {
+            handle: self.handle(namespace)?,
+            store_handle: self.store_handle(namespace),
+            default_read_level,
+            timeout: REQUEST_TIMEOUT,
+        })
     }
 }
 
@@ -124,23 +128,23 @@ impl Store {
     /// Returns [`StoreError::Refused`] if the replica rejects the request or it times out, and [`StoreError::Kv`] if the store rejects it.
     /// A write whose reply is too large fails with [`Refused::Unknown`].
     pub async fn execute(&self, command: &Command) -> Result<Reply, StoreError> {
-        self.execute_bounded(command).await?.map_err(|oversized| match oversized.applied {
+        self.execute_bounded(command).await?.map_err(|oversized| match oversized.is_applied {
             true => StoreError::Refused(Refused::Unknown),
             false => KvError::RequestTooLarge.into(),
         })
     }
 
-    /// Like [`execute`](Self::execute), but reports what was applied if the reply exceeds
-    /// [`ANSWER_BYTES_MAX`](concur_kv::ANSWER_BYTES_MAX).
+    /// Like [`execute`](Self::execute), but if the reply exceeds [`RESPONSE_BYTES_MAX`](concur_kv::RESPONSE_BYTES_MAX), reports whether the
+    /// command was applied.
     ///
     /// # Errors
     ///
     /// The same as for [`execute`](Self::execute), except that an oversized reply is the inner `Err`.
     pub async fn execute_bounded(&self, command: &Command) -> Result<Result<Reply, Oversized>, StoreError> {
-        let body = self.handle.execute(None, encode(command), self.timeout).await.map_err(StoreError::Refused)?.body;
-        Ok(match Oversized::in_reply(&body) {
+        let body = self.handle.execute(None, encode_command(command), self.timeout).await.map_err(StoreError::Refused)?.body;
+        Ok(match Oversized::from_reply(&body) {
             Some(oversized) => Err(oversized),
-            None => Ok(decode(&body)?),
+            None => Ok(decode_reply(&body)?),
         })
     }
 
@@ -150,13 +154,13 @@ impl Store {
     ///
     /// Returns a [`TokenError`] if the request or the token is rejected, or the request times out.
     pub async fn execute_after(&self, command: &Command, token: &mut ReadToken) -> Result<Reply, TokenError> {
-        let write = TokenRequest::Write { session: None, body: encode(command) };
-        let (reply, reply_token) = self.handle.with_token(token.clone(), write, self.timeout).await?;
+        let request = TokenRequest::Write { session: None, body: encode_command(command) };
+        let (reply, reply_token) = self.handle.with_token(token.clone(), request, self.timeout).await?;
         *token = reply_token;
-        if Oversized::in_reply(&reply.body).is_some_and(|oversized| oversized.applied) {
+        if Oversized::from_reply(&reply.body).is_some_and(|oversized| oversized.is_applied) {
             return Err(TokenRefused::Refused(Refused::Unknown).into());
         }
-        Ok(decode(&reply.body)?)
+        Ok(decode_reply(&reply.body)?)
     }
 
     /// Writes one key and returns the revision.
@@ -229,19 +233,19 @@ impl Store {
         self.get_at_level(key.into(), consistency).await
     }
 
-    /// Reads one key at any level; the default options use the namespace's level. `token` records what the caller has read and written on
-    /// any member, and is advanced to cover the response.
+    /// Reads one key at any level; the default options use the namespace's level. `token` records the client's reads and writes on all
+    /// members, and is advanced to cover the response.
     ///
     /// # Errors
     ///
     /// Returns a [`TokenError`] if the request or the token is rejected, or the request times out.
     pub async fn read(&self, key: impl Into<Bytes>, options: ReadOptions, token: &mut ReadToken) -> Result<ReadResponse, TokenError> {
         let query = Query::Range(RangeQuery { key: key.into(), ..RangeQuery::default() }).to_bytes();
-        let (level, answer) = self.handle.read(token.clone(), options, self.reads, query, self.timeout).await;
-        let (reply, reply_token) = answer?;
+        let (level, response) = self.handle.read(token.clone(), options, self.default_read_level, query, self.timeout).await;
+        let (reply, reply_token) = response?;
         // A token from another history is left unchanged, so that token-based read levels keep rejecting it.
         let _ = token.merge_response(&reply_token);
-        match decode(&reply.body)? {
+        match decode_reply(&reply.body)? {
             Reply::Read(Answer::Range(range)) => Ok(ReadResponse { value: range.kvs.into_iter().next().map(|kv| kv.value), level }),
             Reply::Read(Answer::Refused(error)) => Err(error.into()),
             _ => Err(KvError::Malformed.into()),
@@ -252,8 +256,8 @@ impl Store {
         let footprint = Footprint::read(key.clone());
         let query = RangeQuery { key, ..RangeQuery::default() };
         let result = self.handle.read_with(level, footprint, self.timeout, move |kv: &Kv| kv.range(&query)).await;
-        let (answer, _) = result.map_err(StoreError::Refused)?;
-        Ok(answer?.kvs.into_iter().next().map(|kv| kv.value))
+        let (response, _) = result.map_err(StoreError::Refused)?;
+        Ok(response?.kvs.into_iter().next().map(|kv| kv.value))
     }
 
     /// Watches a key or a range of keys. Returns once the watch is created, so no later change is missed.
@@ -263,16 +267,16 @@ impl Store {
     /// Returns [`WatchError::Refused`] if the namespace keeps no history or the request is invalid, and [`WatchError::Gone`] if this member
     /// cannot serve the watch.
     pub async fn watch(&self, watch: Watch) -> Result<WatchStream, WatchError> {
-        let Some(store) = &self.store else {
+        let Some(store) = &self.store_handle else {
             return Err(WatchError::Refused("this namespace does not support watches: it does not keep a history of revisions".into()));
         };
         let Watch { key, range_end, revision, previous } = watch;
-        let start = i64::try_from(revision).map_err(|_| WatchError::Refused(format!("revision {revision} is out of range")))?;
-        let create = WatchSpec { key, range_end, start, prev_kv: previous, ..WatchSpec::default() };
+        let start_revision = i64::try_from(revision).map_err(|_| WatchError::Refused(format!("revision {revision} is out of range")))?;
+        let spec = WatchSpec { key, range_end, start_revision, prev_kv: previous, ..WatchSpec::default() };
         // The watch does not require a leader: nothing changes without one, and the watch continues once a leader is elected.
-        let events = Subscription::open(store, create, false).await.map_err(|error| WatchError::Gone(error.to_string()))?;
-        let mut stream = WatchStream { events, buffered: Vec::new(), revision: 0 };
-        stream.buffered = stream.receive().await?;
+        let subscription = Subscription::open(store, spec, false).await.map_err(|error| WatchError::Gone(error.to_string()))?;
+        let mut stream = WatchStream { subscription, initial_changes: Vec::new(), revision: 0 };
+        stream.initial_changes = stream.receive().await?;
         Ok(stream)
     }
 }
@@ -284,7 +288,7 @@ impl WatchStream {
     ///
     /// Returns a [`WatchError`] when the watch ends.
     pub async fn next(&mut self) -> Result<Vec<KeyChange>, WatchError> {
-        let mut changes = std::mem::take(&mut self.buffered);
+        let mut changes = std::mem::take(&mut self.initial_changes);
         while changes.is_empty() {
             changes = self.receive().await?;
         }
@@ -297,7 +301,7 @@ impl WatchStream {
     }
 
     async fn receive(&mut self) -> Result<Vec<KeyChange>, WatchError> {
-        match self.events.next().await {
+        match self.subscription.next().await {
             Some(WatchUpdate::Changes(changes, revision)) => {
                 self.revision = self.revision.max(revision);
                 Ok(changes)
@@ -311,18 +315,18 @@ impl WatchStream {
 }
 
 /// Encodes a command, assigning an ID to a lease grant that has none.
-fn encode(command: &Command) -> Bytes {
+fn encode_command(command: &Command) -> Bytes {
     let Command::LeaseGrant { id: LeaseId(0), ttl_s } = *command else { return command.to_bytes() };
     // A collision between random 63-bit IDs is negligible.
     let id = RandomState::new().hash_one(ttl_s) >> 1;
     Command::LeaseGrant { id: LeaseId(i64::try_from(id.max(1)).unwrap_or(1)), ttl_s }.to_bytes()
 }
 
-fn decode(body: &Bytes) -> Result<Reply, KvError> {
+fn decode_reply(body: &Bytes) -> Result<Reply, KvError> {
     match Reply::from_bytes(body) {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
-        Err(_) if Oversized::in_reply(body).is_some() => Err(KvError::RequestTooLarge),
+        Err(_) if Oversized::from_reply(body).is_some() => Err(KvError::RequestTooLarge),
         Err(_) => Err(KvError::Malformed),
     }
 }

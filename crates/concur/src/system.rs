@@ -1,11 +1,11 @@
 //! The description of a replicated system, as plain data.
 
 use crate::Security;
-use crate::regions::{self, identity};
+use crate::regions::{self, canonical_name};
 use concur_core::{Freshness, Level};
 use concur_core::{QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_decision::DecisionMaking;
-use concur_network::Volume;
+use concur_network::Fanout;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub enum Network {
         /// The transport protocol.
         protocol: Transport,
         /// Whether messages go to all voters or only to a quorum.
-        volume: Volume,
+        volume: Fanout,
     },
     /// Within this process, without sockets.
     InProcess,
@@ -74,7 +74,7 @@ pub enum Network {
 /// The transport protocol between processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// gRPC over HTTP/2.
+    /// Framed TCP, with gRPC over HTTP/2 as the fallback if a peer or an HTTP proxy rejects that.
     Grpc,
 }
 
@@ -194,7 +194,7 @@ pub struct Limits {
     pub batches_in_flight_max: usize,
     /// The maximum number of commands queued on one member. Further commands are rejected.
     pub pending_commands_max: usize,
-    /// The amount of committed commands that the log retains for lagging members.
+    /// The total size of the committed commands that are retained for lagging members.
     pub retained_bytes_max: usize,
     /// The size of each store's in-memory cache of recent values. Other values are read from disk.
     pub value_cache_bytes: usize,
@@ -217,7 +217,7 @@ impl Default for System {
     fn default() -> Self {
         Self {
             quorum_size: 3,
-            network: Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast },
+            network: Network::Stream { protocol: Transport::Grpc, volume: Fanout::Broadcast },
             peer_management: PeerManagement::Dynamic,
             decision_making: concur_decision::registry()[0].into(),
             lead: Vec::new(),
@@ -275,7 +275,7 @@ impl Member {
 
 impl Link {
     /// Returns a link without regions, for a reader to fill in.
-    pub(crate) fn blank() -> Self {
+    pub(crate) fn empty() -> Self {
         Self { between: Default::default(), round_trip: Duration::ZERO }
     }
 }
@@ -319,20 +319,26 @@ impl System {
 
     /// Returns the index in `lead` of a member or its region.
     pub(crate) fn leader_preference(&self, member: &Member) -> Option<usize> {
-        self.lead.iter().position(|name| *name == member.name || identity(name) == identity(&member.region))
+        self.lead.iter().position(|name| *name == member.name || canonical_name(name) == canonical_name(&member.region))
     }
 
     /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](crate::regions).
     pub fn is_in_jurisdiction(&self, region: &str, jurisdiction: &str) -> bool {
         match self.configured_jurisdiction(region) {
-            Some(stated) => stated.eq_ignore_ascii_case(jurisdiction),
+            Some(configured) => configured.eq_ignore_ascii_case(jurisdiction),
             None => regions::find(region).is_some_and(|region| region.is_in(jurisdiction)),
         }
     }
 
     pub(crate) fn configured_jurisdiction(&self, region: &str) -> Option<&str> {
-        let spellings = self.regions.iter().filter(|(name, _)| identity(name) == identity(region)).map(|(_, region)| region);
-        self.regions.get(region).into_iter().chain(spellings).map(|region| region.jurisdiction.as_str()).find(|stated| !stated.is_empty())
+        let matching_regions =
+            self.regions.iter().filter(|(name, _)| canonical_name(name) == canonical_name(region)).map(|(_, region)| region);
+        self.regions
+            .get(region)
+            .into_iter()
+            .chain(matching_regions)
+            .map(|region| region.jurisdiction.as_str())
+            .find(|configured| !configured.is_empty())
     }
 
     /// Whether the file or the catalog has this region.
@@ -348,23 +354,23 @@ impl System {
     /// Returns the quorum system of a namespace.
     pub fn namespace_quorums(&self, namespace: &Namespace) -> QuorumSystem {
         let members = self.numbered_members();
-        let votes = |m: &Member| namespace.members.is_empty() || namespace.members.contains(&m.name);
+        let is_voter = |m: &Member| namespace.members.is_empty() || namespace.members.contains(&m.name);
         let members = members.iter().enumerate().take(concur_core::REPLICAS_MAX);
-        let voters = members.filter(|(_, m)| votes(m)).map(|(i, _)| ReplicaId(i as u8)).collect();
-        let decision_making = namespace.decision_making.unwrap_or(self.decision_making);
-        let own = System { quorums: Quorums::Majority, ..self.clone() };
+        let voters = members.filter(|(_, m)| is_voter(m)).map(|(i, _)| ReplicaId(i as u8)).collect();
+        let strategy = namespace.decision_making.unwrap_or(self.decision_making);
+        let with_default_quorums = System { quorums: Quorums::Majority, ..self.clone() };
         if namespace.members.is_empty() && namespace.decision_making.is_none_or(|d| d == self.decision_making) {
-            return self.quorums_of(decision_making, voters);
+            return self.quorums_of(strategy, voters);
         }
-        own.quorums_of(decision_making, voters)
+        with_default_quorums.quorums_of(strategy, voters)
     }
 
-    fn quorums_of(&self, decision_making: DecisionMaking, voters: ReplicaSet) -> QuorumSystem {
+    fn quorums_of(&self, strategy: DecisionMaking, voters: ReplicaSet) -> QuorumSystem {
         let weights: Vec<u64> = self.numbered_members().iter().map(|m| m.weight).collect();
         match self.quorums {
             Quorums::Counts { prepare, accept, fast } => QuorumSystem { voters, rule: QuorumRule::Counts { prepare, accept, fast } },
             Quorums::Majority if weights.iter().any(|&w| w != 1) => QuorumSystem { voters, rule: QuorumRule::Weighted { weights } },
-            Quorums::Majority => (decision_making.0.quorums)(voters),
+            Quorums::Majority => (strategy.0.quorums)(voters),
         }
     }
 }

@@ -7,7 +7,7 @@ mod scenario;
 mod values;
 
 use crate::schema::{self, Kind, Table};
-use crate::spelling::nearest;
+use crate::spelling::closest_match;
 use crate::validation;
 use crate::{Bandwidth, Finding, Link, Location, Member, Namespace, Prediction, Region, Scenario, System, ValidationError};
 use scenario::NamespaceTables;
@@ -33,7 +33,7 @@ impl Document {
 
     /// Parses `text`, applies `overrides` to the system, and validates the result.
     pub fn read_with_overrides(text: &str, overrides: impl FnOnce(&mut System)) -> Self {
-        let mut reader = Reader::new(text);
+        let mut reader = TomlReader::new(text);
         let (table, errors) = DeTable::parse_recoverable(text);
         if table.get_ref().is_empty() && errors.is_empty() {
             reader.report_empty_file();
@@ -41,14 +41,14 @@ impl Document {
         for error in errors {
             reader.report_syntax_error(&error);
         }
-        let (mut system, scenario) = reader.system(table.get_ref());
+        let (mut system, scenario) = reader.read_system(table.get_ref());
         overrides(&mut system);
-        let Reader { mut findings, spans, lines, .. } = reader;
-        let read: BTreeSet<String> = findings.iter().map(|f| f.field.clone()).collect();
-        findings.extend(validation::check(&system).into_iter().filter(|f| !read.contains(&f.field)));
+        let TomlReader { mut findings, spans, lines, .. } = reader;
+        let reported_fields: BTreeSet<String> = findings.iter().map(|f| f.field.clone()).collect();
+        findings.extend(validation::check_system(&system).into_iter().filter(|f| !reported_fields.contains(&f.field)));
         let places = spans.into_iter().map(|(field, span)| (field, lines.location(span.start))).collect();
         let mut document = Self { system, scenario, findings, places };
-        document.locate();
+        document.locate_and_sort_findings();
         document
     }
 
@@ -64,7 +64,7 @@ impl Document {
 
     /// Returns every field that the file sets, with its location.
     pub fn places(&self) -> impl Iterator<Item = (&str, Location)> {
-        self.places.iter().map(|(field, place)| (field.as_str(), *place))
+        self.places.iter().map(|(field, location)| (field.as_str(), *location))
     }
 
     /// Returns the system, with defaults in place of invalid values.
@@ -97,7 +97,7 @@ impl Document {
     }
 
     /// Gives each finding the location of its field, or of the nearest enclosing field, and sorts the findings.
-    fn locate(&mut self) {
+    fn locate_and_sort_findings(&mut self) {
         for finding in &mut self.findings {
             let mut field = finding.field.as_str();
             while finding.place.is_none() && !field.is_empty() {
@@ -112,22 +112,22 @@ impl Document {
 /// A text with the offset of each line start.
 struct LineIndex<'t> {
     text: &'t str,
-    starts: Vec<usize>,
+    line_starts: Vec<usize>,
 }
 
 impl<'t> LineIndex<'t> {
     fn new(text: &'t str) -> Self {
-        Self { text, starts: std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect() }
+        Self { text, line_starts: std::iter::once(0).chain(text.match_indices('\n').map(|(offset, _)| offset + 1)).collect() }
     }
 
-    fn location(&self, at: usize) -> Location {
-        let line = self.starts.partition_point(|start| *start <= at);
-        let before = self.text.get(self.starts[line - 1]..at.min(self.text.len())).unwrap_or_default();
+    fn location(&self, offset: usize) -> Location {
+        let line = self.line_starts.partition_point(|start| *start <= offset);
+        let before = self.text.get(self.line_starts[line - 1]..offset.min(self.text.len())).unwrap_or_default();
         Location { line, column: before.chars().count() + 1 }
     }
 }
 
-struct Reader<'t> {
+struct TomlReader<'t> {
     lines: LineIndex<'t>,
     findings: Vec<Finding>,
     spans: BTreeMap<String, Range<usize>>,
@@ -145,11 +145,11 @@ impl<'t> Section<'t> {
         Self { path: path.into(), table, known_keys: Vec::new() }
     }
 
-    fn field(&self, key: &str) -> String {
+    fn field_path(&self, key: &str) -> String {
         if self.path.is_empty() { key.into() } else { format!("{}.{key}", self.path) }
     }
 
-    fn has(&self, key: &str) -> bool {
+    fn has_key(&self, key: &str) -> bool {
         self.table.keys().any(|k| k.get_ref() == key)
     }
 
@@ -159,18 +159,18 @@ impl<'t> Section<'t> {
     }
 }
 
-impl<'t> Reader<'t> {
+impl<'t> TomlReader<'t> {
     fn new(text: &'t str) -> Self {
         Self { lines: LineIndex::new(text), findings: Vec::new(), spans: BTreeMap::new() }
     }
 
     fn report_syntax_error(&mut self, error: &toml::de::Error) {
-        let at = error.span().map_or(0, |span| span.start);
+        let offset = error.span().map_or(0, |span| span.start);
         let why = "the text after a syntax error may be misread";
-        let rest = self.lines.text.get(at..).unwrap_or_default();
+        let rest = self.lines.text.get(offset..).unwrap_or_default();
         let fix = rest.chars().next().and_then(lookalike_hint).unwrap_or_else(|| "correct the line; see toml.io for the syntax".into());
         let mut finding = Finding::error("C001", "file", format!("invalid TOML: {}", error.message()), why, fix);
-        finding.place = Some(self.lines.location(at));
+        finding.place = Some(self.lines.location(offset));
         self.findings.push(finding);
     }
 
@@ -180,84 +180,85 @@ impl<'t> Reader<'t> {
         self.findings.push(Finding::warning("C007", "file", "the file is empty, so every setting has its default".into(), why, fix));
     }
 
-    fn system(&mut self, table: &'t DeTable<'t>) -> (System, Scenario) {
+    fn read_system(&mut self, table: &'t DeTable<'t>) -> (System, Scenario) {
         let mut system = System::default();
         let mut root = Section::new("", table);
-        let members = self.tables(&mut root, "members").into_iter().map(|s| self.member(s)).collect::<Vec<_>>();
+        let members = self.take_table_array(&mut root, "members").into_iter().map(|s| self.read_member(s)).collect::<Vec<_>>();
         system.quorum_size = if members.is_empty() { system.quorum_size } else { members.len() };
         system.members = members;
-        self.single_tables(&mut root, schema::TABLES, &mut system);
-        if let Some(section) = self.table(&mut root, "regions") {
-            system.regions = self.regions(section);
+        self.read_single_tables(&mut root, schema::TABLES, &mut system);
+        if let Some(section) = self.take_table(&mut root, "regions") {
+            system.regions = self.read_regions(section);
         }
         let mut bandwidths = Vec::new();
-        system.links = self.links(&mut root, &mut bandwidths);
-        let (namespaces, tables): (_, Vec<_>) = self.tables(&mut root, "namespace").into_iter().map(|s| self.namespace(s)).unzip();
+        system.links = self.read_links(&mut root, &mut bandwidths);
+        let (namespaces, tables): (_, Vec<_>) =
+            self.take_table_array(&mut root, "namespace").into_iter().map(|s| self.read_namespace(s)).unzip();
         system.namespaces = namespaces;
-        let scenario = Scenario { bandwidths, ..self.scenario(&mut root, tables) };
+        let scenario = Scenario { bandwidths, ..self.read_scenario(&mut root, tables) };
         // A link may name any region of the scenario.
-        let linked: BTreeSet<&String> = system.links.iter().flat_map(|link| [&link.between.0, &link.between.1]).collect();
-        let missing: Vec<String> =
-            scenario.region_names().filter(|name| linked.contains(name) && !system.is_known_region(name)).cloned().collect();
-        system.regions.extend(missing.into_iter().map(|name| (name, Region::default())));
+        let linked_regions: BTreeSet<&String> = system.links.iter().flat_map(|link| [&link.between.0, &link.between.1]).collect();
+        let undeclared_regions: Vec<String> =
+            scenario.region_names().filter(|name| linked_regions.contains(name) && !system.is_known_region(name)).cloned().collect();
+        system.regions.extend(undeclared_regions.into_iter().map(|name| (name, Region::default())));
         self.report_unknown_keys(root);
         (system, scenario)
     }
 
-    fn single_tables(&mut self, parent: &mut Section<'t>, tables: &[Table], system: &mut System) {
+    fn read_single_tables(&mut self, parent: &mut Section<'t>, tables: &[Table], system: &mut System) {
         for table in tables {
-            let Some(mut section) = self.table(parent, table.name) else { continue };
+            let Some(mut section) = self.take_table(parent, table.name) else { continue };
             if !section.table.is_empty() {
-                (table.prepare)(system);
+                (table.before_read)(system);
             }
-            self.keys(&mut section, table.keys, system);
-            self.single_tables(&mut section, table.tables, system);
+            self.read_keys(&mut section, table.keys, system);
+            self.read_single_tables(&mut section, table.subtables, system);
             self.report_unknown_keys(section);
         }
     }
 
-    fn regions(&mut self, section: Section<'t>) -> BTreeMap<String, Region> {
+    fn read_regions(&mut self, section: Section<'t>) -> BTreeMap<String, Region> {
         let mut regions = BTreeMap::new();
         for (name, value) in section.table {
-            let field = section.field(name.get_ref());
+            let field = section.field_path(name.get_ref());
             let mut region = Region::default();
-            if let Some(mut inner) = self.as_table(field, value) {
-                self.keys(&mut inner, schema::REGION, &mut region);
-                self.report_unknown_keys(inner);
+            if let Some(mut region_section) = self.as_table(field, value) {
+                self.read_keys(&mut region_section, schema::REGION, &mut region);
+                self.report_unknown_keys(region_section);
             }
             regions.insert(name.get_ref().to_string(), region);
         }
         regions
     }
 
-    fn member(&mut self, mut section: Section<'t>) -> Member {
+    fn read_member(&mut self, mut section: Section<'t>) -> Member {
         let mut member = Member::new("", "", "");
-        self.keys(&mut section, schema::MEMBER, &mut member);
+        self.read_keys(&mut section, schema::MEMBER, &mut member);
         self.report_unknown_keys(section);
         member
     }
 
     /// Parses `[[link]]` tables. Returns the links that have a round trip, and appends every bandwidth to `bandwidths`.
-    fn links(&mut self, root: &mut Section<'t>, bandwidths: &mut Vec<Bandwidth>) -> Vec<Link> {
-        let is_bandwidth_only = |section: &Section<'t>| section.has("bandwidth") && !section.has("round_trip");
+    fn read_links(&mut self, root: &mut Section<'t>, bandwidths: &mut Vec<Bandwidth>) -> Vec<Link> {
+        let is_bandwidth_only = |section: &Section<'t>| section.has_key("bandwidth") && !section.has_key("round_trip");
         let mut sections: Vec<_> =
-            self.tables(root, "link").into_iter().map(|section| (self.spans.remove(&section.path), section)).collect();
+            self.take_table_array(root, "link").into_iter().map(|section| (self.spans.remove(&section.path), section)).collect();
         // Findings name a link by its index in `System::links`.
         sections.sort_by_key(|(_, section)| is_bandwidth_only(section));
         let mut links = Vec::new();
         for (index, (span, mut section)) in sections.into_iter().enumerate() {
             section.path = format!("link[{index}]");
             self.spans.extend(span.map(|span| (section.path.clone(), span)));
-            let mut link = Link::blank();
-            self.keys(&mut section, schema::LINK, &mut link);
-            if !section.has("between") && !is_bandwidth_only(&section) {
-                self.report_invalid_value(section.field("between"), Kind::RegionPair.expected());
+            let mut link = Link::empty();
+            self.read_keys(&mut section, schema::LINK, &mut link);
+            if !section.has_key("between") && !is_bandwidth_only(&section) {
+                self.report_invalid_value(section.field_path("between"), Kind::RegionPair.expected_syntax());
             }
-            if !section.has("round_trip") && !section.has("bandwidth") {
+            if !section.has_key("round_trip") && !section.has_key("bandwidth") {
                 self.report_missing_key(&section, "round_trip");
             }
-            let between = section.has("between").then(|| link.between.clone());
-            bandwidths.extend(self.bandwidth(&mut section).map(|bits_per_second| Bandwidth { between, bits_per_second }));
+            let between = section.has_key("between").then(|| link.between.clone());
+            bandwidths.extend(self.read_bandwidth(&mut section).map(|bits_per_second| Bandwidth { between, bits_per_second }));
             if !is_bandwidth_only(&section) {
                 links.push(link);
             }
@@ -266,14 +267,14 @@ impl<'t> Reader<'t> {
         links
     }
 
-    fn namespace(&mut self, mut section: Section<'t>) -> (Namespace, NamespaceTables<'t>) {
+    fn read_namespace(&mut self, mut section: Section<'t>) -> (Namespace, NamespaceTables<'t>) {
         let mut namespace = Namespace::new("");
-        self.keys(&mut section, schema::NAMESPACE, &mut namespace);
+        self.read_keys(&mut section, schema::NAMESPACE, &mut namespace);
         let tables = NamespaceTables {
             name: namespace.name.clone(),
-            order: section.has("order").then_some(namespace.order),
-            clients: self.table(&mut section, "clients"),
-            workload: self.table(&mut section, "workload"),
+            order: section.has_key("order").then_some(namespace.order),
+            clients: self.take_table(&mut section, "clients"),
+            workload: self.take_table(&mut section, "workload"),
         };
         self.report_unknown_keys(section);
         (namespace, tables)
@@ -281,10 +282,10 @@ impl<'t> Reader<'t> {
 }
 
 /// Lookups and diagnostics.
-impl<'t> Reader<'t> {
-    fn value(&mut self, section: &mut Section<'t>, key: &'static str) -> Option<(String, &'t DeValue<'t>)> {
+impl<'t> TomlReader<'t> {
+    fn take_value(&mut self, section: &mut Section<'t>, key: &'static str) -> Option<(String, &'t DeValue<'t>)> {
         let value = section.get(key)?;
-        let field = section.field(key);
+        let field = section.field_path(key);
         self.spans.insert(field.clone(), value.span());
         Some((field, value.get_ref()))
     }
@@ -300,13 +301,13 @@ impl<'t> Reader<'t> {
         }
     }
 
-    fn table(&mut self, section: &mut Section<'t>, key: &'static str) -> Option<Section<'t>> {
+    fn take_table(&mut self, section: &mut Section<'t>, key: &'static str) -> Option<Section<'t>> {
         let value = section.get(key)?;
-        self.as_table(section.field(key), value)
+        self.as_table(section.field_path(key), value)
     }
 
-    fn tables(&mut self, section: &mut Section<'t>, key: &'static str) -> Vec<Section<'t>> {
-        let Some((field, value)) = self.value(section, key) else { return Vec::new() };
+    fn take_table_array(&mut self, section: &mut Section<'t>, key: &'static str) -> Vec<Section<'t>> {
+        let Some((field, value)) = self.take_value(section, key) else { return Vec::new() };
         let Some(array) = value.as_array() else {
             self.report_invalid_value(field, "a list of tables, each under `[[ ]]`");
             return Vec::new();
@@ -322,18 +323,18 @@ impl<'t> Reader<'t> {
     fn report_missing_key(&mut self, section: &Section<'t>, key: &str) {
         let what = format!("missing key `{key}`");
         let why = "this key has no default";
-        self.findings.push(Finding::error("C006", section.field(key), what, why, format!("add `{key} = …`")));
+        self.findings.push(Finding::error("C006", section.field_path(key), what, why, format!("add `{key} = …`")));
     }
 
     fn report_unknown_keys(&mut self, section: Section<'t>) {
-        let unknown = section.table.keys().filter(|key| !section.known_keys.contains(&key.get_ref().as_ref()));
-        for key in unknown.take(UNKNOWN_KEYS_MAX) {
+        let unknown_keys = section.table.keys().filter(|key| !section.known_keys.contains(&key.get_ref().as_ref()));
+        for key in unknown_keys.take(UNKNOWN_KEYS_MAX) {
             let name: &str = key.get_ref();
-            let field = section.field(name);
+            let field = section.field_path(name);
             self.spans.insert(field.clone(), key.span());
             let synonym =
                 KEY_SYNONYMS.iter().filter(|(other, _)| *other == name).map(|(_, key)| *key).find(|key| section.known_keys.contains(key));
-            let suggestion = synonym.or_else(|| nearest(name, section.known_keys.iter().copied()));
+            let suggestion = synonym.or_else(|| closest_match(name, section.known_keys.iter().copied()));
             let suggestion = suggestion.map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("unknown key `{name}`{suggestion}");
             let fix = format!("remove it, or use one of {}", format_choices(section.known_keys.clone()));
@@ -416,14 +417,14 @@ impl System {
     /// Returns the findings that a file with this entry would get, and leaves the system unchanged. The keys of members, regions, links and
     /// namespaces are reported as unknown.
     pub fn set(&mut self, path: &str, value: &str) -> Result<(), ValidationError> {
-        let (text, mut changed) = (format!("{path} = {value}"), self.clone());
+        let (text, mut modified_system) = (format!("{path} = {value}"), self.clone());
         // Parsing the value alone rejects further entries after a line break.
-        let parsed = DeValue::parse(value).and_then(|_| DeTable::parse(&text));
-        let mut reader = Reader::new(&text);
-        match &parsed {
+        let parse_result = DeValue::parse(value).and_then(|_| DeTable::parse(&text));
+        let mut reader = TomlReader::new(&text);
+        match &parse_result {
             Ok(table) => {
                 let mut root = Section::new("", table.get_ref());
-                reader.single_tables(&mut root, schema::TABLES, &mut changed);
+                reader.read_single_tables(&mut root, schema::TABLES, &mut modified_system);
                 reader.report_unknown_keys(root);
             }
             Err(error) => {
@@ -435,7 +436,7 @@ impl System {
         if !reader.findings.is_empty() {
             return Err(ValidationError { findings: reader.findings });
         }
-        *self = changed;
+        *self = modified_system;
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::schema::{self, Key, Presence, Table, Value};
 use crate::{FailureScenario, Link, Member, Namespace, Region, Scenario, System, Workload};
-use concur_core::{parse_duration, show_duration};
+use concur_core::{duration_to_string, parse_duration};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -12,67 +12,74 @@ const FIRST_TABLES: [&str; 5] = ["system", "network", "quorums", "etcd", "goals"
 /// A TOML document under construction. A table's header is written with its first key, so empty tables are omitted.
 #[derive(Default)]
 struct TomlWriter {
-    string: String,
+    output: String,
     pending_header: String,
 }
 
 impl TomlWriter {
-    fn table(&mut self, header: impl Into<String>) {
+    fn begin_table(&mut self, header: impl Into<String>) {
         self.pending_header = header.into();
     }
 
-    fn entry(&mut self, key: &str, value: impl std::fmt::Display) {
+    fn write_entry(&mut self, key: &str, value: impl std::fmt::Display) {
         if !self.pending_header.is_empty() {
-            let space = if self.string.is_empty() { "" } else { "\n" };
-            let _ = writeln!(self.string, "{space}{}", std::mem::take(&mut self.pending_header));
+            let separator = if self.output.is_empty() { "" } else { "\n" };
+            let _ = writeln!(self.output, "{separator}{}", std::mem::take(&mut self.pending_header));
         }
-        let _ = writeln!(self.string, "{key} = {value}");
+        let _ = writeln!(self.output, "{key} = {value}");
     }
 
     /// Writes an entry, unless its value is the default.
-    fn entry_unless_default<T: PartialEq>(&mut self, key: &str, value: &T, default: &T, format: impl FnOnce(&T) -> String) {
+    fn write_entry_unless_default<T: PartialEq>(&mut self, key: &str, value: &T, default: &T, format: impl FnOnce(&T) -> String) {
         if value != default {
-            self.entry(key, format(value));
+            self.write_entry(key, format(value));
         }
     }
 
     /// Writes the keys of a schema table, omitting the optional ones that are the same in `default`.
-    fn keys<T>(&mut self, header: &str, keys: &[Key<T>], owner: &T, default: &T) {
-        self.table(header);
+    fn write_keys<T>(&mut self, header: &str, keys: &[Key<T>], owner: &T, default: &T) {
+        self.begin_table(header);
         for key in keys {
             let Some(value) = (key.get)(owner) else { continue };
             if key.presence != Presence::Optional || (key.get)(default).as_ref() != Some(&value) {
-                self.entry(key.name, format_value(&value));
+                self.write_entry(key.name, format_value(&value));
             }
         }
     }
 
-    fn strings(&mut self, key: &str, values: &[String]) {
-        self.entry_unless_default(key, &values, &&[][..], |values| format_list(values));
+    fn write_strings(&mut self, key: &str, values: &[String]) {
+        self.write_entry_unless_default(key, &values, &&[][..], |values| format_list(values));
     }
 
-    fn clients(&mut self, header: &str, clients: &[(String, f64)]) {
-        self.table(header);
-        clients.iter().for_each(|(region, share)| self.entry(&format_key(region), share));
+    fn write_clients(&mut self, header: &str, clients: &[(String, f64)]) {
+        self.begin_table(header);
+        clients.iter().for_each(|(region, share)| self.write_entry(&format_key(region), share));
     }
 
     /// Writes a workload, omitting inherited values.
-    fn workload(&mut self, header: &str, workload: &Workload, inherited: &Workload) {
-        self.table(header);
-        self.entry("clients", workload.clients);
+    fn write_workload(&mut self, header: &str, workload: &Workload, inherited: &Workload) {
+        self.begin_table(header);
+        self.write_entry("clients", workload.clients);
         if let Some(rate) = workload.rate {
-            self.entry("rate", rate);
+            self.write_entry("rate", rate);
         }
-        self.entry_unless_default("reads", &workload.reads, &inherited.reads, f64::to_string);
-        self.entry_unless_default("level", &workload.read_level(), &inherited.read_level(), |level| quoted(&level.to_string()));
-        self.entry_unless_default("conflicts", &workload.conflicts, &inherited.conflicts, f64::to_string);
-        self.entry_unless_default("conflicting_clients", &workload.conflicting_clients, &inherited.conflicting_clients, f64::to_string);
-        self.entry_unless_default("value_bytes", &workload.value_bytes, &inherited.value_bytes, usize::to_string);
+        self.write_entry_unless_default("reads", &workload.reads, &inherited.reads, f64::to_string);
+        self.write_entry_unless_default("level", &workload.read_level(), &inherited.read_level(), |level| {
+            format_string(&level.to_string())
+        });
+        self.write_entry_unless_default("conflicts", &workload.conflicts, &inherited.conflicts, f64::to_string);
+        self.write_entry_unless_default(
+            "conflicting_clients",
+            &workload.conflicting_clients,
+            &inherited.conflicting_clients,
+            f64::to_string,
+        );
+        self.write_entry_unless_default("value_bytes", &workload.value_bytes, &inherited.value_bytes, usize::to_string);
         if let Some(api) = workload.api.filter(|_| workload.api != inherited.api) {
-            self.entry("api", quoted(api.name()));
+            self.write_entry("api", format_string(api.name()));
         }
-        self.entry_unless_default("needs", &workload.needs, &inherited.needs, |needs| {
-            format_list(&needs.iter().map(|need| need.name().into()).collect::<Vec<_>>())
+        self.write_entry_unless_default("needs", &workload.required_features, &inherited.required_features, |features| {
+            format_list(&features.iter().map(|feature| feature.name().into()).collect::<Vec<_>>())
         });
     }
 }
@@ -80,11 +87,11 @@ impl TomlWriter {
 impl System {
     /// Serialises the system to TOML that [`System::from_toml`] can parse.
     pub fn to_toml(&self) -> String {
-        self.write(&Scenario::default()).string
+        self.write_toml(&Scenario::default()).output
     }
 
     /// Writes the system, with each namespace's scenario tables under that namespace.
-    fn write(&self, scenario: &Scenario) -> TomlWriter {
+    fn write_toml(&self, scenario: &Scenario) -> TomlWriter {
         let (mut defaults, mut writer) = (System::default(), TomlWriter::default());
         if !self.members.is_empty() {
             // The reader counts the members.
@@ -93,25 +100,27 @@ impl System {
         let mut tables: Vec<_> = schema::TABLES.iter().flat_map(Table::flatten).collect();
         tables.sort_by_key(|(path, _)| FIRST_TABLES.iter().position(|first| first == path).unwrap_or(usize::MAX));
         for (path, table) in tables {
-            writer.keys(&format!("[{path}]"), table.keys, self, &defaults);
+            writer.write_keys(&format!("[{path}]"), table.keys, self, &defaults);
         }
         for (name, region) in &self.regions {
             // The header alone declares the region, so it is written even without keys.
-            let _ = write!(writer.string, "\n[regions.{}]\n", format_key(name));
-            writer.keys("", schema::REGION, region, &Region::default());
+            let _ = write!(writer.output, "\n[regions.{}]\n", format_key(name));
+            writer.write_keys("", schema::REGION, region, &Region::default());
         }
         for member in &self.members {
-            writer.keys("[[members]]", schema::MEMBER, member, &Member::new("", "", ""));
+            writer.write_keys("[[members]]", schema::MEMBER, member, &Member::new("", "", ""));
         }
         for link in &self.links {
-            writer.keys("[[link]]", schema::LINK, link, &Link::blank());
+            writer.write_keys("[[link]]", schema::LINK, link, &Link::empty());
         }
         for namespace in &self.namespaces {
-            writer.keys("[[namespace]]", schema::NAMESPACE, namespace, &Namespace::new(""));
-            if let Some(own) = scenario.namespaces.iter().find(|own| own.name == namespace.name) {
-                writer.clients("[namespace.clients]", &own.clients);
-                if let Some(workload) = &own.workload {
-                    writer.workload("[namespace.workload]", workload, &scenario.workload);
+            writer.write_keys("[[namespace]]", schema::NAMESPACE, namespace, &Namespace::new(""));
+            if let Some(namespace_scenario) =
+                scenario.namespaces.iter().find(|namespace_scenario| namespace_scenario.name == namespace.name)
+            {
+                writer.write_clients("[namespace.clients]", &namespace_scenario.clients);
+                if let Some(workload) = &namespace_scenario.workload {
+                    writer.write_workload("[namespace.workload]", workload, &scenario.workload);
                 }
             }
         }
@@ -122,31 +131,31 @@ impl System {
 impl Scenario {
     /// Serialises the scenario and its system to TOML that [`Scenario::from_toml`] can parse.
     pub fn to_toml(&self) -> String {
-        let mut writer = self.system.write(self);
+        let mut writer = self.system.write_toml(self);
         for bandwidth in &self.bandwidths {
-            writer.table("[[link]]");
+            writer.begin_table("[[link]]");
             if let Some((a, b)) = &bandwidth.between {
-                writer.entry("between", format_list(&[a.clone(), b.clone()]));
+                writer.write_entry("between", format_list(&[a.clone(), b.clone()]));
             }
-            writer.entry("bandwidth", quoted(&format!("{} Mbit/s", bandwidth.bits_per_second as f64 / 1e6)));
+            writer.write_entry("bandwidth", format_string(&format!("{} Mbit/s", bandwidth.bits_per_second as f64 / 1e6)));
         }
-        writer.clients("[clients]", &self.clients);
-        writer.workload("[workload]", &self.workload, &Workload::default());
+        writer.write_clients("[clients]", &self.clients);
+        writer.write_workload("[workload]", &self.workload, &Workload::default());
         let candidates = &self.candidates;
-        writer.table("[candidates]");
-        writer.strings("regions", &candidates.regions);
-        writer.entry_unless_default("replicas", &candidates.replicas, &Vec::new(), |counts| format!("{counts:?}"));
-        writer.strings("strategies", &candidates.strategies.iter().map(|strategy| strategy.0.traits.name.into()).collect::<Vec<_>>());
+        writer.begin_table("[candidates]");
+        writer.write_strings("regions", &candidates.regions);
+        writer.write_entry_unless_default("replicas", &candidates.replicas, &Vec::new(), |counts| format!("{counts:?}"));
+        writer.write_strings("strategies", &candidates.strategies.iter().map(|strategy| strategy.0.traits.name.into()).collect::<Vec<_>>());
         for failure in &self.fears {
-            writer.table("[[failure]]");
+            writer.begin_table("[[failure]]");
             match failure {
-                FailureScenario::Lose(regions) => writer.entry("lose", format_list(regions)),
-                FailureScenario::SlowDisk(region) => writer.entry("slow_disk", quoted(region)),
-                FailureScenario::Slow(region) => writer.entry("slow", quoted(region)),
-                FailureScenario::Cut(a, b) => writer.entry("cut", format_list(&[a.clone(), b.clone()])),
+                FailureScenario::Lose(regions) => writer.write_entry("lose", format_list(regions)),
+                FailureScenario::SlowDisk(region) => writer.write_entry("slow_disk", format_string(region)),
+                FailureScenario::Slow(region) => writer.write_entry("slow", format_string(region)),
+                FailureScenario::Cut(a, b) => writer.write_entry("cut", format_list(&[a.clone(), b.clone()])),
             }
         }
-        writer.string
+        writer.output
     }
 }
 
@@ -155,40 +164,40 @@ pub(crate) fn format_value(value: &Value) -> String {
         Value::Boolean(flag) => flag.to_string(),
         Value::Integer(number) => number.to_string(),
         Value::Duration(duration) => format_duration(duration),
-        Value::Text(text) => quoted(text),
+        Value::Text(text) => format_string(text),
         Value::Texts(texts) => format_list(texts),
     }
 }
 
 /// Formats a duration in a readable unit, or in nanoseconds if that unit would lose precision.
 fn format_duration(duration: &Duration) -> String {
-    let formatted = show_duration(*duration);
-    quoted(&if parse_duration(&formatted) == Some(*duration) { formatted } else { format!("{} ns", duration.as_nanos()) })
+    let formatted = duration_to_string(*duration);
+    format_string(&if parse_duration(&formatted) == Some(*duration) { formatted } else { format!("{} ns", duration.as_nanos()) })
 }
 
 /// Formats a TOML basic string, which is also valid as a key.
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from("\"");
+fn format_string(text: &str) -> String {
+    let mut output = String::from("\"");
     for c in text.chars() {
         match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
+            '"' | '\\' => output.extend(['\\', c]),
             c if c.is_control() => {
-                let _ = write!(quoted, "\\u{:04X}", u32::from(c));
+                let _ = write!(output, "\\u{:04X}", u32::from(c));
             }
-            c => quoted.push(c),
+            c => output.push(c),
         }
     }
-    quoted + "\""
+    output + "\""
 }
 
 fn format_list(texts: &[String]) -> String {
-    format!("[{}]", texts.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", "))
+    format!("[{}]", texts.iter().map(|text| format_string(text)).collect::<Vec<_>>().join(", "))
 }
 
 /// Formats a name as a key, quoting it if necessary.
 fn format_key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-    if is_bare { name.into() } else { quoted(name) }
+    if is_bare { name.into() } else { format_string(name) }
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 //! Each rule checks one aspect and reports every problem that it finds, so no finding hides another. The rules inspect only the `System`
 //! value; the disk and the network are checked when a node starts.
 
-use crate::regions::identity;
+use crate::regions::canonical_name;
 use crate::schema::{self, Field};
-use crate::spelling::nearest;
+use crate::spelling::closest_match;
 use crate::{Finding, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
-use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, show_duration as show};
+use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, duration_to_string as show};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The maximum number of voters in a group. Beyond this, the extra messages per write outweigh the gain.
 const VOTERS_MAX: usize = 9;
 
-pub(crate) fn check(system: &System) -> Vec<Finding> {
+pub(crate) fn check_system(system: &System) -> Vec<Finding> {
     let mut findings = Vec::new();
     let rules = [
         check_members,
@@ -60,33 +60,33 @@ fn is_valid_member_name(name: &str) -> bool {
     is_valid_name(&name.replace(['@', ':'], "-"), MEMBER_CHARS_MAX)
 }
 
-fn invalid_name(field: String, name: &str, chars_max: usize) -> Finding {
+fn invalid_name_finding(field: String, name: &str, chars_max: usize) -> Finding {
     let why = "names are used in directory names, metric labels and URLs";
     let fix = format!("use 1 to {chars_max} letters, digits, `-`, `_` or `.`, and do not start with `.`");
     Finding::error("C017", field, format!("`{name}` is not a valid name"), why, fix)
 }
 
-fn check_members(system: &System, out: &mut Vec<Finding>) {
-    let mut seen = BTreeMap::new();
+fn check_members(system: &System, findings: &mut Vec<Finding>) {
+    let mut index_by_name = BTreeMap::new();
     for (i, member) in system.members.iter().enumerate() {
         if !is_valid_member_name(&member.name) {
-            out.push(invalid_name(format!("members[{i}].name"), &member.name, MEMBER_CHARS_MAX));
-        } else if let Some(first) = seen.insert(member.name.as_str(), i) {
-            let what = format!("duplicate member name `{}` (entries {} and {})", member.name, first + 1, i + 1);
+            findings.push(invalid_name_finding(format!("members[{i}].name"), &member.name, MEMBER_CHARS_MAX));
+        } else if let Some(first_index) = index_by_name.insert(member.name.as_str(), i) {
+            let what = format!("duplicate member name `{}` (entries {} and {})", member.name, first_index + 1, i + 1);
             let why = "peers identify a member by its name, so two members with the same name would cast the same vote twice";
-            out.push(Finding::error("C011", format!("members[{i}].name"), what, why, "give each member a unique name"));
+            findings.push(Finding::error("C011", format!("members[{i}].name"), what, why, "give each member a unique name"));
         }
     }
     if !system.members.is_empty() && system.quorum_size != system.members.len() {
         let what = format!("`quorum_size` is {}, but {} members are listed", system.quorum_size, system.members.len());
         let why = "every listed member is a voter, and a majority of a different number could be too small";
         let fix = format!("set `quorum_size = {}`, or list {} members", system.members.len(), system.quorum_size);
-        out.push(Finding::error("C010", "system.quorum_size", what, why, fix));
+        findings.push(Finding::error("C010", "system.quorum_size", what, why, fix));
     }
 }
 
-fn check_addresses(system: &System, out: &mut Vec<Finding>) {
-    let mut seen: BTreeMap<String, String> = BTreeMap::new();
+fn check_addresses(system: &System, findings: &mut Vec<Finding>) {
+    let mut field_by_address: BTreeMap<String, String> = BTreeMap::new();
     for (i, member) in system.members.iter().enumerate() {
         for (kind, address) in [("peer", member.peer.as_str()), ("client", member.client.as_str())] {
             let field = format!("members[{i}].{kind}");
@@ -98,20 +98,20 @@ fn check_addresses(system: &System, out: &mut Vec<Finding>) {
             let Some((host, port)) = is_socket.then_some(("localhost", 1)).or_else(|| split_address(address)) else {
                 let what = format!("`{address}` is not a valid address");
                 let why = "peers and clients could not connect to this member";
-                out.push(Finding::error("C013", field, what, why, "use `host:port`, such as \"127.0.0.1:2380\" or \"[::1]:2380\""));
+                findings.push(Finding::error("C013", field, what, why, "use `host:port`, such as \"127.0.0.1:2380\" or \"[::1]:2380\""));
                 continue;
             };
-            if let Some(first) = seen.insert(concur_tls::address(address), field.clone()).filter(|_| port != 0) {
-                let what = format!("{address} is already used by `{first}`");
+            if let Some(first_index) = field_by_address.insert(concur_tls::address(address), field.clone()).filter(|_| port != 0) {
+                let what = format!("{address} is already used by `{first_index}`");
                 let why = "two listeners cannot share a port";
-                out.push(Finding::error("C012", field.clone(), what, why, "give each listener its own port"));
+                findings.push(Finding::error("C012", field.clone(), what, why, "give each listener its own port"));
             }
             if !is_loopback(host) && !system.insecure && !concur_tls::is_tls(address) {
                 let what = format!("{address} is reachable from other machines, but has no encryption or authentication");
                 let why = "anyone who can connect to the port can read and write all data, and vote";
                 let fix = "use `https://` and set certificates under `[security]`, listen on 127.0.0.1, or set `insecure = true` under \
                      `[security]` if the network is trusted";
-                out.push(Finding::error("C060", field, what, why, fix));
+                findings.push(Finding::error("C060", field, what, why, fix));
             }
         }
     }
@@ -130,13 +130,13 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn check_voter_count(system: &System, out: &mut Vec<Finding>) {
+fn check_voter_count(system: &System, findings: &mut Vec<Finding>) {
     let voters = if system.members.is_empty() { system.quorum_size } else { system.members.len() };
     let field = if system.members.is_empty() { "system.quorum_size" } else { "members" };
     match voters {
         0 => {
             let why = "without voters no command can be committed";
-            out.push(Finding::error(
+            findings.push(Finding::error(
                 "C021",
                 field,
                 "there are no voters".into(),
@@ -146,20 +146,26 @@ fn check_voter_count(system: &System, out: &mut Vec<Finding>) {
         }
         1 => {
             let why = "the system is unavailable while this voter is down, and all data is lost if its disk fails";
-            out.push(Finding::warning("C026", field, "there is only one voter".into(), why, "use 3 voters, which tolerate one failure"));
+            findings.push(Finding::warning(
+                "C026",
+                field,
+                "there is only one voter".into(),
+                why,
+                "use 3 voters, which tolerate one failure",
+            ));
         }
         n if n > VOTERS_MAX => {
             let what = format!("there are {n} voters, but the limit is {VOTERS_MAX}");
             let why = "each additional voter slows down writes and adds little fault tolerance";
-            out.push(Finding::error("C027", field, what, why, "use 3, 5 or 7"));
+            findings.push(Finding::error("C027", field, what, why, "use 3, 5 or 7"));
         }
         n if n % 2 == 0 && system.quorums == Quorums::Majority && has_equal_weights(system) => {
-            let tolerated = (n - 1) / 2;
-            let failures = if tolerated == 1 { "failure" } else { "failures" };
-            let fewer = if n == 2 { "one voter".into() } else { format!("{} voters", n - 1) };
-            let what = format!("{n} voters tolerate {tolerated} {failures}, the same as {fewer}");
+            let tolerated_failures = (n - 1) / 2;
+            let failures = if tolerated_failures == 1 { "failure" } else { "failures" };
+            let one_voter_fewer = if n == 2 { "one voter".into() } else { format!("{} voters", n - 1) };
+            let what = format!("{n} voters tolerate {tolerated_failures} {failures}, the same as {one_voter_fewer}");
             let why = "the extra voter makes every majority larger without adding fault tolerance";
-            out.push(Finding::warning("C023", field, what, why, format!("use {} or {} voters", n - 1, n + 1)));
+            findings.push(Finding::warning("C023", field, what, why, format!("use {} or {} voters", n - 1, n + 1)));
         }
         _ => {}
     }
@@ -169,7 +175,7 @@ fn has_equal_weights(system: &System) -> bool {
     system.members.iter().all(|m| m.weight == 1)
 }
 
-fn check_quorums(system: &System, out: &mut Vec<Finding>) {
+fn check_quorums(system: &System, findings: &mut Vec<Finding>) {
     let Quorums::Counts { prepare, accept, fast } = system.quorums else { return };
     let quorums = system.quorum_system();
     let voters = quorums.voters.len();
@@ -178,16 +184,16 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
         if size == 0 || size > voters {
             let what = format!("`{name}` is {size}, but there are {voters} voters");
             let why = "no quorum of that size exists, so no command could be committed";
-            out.push(Finding::error("C021", format!("quorums.{name}"), what, why, format!("use a number from 1 to {voters}")));
+            findings.push(Finding::error("C021", format!("quorums.{name}"), what, why, format!("use a number from 1 to {voters}")));
             return;
         }
     }
     if !has_equal_weights(system) {
         let why = "a quorum is defined either by member count or by weight, not both";
         let what = "`[quorums]` cannot be combined with member weights".into();
-        out.push(Finding::error("C028", "quorums", what, why, "remove `[quorums]`, or remove every `weight`"));
+        findings.push(Finding::error("C028", "quorums", what, why, "remove `[quorums]`, or remove every `weight`"));
     }
-    if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Accept) {
+    if let Some((a, b)) = quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept) {
         let what = format!(
             "a prepare quorum ({prepare} of {voters}) and an accept quorum ({accept} of {voters}) might not intersect: {} and {}",
             format_members(system, a),
@@ -195,21 +201,23 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
         );
         let why = "an election or a read could miss committed writes, so acknowledged writes could be lost and strong reads could be stale";
         let fix = format!("make `prepare` + `accept` at least {}", voters + 1);
-        out.push(Finding::error("C020", "quorums.prepare", what, why, fix));
-    } else if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Prepare).filter(|_| system.decision_making.0.prepares_meet) {
+        findings.push(Finding::error("C020", "quorums.prepare", what, why, fix));
+    } else if let Some((a, b)) =
+        quorums.find_disjoint_quorums(Phase::Prepare, Phase::Prepare).filter(|_| system.decision_making.0.prepares_meet)
+    {
         let (a, b) = (format_members(system, a), format_members(system, b));
         let what = format!("two prepare quorums ({prepare} of {voters}) might not intersect: {a} and {b}");
         let why = format!("{} could elect two leaders in the same term", traits.title);
-        out.push(Finding::error("C020", "quorums.prepare", what, why, format!("make `prepare` at least {}", voters / 2 + 1)));
+        findings.push(Finding::error("C020", "quorums.prepare", what, why, format!("make `prepare` at least {}", voters / 2 + 1)));
     } else {
-        check_single_voter_quorums(&quorums, out);
+        check_single_voter_quorums(&quorums, findings);
     }
-    let own = (system.decision_making.0.quorums)(quorums.voters);
-    check_fast_quorum(system, &quorums, &own, out);
+    let default_quorums = (system.decision_making.0.quorums)(quorums.voters);
+    check_fast_quorum(system, &quorums, &default_quorums, findings);
 }
 
 /// Warns if a single voter out of several is a quorum for a phase.
-fn check_single_voter_quorums(quorums: &QuorumSystem, out: &mut Vec<Finding>) {
+fn check_single_voter_quorums(quorums: &QuorumSystem, findings: &mut Vec<Finding>) {
     let voters = quorums.voters.len();
     for (name, phase, action) in [("accept", Phase::Accept, "commits writes"), ("prepare", Phase::Prepare, "serves strong reads")] {
         if quorums.size(phase) == 1 && voters > 1 {
@@ -217,29 +225,35 @@ fn check_single_voter_quorums(quorums: &QuorumSystem, out: &mut Vec<Finding>) {
             let why = "a member that restarts from an old copy of its disk could proceed alone, and writes that only one member stores are lost \
                  with its disk";
             let fix = "use 2 or more, and never restore a member's disk from a copy";
-            out.push(Finding::warning("C036", format!("quorums.{name}"), what, why, fix));
+            findings.push(Finding::warning("C036", format!("quorums.{name}"), what, why, fix));
         }
     }
 }
 
-fn check_fast_quorum(system: &System, quorums: &QuorumSystem, own: &QuorumSystem, out: &mut Vec<Finding>) {
+fn check_fast_quorum(system: &System, quorums: &QuorumSystem, default_quorums: &QuorumSystem, findings: &mut Vec<Finding>) {
     let traits = system.decision_making.0.traits;
     if traits.family != Family::Optimistic {
         return;
     }
     let voters = quorums.voters.len();
-    let fixed = matches!(own.rule, QuorumRule::Counts { .. });
+    let has_fixed_sizes = matches!(default_quorums.rule, QuorumRule::Counts { .. });
     for (name, phase) in [("fast", Phase::Fast), ("accept", Phase::Accept), ("prepare", Phase::Prepare)] {
-        let (size, needed) = (quorums.size(phase), own.size(phase));
-        if size < needed && phase != Phase::Prepare {
-            let what = format!("`{name}` is {size} of {voters}, but {} needs {needed}", traits.title);
+        let (size, required_size) = (quorums.size(phase), default_quorums.size(phase));
+        if size < required_size && phase != Phase::Prepare {
+            let what = format!("`{name}` is {size} of {voters}, but {} needs {required_size}", traits.title);
             let why = "after a failure, recovery would see too few votes to determine which commands may have been committed";
-            let more = if fixed { "" } else { " or more" };
-            out.push(Finding::error("C022", format!("quorums.{name}"), what, why, format!("use {needed}{more}, or remove the key")));
-        } else if size != needed && fixed {
-            let what = format!("`{name}` is {size} of {voters}, but {} uses {needed}", traits.title);
+            let or_more = if has_fixed_sizes { "" } else { " or more" };
+            findings.push(Finding::error(
+                "C022",
+                format!("quorums.{name}"),
+                what,
+                why,
+                format!("use {required_size}{or_more}, or remove the key"),
+            ));
+        } else if size != required_size && has_fixed_sizes {
+            let what = format!("`{name}` is {size} of {voters}, but {} uses {required_size}", traits.title);
             let why = "this strategy's quorum sizes are proved together for each number of voters, and are not configurable";
-            out.push(Finding::error("C022", format!("quorums.{name}"), what, why, "remove the key, or choose another strategy"));
+            findings.push(Finding::error("C022", format!("quorums.{name}"), what, why, "remove the key, or choose another strategy"));
         }
     }
 }
@@ -250,42 +264,42 @@ fn format_members(system: &System, set: ReplicaSet) -> String {
     format!("{{{}}}", names.collect::<Vec<_>>().join(", "))
 }
 
-fn check_weights(system: &System, out: &mut Vec<Finding>) {
+fn check_weights(system: &System, findings: &mut Vec<Finding>) {
     let traits = system.decision_making.0.traits;
-    let total: u64 = system.members.iter().map(|m| m.weight.min(u64::from(u32::MAX))).sum();
+    let total_votes: u64 = system.members.iter().map(|m| m.weight.min(u64::from(u32::MAX))).sum();
     for (i, member) in system.members.iter().enumerate() {
         let field = format!("members[{i}].weight");
         if member.weight == 0 || member.weight > u64::from(u32::MAX) {
             let what = format!("{} has weight {}, which is out of range", member.name, member.weight);
             let why = "every listed member is a voter, so it needs a positive weight";
-            out.push(Finding::error("C025", field, what, why, "use 1 to 4294967295; remove the member if it should not vote"));
+            findings.push(Finding::error("C025", field, what, why, "use 1 to 4294967295; remove the member if it should not vote"));
         } else if member.weight != 1 && !traits.has_leader {
             let what = format!("{} has weight {}, but {} counts every vote as one", member.name, member.weight, traits.title);
             let why = "its quorums are proved for equal votes; weighted quorums might not intersect";
-            out.push(Finding::error("C024", field, what, why, "give every member weight 1, or choose a leader-based strategy"));
-        } else if system.members.len() > 1 && 2 * member.weight > total {
-            let what = format!("{} alone is a majority ({} of {total})", member.name, member.weight);
+            findings.push(Finding::error("C024", field, what, why, "give every member weight 1, or choose a leader-based strategy"));
+        } else if system.members.len() > 1 && 2 * member.weight > total_votes {
+            let what = format!("{} alone is a majority ({} of {total_votes})", member.name, member.weight);
             let why = "it commits alone and nothing commits without it; the other members only replicate";
-            out.push(Finding::warning("C029", field, what, why, "make every weight less than half of the total"));
+            findings.push(Finding::warning("C029", field, what, why, "make every weight less than half of the total"));
         }
     }
 }
 
-fn check_regions(system: &System, out: &mut Vec<Finding>) {
+fn check_regions(system: &System, findings: &mut Vec<Finding>) {
     for (i, member) in system.members.iter().enumerate() {
         if member.region.is_empty() || system.is_known_region(&member.region) {
             continue;
         }
-        let known = system.regions.keys().map(String::as_str);
-        let suggestion = nearest(&member.region, known).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
+        let known_regions = system.regions.keys().map(String::as_str);
+        let suggestion = closest_match(&member.region, known_regions).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
         let what = format!("{} is in region `{}`, which has no `[regions]` table{suggestion}", member.name, member.region);
         let why = "the jurisdiction and the round trips of an unknown region cannot be checked";
         let fix = format!("add `[regions.{}]`, or correct the name", member.region);
-        out.push(Finding::error("C014", format!("members[{i}].region"), what, why, fix));
+        findings.push(Finding::error("C014", format!("members[{i}].region"), what, why, fix));
     }
 }
 
-fn check_preferred_leaders(system: &System, out: &mut Vec<Finding>) {
+fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
     let members = system.numbered_members();
     for (i, name) in system.lead.iter().enumerate() {
         let field = format!("system.lead[{i}]");
@@ -293,16 +307,16 @@ fn check_preferred_leaders(system: &System, out: &mut Vec<Finding>) {
         if system.lead[..i].contains(name) {
             let what = format!("`{name}` is listed twice");
             let why = "the list is in order of preference, so each name can appear only once";
-            out.push(Finding::error("C018", field, what, why, "remove the duplicate"));
+            findings.push(Finding::error("C018", field, what, why, "remove the duplicate"));
         } else if !is_member && !system.is_known_region(name) {
             let names = members.iter().map(|member| member.name.as_str()).chain(system.regions.keys().map(String::as_str));
-            let suggestion = nearest(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
+            let suggestion = closest_match(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("`{name}` is neither a region nor a member{suggestion}");
             let why = "the preference would be ignored, and any elected member could lead";
-            out.push(Finding::error("C018", field, what, why, "correct the name, or add the member or the region"));
-        } else if !is_member && !members.iter().any(|member| identity(&member.region) == identity(name)) {
+            findings.push(Finding::error("C018", field, what, why, "correct the name, or add the member or the region"));
+        } else if !is_member && !members.iter().any(|member| canonical_name(&member.region) == canonical_name(name)) {
             let what = format!("region `{name}` has no members");
-            out.push(Finding::warning(
+            findings.push(Finding::warning(
                 "C053",
                 field,
                 what,
@@ -311,23 +325,23 @@ fn check_preferred_leaders(system: &System, out: &mut Vec<Finding>) {
             ));
         }
     }
-    let own = std::iter::once(system.decision_making);
-    let mut strategies = own.chain(system.namespaces.iter().filter_map(|namespace| namespace.decision_making));
+    let default_strategy = std::iter::once(system.decision_making);
+    let mut strategies = default_strategy.chain(system.namespaces.iter().filter_map(|namespace| namespace.decision_making));
     if !system.lead.is_empty() && !strategies.any(|strategy| strategy.0.traits.has_leader) {
         let what = format!("{} is leaderless, so `lead` has no effect", system.decision_making.0.traits.title);
         let why = "every member commits the writes of its own clients";
-        out.push(Finding::warning("C053", "system.lead", what, why, "remove `lead`, or choose a leader-based strategy"));
+        findings.push(Finding::warning("C053", "system.lead", what, why, "remove `lead`, or choose a leader-based strategy"));
     }
 }
 
-fn check_links(system: &System, out: &mut Vec<Finding>) {
-    let mut seen = BTreeMap::new();
+fn check_links(system: &System, findings: &mut Vec<Finding>) {
+    let mut index_by_region_pair = BTreeMap::new();
     for (i, link) in system.links.iter().enumerate() {
         let (a, b) = (&link.between.0, &link.between.1);
         for name in [a, b].into_iter().filter(|name| !name.is_empty() && !system.is_known_region(name)) {
             let what = format!("region `{name}` has no `[regions]` table");
             let why = "if the name is misspelt, the round trip of the intended region stays unknown";
-            out.push(Finding::error(
+            findings.push(Finding::error(
                 "C033",
                 format!("link[{i}].between"),
                 what,
@@ -335,111 +349,117 @@ fn check_links(system: &System, out: &mut Vec<Finding>) {
                 format!("add `[regions.{name}]`, or correct the name"),
             ));
         }
-        if let Some(first) = seen.insert(crate::round_trips::region_pair(a, b), i) {
-            let what = format!("the round trip between `{a}` and `{b}` is given twice (entries {} and {})", first + 1, i + 1);
-            let (c, d) = (&system.links[first].between.0, &system.links[first].between.1);
+        if let Some(first_index) = index_by_region_pair.insert(crate::round_trips::region_pair(a, b), i) {
+            let what = format!("the round trip between `{a}` and `{b}` is given twice (entries {} and {})", first_index + 1, i + 1);
+            let (c, d) = (&system.links[first_index].between.0, &system.links[first_index].between.1);
             // Duplicate links under different spellings of a region must not prevent a member from starting. The first link wins.
             let finding = if (a, b) == (c, d) || (a, b) == (d, c) { Finding::error } else { Finding::warning };
-            out.push(finding("C033", format!("link[{i}]"), what, "the round trip is ambiguous", "remove the duplicate"));
+            findings.push(finding("C033", format!("link[{i}]"), what, "the round trip is ambiguous", "remove the duplicate"));
         }
     }
     if !system.links.is_empty() && crate::prediction::round_trip_matrix(system).is_none() {
         let why = "latency predictions need the round trips between all members";
         let fix = "give every member a region, and every pair of regions a `[[link]]`";
-        out.push(Finding::warning("C034", "link", "some round trips between members are missing".into(), why, fix));
+        findings.push(Finding::warning("C034", "link", "some round trips between members are missing".into(), why, fix));
     }
 }
 
-fn check_security(system: &System, out: &mut Vec<Finding>) {
+fn check_security(system: &System, findings: &mut Vec<Finding>) {
     if let Err(error) = system.security.rules.check() {
         let why = "clients could not connect, or would use weaker encryption than intended";
-        out.push(Finding::error("C069", "security.cipher_suites", error.to_string(), why, "use a supported value, or remove the key"));
+        findings.push(Finding::error("C069", "security.cipher_suites", error.to_string(), why, "use a supported value, or remove the key"));
     }
-    let sides = [("client", &system.security.client), ("peer", &system.security.peer)];
-    for (name, options) in sides {
+    let tls_tables = [("client", &system.security.client), ("peer", &system.security.peer)];
+    for (name, options) in tls_tables {
         if options.cert_file.as_os_str().is_empty() != options.key_file.as_os_str().is_empty() {
             let what = "only one of `cert_file` and `key_file` is set".to_owned();
             let why = "a listener needs the private key to prove that it owns the certificate";
-            out.push(Finding::error("C064", format!("security.{name}"), what, why, "set both `cert_file` and `key_file`"));
+            findings.push(Finding::error("C064", format!("security.{name}"), what, why, "set both `cert_file` and `key_file`"));
         }
     }
     for (i, member) in system.members.iter().enumerate() {
-        for ((name, options), address) in sides.into_iter().zip([&member.client, &member.peer]) {
+        for ((name, options), address) in tls_tables.into_iter().zip([&member.client, &member.peer]) {
             if concur_tls::is_tls(address) && !options.has_certificate() && !options.auto {
                 let what = format!("{address} uses TLS, but `[security.{name}]` has no certificate");
                 let why = "a TLS listener needs a certificate";
                 let fix = "set `cert_file` and `key_file`, or `auto = true` for a self-signed certificate, which encrypts but does not authenticate";
-                out.push(Finding::warning("C064", format!("members[{i}].{name}"), what, why, fix));
+                findings.push(Finding::warning("C064", format!("members[{i}].{name}"), what, why, fix));
             }
         }
     }
 }
 
-fn check_goals(system: &System, out: &mut Vec<Finding>) {
+fn check_goals(system: &System, findings: &mut Vec<Finding>) {
     if let Some(goal) = system.goals.write_latency {
-        check_latency_goal(system, goal, out);
+        check_latency_goal(system, goal, findings);
     }
     if system.goals.regions_lost > 0 {
-        check_region_loss(system, out);
+        check_region_loss(system, findings);
     }
 }
 
-fn check_latency_goal(system: &System, goal: Duration, out: &mut Vec<Finding>) {
+fn check_latency_goal(system: &System, goal: Duration, findings: &mut Vec<Finding>) {
     let Some((bounds, source)) = crate::prediction::latency_lower_bounds(system) else {
-        let what = format!("the write latency goal of {} cannot be checked: the round trips between members are unknown", show(goal));
+        let what =
+            format!("the write latency goal of {} cannot be checked: the round trips between members are unknown", show_duration(goal));
         let why = "write latency is determined by the round trips";
         let fix = "give every member a cloud region, such as `eu-central-1`, or add `[[link]]` tables";
-        return out.push(Finding::warning("C037", "goals.write_latency", what, why, fix));
+        return findings.push(Finding::warning("C037", "goals.write_latency", what, why, fix));
     };
     let Some((member, bound)) = bounds.into_iter().filter(|(_, bound)| *bound > goal).max_by_key(|(_, bound)| *bound) else {
-        return check_predicted_latency(system, goal, out);
+        return check_predicted_latency(system, goal, findings);
     };
-    let what = format!("{} is impossible: the nearest quorum is {} away from {member}", show(goal), show(bound));
+    let what = format!("{} is impossible: the nearest quorum is {} away from {member}", show_duration(goal), show_duration(bound));
     let why = "no strategy can commit a write before a quorum has responded";
-    let fix = format!("raise the goal to {} or more, or place the members closer together", show(bound));
-    out.push(downgrade_if_from_catalog(Finding::error("C032", "goals.write_latency", what, why, fix), source));
+    let fix = format!("raise the goal to {} or more, or place the members closer together", show_duration(bound));
+    findings.push(downgrade_if_from_catalog(Finding::error("C032", "goals.write_latency", what, why, fix), source));
 }
 
 /// Downgrades an error to a warning if it relies on the catalog's round trips, because the user's network may be faster.
 fn downgrade_if_from_catalog(finding: Finding, source: RoundTripSource) -> Finding {
     match source {
-        RoundTripSource::Given => finding,
+        RoundTripSource::Configured => finding,
         _ => Finding { severity: crate::Severity::Warning, what: format!("{}, based on round trips {source}", finding.what), ..finding },
     }
 }
 
-fn check_predicted_latency(system: &System, goal: Duration, out: &mut Vec<Finding>) {
+fn check_predicted_latency(system: &System, goal: Duration, findings: &mut Vec<Finding>) {
     let latencies = system.predict().latencies;
-    let slow: Vec<_> = latencies.iter().filter(|l| l.usual > goal).map(|l| format!("{} {}", l.member, show(l.usual))).collect();
-    if !slow.is_empty() {
-        let what =
-            format!("with {}, writes take longer than {} at: {}", system.decision_making.0.traits.title, show(goal), slow.join(", "));
+    let slow_members: Vec<_> =
+        latencies.iter().filter(|l| l.usual > goal).map(|l| format!("{} {}", l.member, show_duration(l.usual))).collect();
+    if !slow_members.is_empty() {
+        let what = format!(
+            "with {}, writes take longer than {} at: {}",
+            system.decision_making.0.traits.title,
+            show_duration(goal),
+            slow_members.join(", ")
+        );
         let why = "a quorum could respond in time, but this strategy adds further message delays";
-        out.push(Finding::warning("C035", "goals.write_latency", what, why, "try another strategy, or send writes to other members"));
+        findings.push(Finding::warning("C035", "goals.write_latency", what, why, "try another strategy, or send writes to other members"));
     }
 }
 
-fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
+fn check_region_loss(system: &System, findings: &mut Vec<Finding>) {
     let quorums = system.quorum_system();
     let regions: Vec<(String, ReplicaSet)> = crate::prediction::replicas_by_region(system).into_iter().collect();
-    let placed = regions.iter().fold(ReplicaSet::EMPTY, |all, (_, set)| all.union(*set));
-    if let Some(id) = quorums.voters.minus(placed).iter().next() {
+    let voters_with_region = regions.iter().fold(ReplicaSet::EMPTY, |all, (_, set)| all.union(*set));
+    if let Some(id) = quorums.voters.minus(voters_with_region).iter().next() {
         let what =
             format!("{} has no region, but `regions_lost` is {}", format_members(system, ReplicaSet::one(id)), system.goals.regions_lost);
         let why = "without a region, it is unknown which members fail together";
-        out.push(Finding::error("C030", "goals.regions_lost", what, why, "set the `region` of every member"));
+        findings.push(Finding::error("C030", "goals.regions_lost", what, why, "set the `region` of every member"));
         return;
     }
     // The worst case is losing the regions with the most votes.
-    let mut by_votes: Vec<_> = regions.iter().map(|(name, set)| (total_weight(system, *set), name, *set)).collect();
-    by_votes.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(b.1)));
-    let lost = &by_votes[..system.goals.regions_lost.min(by_votes.len())];
-    let left = lost.iter().fold(quorums.voters, |left, (_, _, set)| left.minus(*set));
-    if !quorums.is_quorum(Phase::Prepare, left) || !quorums.is_quorum(Phase::Accept, left) {
-        let lost_regions = lost.iter().map(|(_, name, _)| name.as_str()).collect::<Vec<_>>().join(" and ");
+    let mut regions_by_votes: Vec<_> = regions.iter().map(|(name, set)| (total_weight(system, *set), name, *set)).collect();
+    regions_by_votes.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(b.1)));
+    let lost_regions_by_votes = &regions_by_votes[..system.goals.regions_lost.min(regions_by_votes.len())];
+    let survivors = lost_regions_by_votes.iter().fold(quorums.voters, |survivors, (_, _, set)| survivors.minus(*set));
+    if !quorums.is_quorum(Phase::Prepare, survivors) || !quorums.is_quorum(Phase::Accept, survivors) {
+        let lost_regions = lost_regions_by_votes.iter().map(|(_, name, _)| name.as_str()).collect::<Vec<_>>().join(" and ");
         let what = format!(
             "losing {lost_regions} leaves {} of {} voters, which is not a quorum ({} regions)",
-            left.len(),
+            survivors.len(),
             quorums.voters.len(),
             regions.len()
         );
@@ -451,7 +471,7 @@ fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
         let spellings: std::collections::BTreeSet<&String> = system.members.iter().map(|member| &member.region).collect();
         // Only warn if two of the file's regions are the same region according to the catalog: the member must still start.
         let finding = if spellings.len() > regions.len() { Finding::warning } else { Finding::error };
-        out.push(finding("C030", "goals.regions_lost", what, why, fix));
+        findings.push(finding("C030", "goals.regions_lost", what, why, fix));
     }
 }
 
@@ -460,14 +480,14 @@ fn total_weight(system: &System, set: ReplicaSet) -> u64 {
     set.iter().map(|ReplicaId(i)| members[usize::from(i)].weight).fold(0, u64::saturating_add)
 }
 
-fn check_durations(system: &System, out: &mut Vec<Finding>) {
+fn check_durations(system: &System, findings: &mut Vec<Finding>) {
     let timeouts = schema::TIMEOUTS.iter();
     let timeouts = timeouts.filter_map(|key| Some((format!("timeouts.{}", key.name), Duration::from_value((key.get)(system)?)?)));
     let links = system.links.iter().enumerate().map(|(i, link)| (format!("link[{i}].round_trip"), link.round_trip));
     let goal = system.goals.write_latency.map(|goal| ("goals.write_latency".to_owned(), goal));
     for (field, duration) in timeouts.chain(links).chain(goal).filter(|(_, duration)| *duration > DURATION_MAX) {
-        let what = format!("{} is longer than a year", show(duration));
-        out.push(Finding::error(
+        let what = format!("{} is longer than a year", show_duration(duration));
+        findings.push(Finding::error(
             "C045",
             field,
             what,
@@ -477,109 +497,130 @@ fn check_durations(system: &System, out: &mut Vec<Finding>) {
     }
 }
 
-fn check_timeouts(system: &System, out: &mut Vec<Finding>) {
+fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
     let timeouts = &system.timeouts;
     for name in schema::TIMEOUTS.iter().filter(|key| key.is_invalid_zero(system)).map(|key| key.name) {
         let why = "the timer would expire before any message arrives";
-        out.push(Finding::error("C042", format!("timeouts.{name}"), format!("`{name}` is zero"), why, "remove the key to use the default"));
+        findings.push(Finding::error(
+            "C042",
+            format!("timeouts.{name}"),
+            format!("`{name}` is zero"),
+            why,
+            "remove the key to use the default",
+        ));
     }
     if timeouts.heartbeat >= timeouts.election {
         let what = format!(
             "the heartbeat interval ({}) is not below the election timeout ({})",
-            show(timeouts.heartbeat),
-            show(timeouts.election)
+            show_duration(timeouts.heartbeat),
+            show_duration(timeouts.election)
         );
         let why = "followers would start an election between two heartbeats of a healthy leader";
-        let fix = format!("set `heartbeat` to a tenth of `election`, such as {}", show(timeouts.election / 10));
-        out.push(Finding::error("C040", "timeouts.heartbeat", what, why, fix));
+        let fix = format!("set `heartbeat` to a tenth of `election`, such as {}", show_duration(timeouts.election / 10));
+        findings.push(Finding::error("C040", "timeouts.heartbeat", what, why, fix));
     } else if timeouts.heartbeat.saturating_mul(3) > timeouts.election {
         let what = format!(
             "fewer than three heartbeats ({}) fit into an election timeout ({})",
-            show(timeouts.heartbeat),
-            show(timeouts.election)
+            show_duration(timeouts.heartbeat),
+            show_duration(timeouts.election)
         );
         let why = "a single late or lost heartbeat could trigger a spurious election";
-        out.push(Finding::warning("C043", "timeouts.heartbeat", what, why, "set `election` to ten times `heartbeat`"));
+        findings.push(Finding::warning("C043", "timeouts.heartbeat", what, why, "set `election` to ten times `heartbeat`"));
     }
-    let Some((table, source)) = crate::prediction::round_trip_matrix(system) else { return };
-    let round_trip_max = table.into_iter().flatten().max().unwrap_or_default();
+    let Some((rtt_matrix, source)) = crate::prediction::round_trip_matrix(system) else { return };
+    let round_trip_max = rtt_matrix.into_iter().flatten().max().unwrap_or_default();
     if timeouts.election <= round_trip_max {
-        let what =
-            format!("the election timeout ({}) is not above the longest round trip ({})", show(timeouts.election), show(round_trip_max));
+        let what = format!(
+            "the election timeout ({}) is not above the longest round trip ({})",
+            show_duration(timeouts.election),
+            show_duration(round_trip_max)
+        );
         let why = "a candidate would time out before its votes arrive, so a leader might never be elected";
-        let fix = format!("set `election` to at least ten round trips: {}", show(round_trip_max * 10));
-        out.push(downgrade_if_from_catalog(Finding::error("C041", "timeouts.election", what, why, fix), source));
+        let fix = format!("set `election` to at least ten round trips: {}", show_duration(round_trip_max * 10));
+        findings.push(downgrade_if_from_catalog(Finding::error("C041", "timeouts.election", what, why, fix), source));
     } else if timeouts.election < round_trip_max * 5 {
         let what = format!(
             "the election timeout ({}) is below five times the longest round trip ({})",
-            show(timeouts.election),
-            show(round_trip_max)
+            show_duration(timeouts.election),
+            show_duration(round_trip_max)
         );
         let why = "jitter of a few round trips would trigger spurious elections";
-        out.push(Finding::warning(
+        findings.push(Finding::warning(
             "C041",
             "timeouts.election",
             what,
             why,
-            format!("set `election` to {} or more", show(round_trip_max * 10)),
+            format!("set `election` to {} or more", show_duration(round_trip_max * 10)),
         ));
     }
 }
 
-fn check_limits(system: &System, out: &mut Vec<Finding>) {
+fn check_limits(system: &System, findings: &mut Vec<Finding>) {
     let limits = &system.limits;
     for name in schema::LIMITS.iter().filter(|key| key.is_invalid_zero(system)).map(|key| key.name) {
         let why = "no request could be served";
-        out.push(Finding::error("C042", format!("limits.{name}"), format!("`{name}` is zero"), why, "remove the key to use the default"));
+        findings.push(Finding::error(
+            "C042",
+            format!("limits.{name}"),
+            format!("`{name}` is zero"),
+            why,
+            "remove the key to use the default",
+        ));
     }
     if limits.request_bytes_max > 16 << 20 {
         let is_allowed = limits.request_bytes_max <= REQUEST_BYTES_MAX;
-        let (finding, bound) = if is_allowed {
+        let (finding, limit_text) = if is_allowed {
             (Finding::warning as fn(_, _, _, _, _) -> _, "the recommended limit is 16")
         } else {
             (Finding::error as _, "the limit is 32")
         };
-        let what = format!("`request_bytes_max` is {} MiB, but {bound} MiB", limits.request_bytes_max >> 20);
+        let what = format!("`request_bytes_max` is {} MiB, but {limit_text} MiB", limits.request_bytes_max >> 20);
         let why = "each request is sent whole to every voter, which delays heartbeats and other requests";
-        out.push(finding("C044", "limits.request_bytes_max", what, why, "use 16 MiB or less, and keep large objects in an object store"));
+        findings.push(finding(
+            "C044",
+            "limits.request_bytes_max",
+            what,
+            why,
+            "use 16 MiB or less, and keep large objects in an object store",
+        ));
     }
 }
 
-fn check_namespaces(system: &System, out: &mut Vec<Finding>) {
-    let mut seen = BTreeMap::new();
+fn check_namespaces(system: &System, findings: &mut Vec<Finding>) {
+    let mut index_by_name = BTreeMap::new();
     for (i, namespace) in system.namespaces.iter().enumerate() {
         let field = |key: &str| format!("namespace[{i}].{key}");
         if !is_valid_name(&namespace.name, NAMESPACE_CHARS_MAX) {
-            out.push(invalid_name(field("name"), &namespace.name, NAMESPACE_CHARS_MAX));
-        } else if namespace.name == "default" || seen.insert(namespace.name.as_str(), i).is_some() {
+            findings.push(invalid_name_finding(field("name"), &namespace.name, NAMESPACE_CHARS_MAX));
+        } else if namespace.name == "default" || index_by_name.insert(namespace.name.as_str(), i).is_some() {
             let what = format!("namespace `{}` already exists", namespace.name);
             let why = "requests select a namespace by name";
-            out.push(Finding::error("C016", field("name"), what, why, "choose another name; `default` always exists"));
+            findings.push(Finding::error("C016", field("name"), what, why, "choose another name; `default` always exists"));
         }
-        check_namespace_voters(system, i, out);
+        check_namespace_voters(system, i, findings);
         let traits = namespace.decision_making.unwrap_or(system.decision_making).0.traits;
-        check_order(namespace.order, traits, field("order"), out);
+        check_order(namespace.order, traits, field("order"), findings);
     }
-    check_order(system.order, system.decision_making.0.traits, "system.order".into(), out);
+    check_order(system.order, system.decision_making.0.traits, "system.order".into(), findings);
 }
 
-fn check_order(order: Order, traits: &concur_core::Traits, field: String, out: &mut Vec<Finding>) {
+fn check_order(order: Order, traits: &concur_core::Traits, field: String, findings: &mut Vec<Finding>) {
     if order == Order::PerKey && traits.order == Ordering::Total {
         let what = format!("{} orders all commands totally, so `per-key` has no effect", traits.title);
         let why = "the namespace loses its global revision and gains nothing";
-        out.push(Finding::warning("C051", field, what, why, "use `order = \"total\"`, or a leaderless strategy"));
+        findings.push(Finding::warning("C051", field, what, why, "use `order = \"total\"`, or a leaderless strategy"));
     }
 }
 
-fn check_namespace_voters(system: &System, i: usize, out: &mut Vec<Finding>) {
+fn check_namespace_voters(system: &System, i: usize, findings: &mut Vec<Finding>) {
     let namespace = &system.namespaces[i];
     let members = system.numbered_members();
     for (j, name) in namespace.members.iter().enumerate() {
         let field = format!("namespace[{i}].members[{j}]");
         let Some(member) = members.iter().find(|m| m.name == *name) else {
-            let suggestion = nearest(name, members.iter().map(|m| m.name.as_str())).map(|n| format!("; did you mean `{n}`?"));
+            let suggestion = closest_match(name, members.iter().map(|m| m.name.as_str())).map(|n| format!("; did you mean `{n}`?"));
             let what = format!("`{name}` is not a member{}", suggestion.unwrap_or_default());
-            out.push(Finding::error(
+            findings.push(Finding::error(
                 "C015",
                 field,
                 what,
@@ -590,18 +631,18 @@ fn check_namespace_voters(system: &System, i: usize, out: &mut Vec<Finding>) {
         };
         if namespace.members[..j].contains(name) {
             let what = format!("`{name}` is listed twice");
-            out.push(Finding::error("C015", field.clone(), what, "a member has only one vote", "remove the duplicate"));
+            findings.push(Finding::error("C015", field.clone(), what, "a member has only one vote", "remove the duplicate"));
         }
-        check_jurisdiction(system, i, member, field, out);
+        check_jurisdiction(system, i, member, field, findings);
     }
     if namespace.members.is_empty() {
         for member in &members {
-            check_jurisdiction(system, i, member, format!("namespace[{i}].jurisdiction"), out);
+            check_jurisdiction(system, i, member, format!("namespace[{i}].jurisdiction"), findings);
         }
     }
 }
 
-fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: String, out: &mut Vec<Finding>) {
+fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: String, findings: &mut Vec<Finding>) {
     let namespace = &system.namespaces[i];
     if namespace.jurisdiction.is_empty() {
         return;
@@ -609,24 +650,28 @@ fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: 
     if !system.is_in_jurisdiction(&member.region, &namespace.jurisdiction) {
         let country = || crate::regions::find(&member.region).map(|region| region.country);
         let jurisdiction = system.configured_jurisdiction(&member.region).or_else(country).unwrap_or_default();
-        let place = if jurisdiction.is_empty() { "no known jurisdiction".to_string() } else { format!("jurisdiction {jurisdiction}") };
-        let what = format!("{} is in {place}, but the data of `{}` must stay in {}", member.name, namespace.name, namespace.jurisdiction);
+        let jurisdiction_text =
+            if jurisdiction.is_empty() { "no known jurisdiction".to_string() } else { format!("jurisdiction {jurisdiction}") };
+        let what = format!(
+            "{} is in {jurisdiction_text}, but the data of `{}` must stay in {}",
+            member.name, namespace.name, namespace.jurisdiction
+        );
         let why = "every voter has a full copy of the data";
         let fix = format!("list only members in {} under `members`", namespace.jurisdiction);
-        out.push(Finding::error("C031", field, what, why, fix));
+        findings.push(Finding::error("C031", field, what, why, fix));
     }
 }
 
-fn check_etcd_namespace(system: &System, out: &mut Vec<Finding>) {
+fn check_etcd_namespace(system: &System, findings: &mut Vec<Finding>) {
     let name = system.etcd_namespace.as_str();
     let order = match system.namespaces.iter().find(|n| n.name == name) {
         Some(namespace) => namespace.order,
         None if name.is_empty() || name == "default" => system.order,
         None => {
             let names = system.namespaces.iter().map(|n| n.name.as_str()).chain(["default"]);
-            let suggestion = nearest(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
+            let suggestion = closest_match(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("unknown namespace `{name}`{suggestion}");
-            out.push(Finding::error(
+            findings.push(Finding::error(
                 "C052",
                 "etcd.namespace",
                 what,
@@ -641,7 +686,7 @@ fn check_etcd_namespace(system: &System, out: &mut Vec<Finding>) {
         let what = "the etcd API cannot serve a namespace with `order = \"per-key\"`".to_string();
         let why = "every etcd response carries the revision of the whole store, which a namespace ordered per key does not have";
         let fix = "set `order = \"total\"`, and move per-key data to another namespace, served by the native API";
-        out.push(Finding::error("C050", field, what, why, fix));
+        findings.push(Finding::error("C050", field, what, why, fix));
     }
 }
 
@@ -662,7 +707,7 @@ impl System {
     /// # Ok::<(), concur::ValidationError>(())
     /// ```
     pub fn validate(&self) -> Result<Report, ValidationError> {
-        let findings = crate::validation::check(self);
+        let findings = crate::validation::check_system(self);
         if findings.iter().any(Finding::is_error) {
             return Err(ValidationError { findings });
         }

@@ -5,7 +5,7 @@
 //! passes.
 //!
 //! **The paper.** Barbara Liskov and James Cowling, "Viewstamped Replication Revisited", MIT-CSAIL-TR-2012-021, 2012. The paper's
-//! *op-number* is the length of our log. Its *commit-number* is [`Viewstamped::committed`](Viewstamped), also a count; positions start
+//! *op-number* is the length of our log. Its *commit-number* is [`Viewstamped::commit_number`](Viewstamped), also a count; positions start
 //! at 0. Its *state* and *checkpoint* belong to the replica: a protocol requests them with [`Context::fetch`].
 //!
 //! **How it works.** Views are numbered, and the number determines the primary: the voters rotate. Within a view every log is a prefix of
@@ -33,7 +33,7 @@
 //!   a restarted replica never leads its current view.
 //! - `StartViewChange` is not binding; the promise is `DoViewChange`. So an isolated replica may request views indefinitely without
 //!   disrupting the group. In the paper too, the choice of a log rests on the second message.
-//! - Logs are not carried in `DoViewChange` and `StartView`. A replica that lacks entries requests them (`GetState`, §5.2), in parts that
+//! - Logs are not carried in `DoViewChange` and `StartView`. A replica that lacks entries requests them (`GetState`, §5.2), in chunks that
 //!   fit in a message. Entries carry the view in which they were proposed, so a [`LogPosition`] identifies a common prefix of two logs.
 //!
 //! Out of scope: reconfiguration (§7; epochs replace it), leases and hence reads at the primary alone (§6.3; reads query a quorum),
@@ -53,8 +53,8 @@ pub use messages::{Entry, LogPosition, Message, Record, Timer, View};
 
 use crate::normal_operation::Peer;
 use concur_core::{
-    BatchId, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReadId, ReplicaId, ReplicaSet,
-    Ticket, Time, Traits,
+    BatchId, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReadId, ReplicaId,
+    ReplicaSet, Ticket, Time, Traits,
 };
 use log::Log;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,9 +75,9 @@ pub struct Viewstamped {
     last_normal_view: View,
     log: Log,
     /// Entries of this view's primary that arrived out of order, by position.
-    out_of_order: BTreeMap<u64, Entry>,
+    out_of_order_entries: BTreeMap<u64, Entry>,
     /// The number of entries known to be committed. At least the log's base.
-    committed: u64,
+    commit_number: u64,
     /// Whether the applied state ends before the log's base, so that a snapshot is needed.
     needs_snapshot: bool,
     role: Role,
@@ -86,7 +86,7 @@ pub struct Viewstamped {
     /// The election timeout, counted from `last_contact`.
     election_timeout: Duration,
     /// Whether the connection to the primary went down after `last_contact`.
-    down: bool,
+    is_primary_down: bool,
     /// The view requested by each replica that suspects the primary, including this one.
     view_requests: BTreeMap<ReplicaId, View>,
     reads: BTreeMap<ReadId, PendingRead>,
@@ -96,7 +96,7 @@ pub struct Viewstamped {
 #[derive(Debug, Clone, Hash)]
 enum Role {
     /// Has promised the view but does not hold its log yet.
-    Waiting(Waiting),
+    ViewChange(ViewChangeState),
     /// Follows the primary.
     Backup,
     /// Is the primary of a view that has started.
@@ -105,7 +105,7 @@ enum Role {
 
 /// The state of a replica that is waiting for its view's log.
 #[derive(Debug, Clone, Hash, Default)]
-struct Waiting {
+struct ViewChangeState {
     /// The reports that the view's future primary has received, its own included. Empty at other replicas.
     reports: BTreeMap<ReplicaId, LogSummary>,
     /// The log transfer in progress, once its source is known.
@@ -120,14 +120,14 @@ struct Primary {
     /// The progress of each voter, including this replica.
     peers: Vec<Peer>,
     /// The ids of the uncommitted values in the log.
-    proposed: BTreeSet<BatchId>,
+    proposed_ids: BTreeSet<BatchId>,
 }
 
 impl Primary {
     /// The state at the start of a view, before any voter has joined.
-    fn new(start_length: u64, voters: ReplicaSet, proposed: BTreeSet<BatchId>, now: Time) -> Self {
-        let peer = |id| Peer { id, acknowledged: None, next: start_length, last_contact: now, last_progress: now };
-        Self { start_length, peers: voters.iter().map(peer).collect(), proposed }
+    fn new(start_length: u64, voters: ReplicaSet, proposed_ids: BTreeSet<BatchId>, now: Time) -> Self {
+        let peer = |id| Peer { id, acknowledged_length: None, next_position: start_length, last_contact: now, last_progress: now };
+        Self { start_length, peers: voters.iter().map(peer).collect(), proposed_ids }
     }
 
     fn peer(&mut self, id: ReplicaId) -> Option<&mut Peer> {
@@ -148,24 +148,24 @@ struct PendingRead {
     /// The longest log among them, including this replica's.
     length: u64,
     /// When the read arrived.
-    since: Time,
+    arrived_at: Time,
 }
 
 /// A log transfer in progress.
 #[derive(Debug, Clone, Hash)]
 struct LogTransfer {
-    from: ReplicaId,
-    /// The end of the prefix common to both logs; `None` until the first part arrives.
+    source: ReplicaId,
+    /// The end of the prefix common to both logs; `None` until the first chunk arrives.
     prev: Option<LogPosition>,
     /// The entries received after that prefix.
     entries: Vec<Entry>,
     /// The number of committed entries, according to the source.
-    committed: u64,
+    commit_number: u64,
 }
 
 impl LogTransfer {
-    fn new(from: ReplicaId) -> Self {
-        Self { from, prev: None, entries: Vec::new(), committed: 0 }
+    fn new(source: ReplicaId) -> Self {
+        Self { source, prev: None, entries: Vec::new(), commit_number: 0 }
     }
 
     /// The end of the entries received so far.
@@ -199,22 +199,22 @@ impl Protocol for Viewstamped {
         floor: Floor::Local,
         has_leader: true,
         one_ballot: true,
-        delay: Delay::Leader,
+        delay: CommitPath::Leader,
         delays: "2 at the primary, 4 elsewhere",
         quorums: "a majority changes the view and a majority appends; other sizes and weights if the two always intersect",
         reads: "strong, by querying a quorum for its log lengths",
         choose: "to see how a protocol is added; elections that cannot be split between candidates",
         avoid: "replicas are down for long periods: views still rotate through them",
         transitions: &[
-            SUSPECTED,
-            PROMISED,
+            PRIMARY_SUSPECTED,
+            VIEW_PROMISED,
             BEST_LOG_FETCHED,
-            STARTED,
-            JOINED,
+            VIEW_STARTED,
+            VIEW_JOINED,
             SUFFIX_TRUNCATED,
             LOG_REPLACED,
             QUORUM_READ,
-            TRANSFERRED,
+            PRIMARY_TRANSFERRED,
             STEPPED_DOWN,
         ],
     };
@@ -231,7 +231,7 @@ impl Protocol for Viewstamped {
             Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_log(&frontier, cx),
             Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
@@ -241,18 +241,18 @@ impl Protocol for Viewstamped {
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn inspect(&self) -> Inspection {
         let (role, leader) = match &self.role {
-            Role::Waiting(_) => ("candidate", None),
+            Role::ViewChange(_) => ("candidate", None),
             Role::Backup => ("follower", self.primary),
             Role::Primary(_) => ("leader", self.primary),
         };
         let details = vec![
             ("length", self.log.length().to_string()),
-            ("decided", self.committed.to_string()),
+            ("decided", self.commit_number.to_string()),
             ("base", self.log.base().to_string()),
             ("normal", self.last_normal_view.0.to_string()),
         ];
@@ -260,7 +260,7 @@ impl Protocol for Viewstamped {
             role,
             ballot: self.view.0,
             leader,
-            undecided: self.log.length() - self.committed,
+            undecided: self.log.length() - self.commit_number,
             retained: self.log.length() - self.log.base(),
             retained_bytes: self.log.bytes(),
             details,
@@ -268,15 +268,15 @@ impl Protocol for Viewstamped {
     }
 }
 
-const SUSPECTED: &str = "primary suspected";
-const PROMISED: &str = "promised to a later view";
+const PRIMARY_SUSPECTED: &str = "primary suspected";
+const VIEW_PROMISED: &str = "promised to a later view";
 const BEST_LOG_FETCHED: &str = "best log fetched from a peer";
-const STARTED: &str = "view started";
-const JOINED: &str = "view joined";
+const VIEW_STARTED: &str = "view started";
+const VIEW_JOINED: &str = "view joined";
 const SUFFIX_TRUNCATED: &str = "uncommitted suffix truncated";
 const LOG_REPLACED: &str = "log replaced by a snapshot";
 const QUORUM_READ: &str = "read served by a quorum";
-const TRANSFERRED: &str = "primary role transferred";
+const PRIMARY_TRANSFERRED: &str = "primary role transferred";
 const STEPPED_DOWN: &str = "primary without a quorum";
 
 impl Viewstamped {
@@ -304,18 +304,20 @@ impl Viewstamped {
         if view > self.view {
             self.promise_view(view, cx);
         }
-        let from_primary = self.primary == Some(from);
+        let is_from_primary = self.primary == Some(from);
         match message {
             Message::DoViewChange { last_normal_view, length, .. } => {
                 self.handle_do_view_change(from, LogSummary { last_normal_view, length }, cx)
             }
-            Message::GetState { end, committed, .. } => self.handle_get_state(from, end, committed, cx),
-            Message::NewState { prev, entries, start_length, committed, .. } => {
-                self.handle_new_state(from, prev, entries, start_length, committed, cx)
+            Message::GetState { end, commit_position, .. } => self.handle_get_state(from, end, commit_position, cx),
+            Message::NewState { prev, entries, start_length, commit_number, .. } => {
+                self.handle_new_state(from, prev, entries, start_length, commit_number, cx)
             }
-            Message::StartView { .. } if from_primary => self.handle_commit(0, cx),
-            Message::Prepare { at, entries, committed, .. } if from_primary => self.handle_prepare(at, entries, committed, cx),
-            Message::Commit { committed, .. } if from_primary => self.handle_commit(committed, cx),
+            Message::StartView { .. } if is_from_primary => self.handle_commit(0, cx),
+            Message::Prepare { first_position, entries, commit_number, .. } if is_from_primary => {
+                self.handle_prepare(first_position, entries, commit_number, cx)
+            }
+            Message::Commit { commit_number, .. } if is_from_primary => self.handle_commit(commit_number, cx),
             Message::PrepareOk { length, .. } => self.handle_prepare_ok(from, length, cx),
             Message::SnapshotRequired { base, .. } => self.handle_snapshot_required(from, base, cx),
             _ => {}

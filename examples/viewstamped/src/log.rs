@@ -57,19 +57,19 @@ impl Log {
 
     /// The entries starting at `position`.
     pub(super) fn iter_from(&self, position: u64) -> impl Iterator<Item = &Entry> {
-        let skip = usize::try_from(position.saturating_sub(self.base.length)).expect("the position fits into memory");
-        self.entries.iter().skip(skip)
+        let skip_count = usize::try_from(position.saturating_sub(self.base.length)).expect("the position fits into memory");
+        self.entries.iter().skip(skip_count)
     }
 
     /// The entries starting at `position`, up to `bytes_max` but at least one if any exist.
     pub(super) fn entries_from(&self, position: u64, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
-            let first = bytes == 0;
+        let fits_in_message = |entry: &&Entry| {
+            let is_first = bytes == 0;
             bytes += entry.value.size_bytes();
-            first || bytes <= bytes_max
+            is_first || bytes <= bytes_max
         };
-        self.iter_from(position).take_while(fits).cloned().collect()
+        self.iter_from(position).take_while(fits_in_message).cloned().collect()
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
@@ -81,10 +81,10 @@ impl Log {
     /// Truncates the log to `length` and returns the removed entries.
     pub(super) fn truncate(&mut self, length: u64) -> Vec<Entry> {
         assert!(length >= self.base.length, "compacted entries are applied and must not be truncated");
-        let keep = usize::try_from(length - self.base.length).expect("the position fits into memory").min(self.entries.len());
-        let truncated: Vec<Entry> = self.entries.drain(keep..).collect();
-        self.bytes -= truncated.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
-        truncated
+        let keep_count = usize::try_from(length - self.base.length).expect("the position fits into memory").min(self.entries.len());
+        let truncated_entries: Vec<Entry> = self.entries.drain(keep_count..).collect();
+        self.bytes -= truncated_entries.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
+        truncated_entries
     }
 
     /// Drops all entries; the log begins at `base`.

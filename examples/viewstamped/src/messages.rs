@@ -64,9 +64,9 @@ pub enum Message {
         /// The end of the entries that the sender has.
         end: LogPosition,
         /// The end of the sender's committed prefix, used if the receiver's log does not contain `end`.
-        committed: LogPosition,
+        commit_position: LogPosition,
     },
-    /// The response to `GetState`: a part of the sender's log.
+    /// The response to `GetState`: a chunk of the sender's log.
     NewState {
         /// The view.
         view: View,
@@ -77,7 +77,7 @@ pub enum Message {
         /// The length of the log at the start of the view.
         start_length: u64,
         /// The number of committed entries.
-        committed: u64,
+        commit_number: u64,
     },
     /// The view has started; a receiver that lacks its log must fetch it.
     StartView {
@@ -89,11 +89,11 @@ pub enum Message {
         /// The view.
         view: View,
         /// The position of the first entry.
-        at: u64,
+        first_position: u64,
         /// The entries.
         entries: Vec<Entry>,
         /// The number of committed entries: the paper's commit-number.
-        committed: u64,
+        commit_number: u64,
     },
     /// The sender's log durably matches the primary's up to `length`.
     PrepareOk {
@@ -107,7 +107,7 @@ pub enum Message {
         /// The view.
         view: View,
         /// The number of committed entries.
-        committed: u64,
+        commit_number: u64,
     },
     /// The sender has compacted the entries that the receiver lacks, so the receiver must fetch a snapshot.
     SnapshotRequired {
@@ -167,19 +167,19 @@ pub enum Record {
         /// The view.
         view: View,
     },
-    /// The replica holds this view's log in full: these entries replace those from `at` on.
+    /// The replica holds this view's log in full: these entries replace those from `first_position` on.
     Start {
         /// The view.
         view: View,
         /// The position of the first entry.
-        at: u64,
+        first_position: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
     /// These entries are appended to the log.
     Append {
         /// The position of the first entry.
-        at: u64,
+        first_position: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
@@ -193,7 +193,7 @@ pub enum Record {
 /// The timers of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout: the primary was silent for too long, or a view did not start.
+    /// The election timeout: the primary was unresponsive for too long, or a view did not start.
     Election,
     /// The heartbeat interval: the primary sends a heartbeat, and every replica retries unanswered requests.
     Heartbeat,
@@ -214,12 +214,12 @@ wire_struct!(LogPosition { view, length });
 wire_enum!(Message {
     0 => StartViewChange { view },
     1 => DoViewChange { view, last_normal_view, length },
-    2 => GetState { view, end, committed },
-    3 => NewState { view, prev, entries, start_length, committed },
+    2 => GetState { view, end, commit_position },
+    3 => NewState { view, prev, entries, start_length, commit_number },
     4 => StartView { view },
-    5 => Prepare { view, at, entries, committed },
+    5 => Prepare { view, first_position, entries, commit_number },
     6 => PrepareOk { view, length },
-    7 => Commit { view, committed },
+    7 => Commit { view, commit_number },
     8 => SnapshotRequired { view, base },
     9 => StaleView { view },
     10 => ReadRequest { id },
@@ -227,7 +227,7 @@ wire_enum!(Message {
 });
 wire_enum!(Record {
     0 => View { view },
-    1 => Start { view, at, entries },
-    2 => Append { at, entries },
+    1 => Start { view, first_position, entries },
+    2 => Append { first_position, entries },
     3 => Base { position },
 });

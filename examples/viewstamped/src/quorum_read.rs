@@ -17,7 +17,7 @@ impl Viewstamped {
         if self.reads.len() >= READS_MAX {
             return cx.refuse_read(id, Refusal::Busy);
         }
-        let read = PendingRead { responders: ReplicaSet::one(cx.config.me), length: self.log.length(), since: cx.now };
+        let read = PendingRead { responders: ReplicaSet::one(cx.config.me), length: self.log.length(), arrived_at: cx.now };
         self.reads.insert(id, read);
         cx.send_after(Ticket(0), cx.config.others(), Message::ReadRequest { id }); // A request makes no promise.
         self.serve_reads(cx);
@@ -38,9 +38,10 @@ impl Viewstamped {
     /// Grants each read that has a quorum of responses and whose read index is committed locally.
     pub(super) fn serve_reads(&mut self, cx: &mut Context<Self>) {
         let quorums = &cx.config.quorums;
-        let ready = |read: &PendingRead| read.length <= self.committed && quorums.is_quorum(Phase::Prepare, read.responders);
-        let served: Vec<(ReadId, u64)> = self.reads.iter().filter(|(_, read)| ready(read)).map(|(&id, read)| (id, read.length)).collect();
-        for (id, length) in served {
+        let is_ready = |read: &PendingRead| read.length <= self.commit_number && quorums.is_quorum(Phase::Prepare, read.responders);
+        let ready_reads: Vec<(ReadId, u64)> =
+            self.reads.iter().filter(|(_, read)| is_ready(read)).map(|(&id, read)| (id, read.length)).collect();
+        for (id, length) in ready_reads {
             self.reads.remove(&id);
             cx.note(QUORUM_READ, None);
             cx.read_at(id, Frontier::slots(cx.config.epoch, length));
@@ -49,15 +50,15 @@ impl Viewstamped {
 
     /// Resends read requests, and fails reads older than an election timeout, because the entry that they wait for may have been replaced.
     pub(super) fn retry_reads(&mut self, cx: &mut Context<Self>) {
-        let (now, election, others) = (cx.now, cx.config.election, cx.config.others());
+        let (now, election_timeout, others) = (cx.now, cx.config.election, cx.config.others());
         self.reads.retain(|&id, read| {
-            let pending = now.since(read.since) < election;
-            if pending {
+            let is_pending = now.since(read.arrived_at) < election_timeout;
+            if is_pending {
                 cx.send_after(Ticket(0), others.minus(read.responders), Message::ReadRequest { id }); // A request makes no promise.
             } else {
                 cx.refuse_read(id, Refusal::Lost);
             }
-            pending
+            is_pending
         });
     }
 }

@@ -1,7 +1,7 @@
 //! Restart: replaying records, and producing the records of a checkpoint.
 
 use super::{
-    Entry, LogPosition, Record, Role, Timer, View, Viewstamped, Waiting,
+    Entry, LogPosition, Record, Role, Timer, View, ViewChangeState, Viewstamped,
     log::Log,
     state_transfer::applied_position,
     view_change::{random_duration, random_election_timeout},
@@ -17,52 +17,52 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 impl Viewstamped {
     /// Rebuilds the replica from its records. No entry beyond the mark counts as committed until a primary announces it.
     pub(super) fn start(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
-        if let Some((a, b)) = cx.config.quorums.disjoint(Phase::Prepare, Phase::Accept) {
+        if let Some((a, b)) = cx.config.quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept) {
             return Err(Corrupt::new(format!("the quorums {a:?} (view change) and {b:?} (append) share no voter")));
         }
-        let mut this = Self {
+        let mut replica = Self {
             view: View(0),
             view_ticket: Ticket(0),
             primary: None,
             last_normal_view: View(0),
             log: Log::default(),
-            out_of_order: BTreeMap::new(),
-            committed: 0,
+            out_of_order_entries: BTreeMap::new(),
+            commit_number: 0,
             needs_snapshot: false,
-            role: Role::Waiting(Waiting::default()),
+            role: Role::ViewChange(ViewChangeState::default()),
             last_contact: Time(0),
             election_timeout: Duration::ZERO,
-            down: false,
+            is_primary_down: false,
             view_requests: BTreeMap::new(),
             reads: BTreeMap::new(),
         };
-        let empty = boot.records.is_empty();
+        let has_no_records = boot.records.is_empty();
         for record in boot.records {
-            this.replay(record)?;
+            replica.replay(record)?;
         }
-        this.set_view(this.view, Ticket(0), cx);
-        this.committed = this.log.base();
-        this.reconcile_with_applied(&boot.mark, cx)?;
+        replica.set_view(replica.view, Ticket(0), cx);
+        replica.commit_number = replica.log.base();
+        replica.reconcile_with_applied(&boot.mark, cx)?;
         if cx.config.voters().contains(cx.config.me) {
-            this.choose_initial_role(boot.first.filter(|_| empty), boot.fresh, cx);
+            replica.choose_initial_role(boot.first.filter(|_| has_no_records), boot.fresh, cx);
         }
-        Ok(this)
+        Ok(replica)
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
         match record {
             Record::View { view } => self.replay_view(view)?,
-            Record::Start { view, at, entries } => {
+            Record::Start { view, first_position, entries } => {
                 self.replay_view(view)?;
                 self.last_normal_view = view;
-                self.replay_entries(at, entries)?;
+                self.replay_entries(first_position, entries)?;
             }
-            Record::Append { at, .. } if at != self.log.length() => {
-                return Err(Corrupt::new(format!("an append at {at} does not match the log's length {}", self.log.length())));
+            Record::Append { first_position, .. } if first_position != self.log.length() => {
+                return Err(Corrupt::new(format!("an append at {first_position} does not match the log's length {}", self.log.length())));
             }
-            Record::Append { at, entries } => self.replay_entries(at, entries)?,
+            Record::Append { first_position, entries } => self.replay_entries(first_position, entries)?,
             Record::Base { position } if position.length < self.log.base() => {
-                return Err(Corrupt::new(format!("a base {position:?} after base {}", self.log.base())));
+                return Err(Corrupt::new(format!("the recorded base {position:?} is below the earlier base {}", self.log.base())));
             }
             Record::Base { position } => self.log.reset(position),
         }
@@ -71,21 +71,28 @@ impl Viewstamped {
 
     fn replay_view(&mut self, view: View) -> Result<(), Corrupt> {
         if view < self.view {
-            return Err(Corrupt::new(format!("{view:?} after {:?}", self.view)));
+            return Err(Corrupt::new(format!("the records go back to {view:?} after {:?}", self.view)));
         }
         self.view = view;
         Ok(())
     }
 
-    fn replay_entries(&mut self, at: u64, entries: Vec<Entry>) -> Result<(), Corrupt> {
-        if at < self.log.base() || at > self.log.length() {
-            return Err(Corrupt::new(format!("entries at {at} in a log from {} to {}", self.log.base(), self.log.length())));
+    fn replay_entries(&mut self, first_position: u64, entries: Vec<Entry>) -> Result<(), Corrupt> {
+        if first_position < self.log.base() || first_position > self.log.length() {
+            return Err(Corrupt::new(format!(
+                "entries at {first_position} are outside the log, which spans {} to {}",
+                self.log.base(),
+                self.log.length()
+            )));
         }
-        self.log.truncate(at);
+        self.log.truncate(first_position);
         for entry in entries {
             let last = self.log.end().view;
             if entry.view < last || entry.view > self.view || entry.view == View(0) {
-                return Err(Corrupt::new(format!("an entry of {:?} after {last:?} in {:?}", entry.view, self.view)));
+                return Err(Corrupt::new(format!(
+                    "an entry of {:?} is out of order: the previous entry is of {last:?} and the promised view is {:?}",
+                    entry.view, self.view
+                )));
             }
             self.log.push(entry);
         }
@@ -106,17 +113,17 @@ impl Viewstamped {
         self.needs_snapshot = applied.length < self.log.base();
         self.advance_to_applied(applied, cx);
         if applied.view > self.view {
-            let promised = cx.persist(Record::View { view: applied.view });
-            self.set_view(applied.view, promised, cx);
+            let view_ticket = cx.persist(Record::View { view: applied.view });
+            self.set_view(applied.view, view_ticket, cx);
         }
         Ok(())
     }
 
     /// Chooses a starting voter's role: backup if it holds its view's log, waiting otherwise.
-    fn choose_initial_role(&mut self, first: Option<ReplicaId>, fresh: bool, cx: &mut Context<Self>) {
+    fn choose_initial_role(&mut self, first_primary: Option<ReplicaId>, is_first_boot: bool, cx: &mut Context<Self>) {
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
-        match first.and_then(|first| first_view(first, cx)) {
-            Some(view) if self.view == View(0) => return self.enter_epoch(view, fresh, cx),
+        match first_primary.and_then(|first_primary| first_view(first_primary, cx)) {
+            Some(view) if self.view == View(0) => return self.enter_epoch(view, is_first_boot, cx),
             _ => {}
         }
         if self.primary == Some(cx.config.me) {
@@ -134,12 +141,12 @@ impl Viewstamped {
 
     /// Enters an epoch by promising the view of its first primary, as every voter does. Nothing older can have been accepted, so the view
     /// starts immediately; but its primary leads only until its process restarts, because afterwards it cannot know what it sent.
-    fn enter_epoch(&mut self, view: View, fresh: bool, cx: &mut Context<Self>) {
-        let promised = cx.persist(Record::Start { view, at: self.log.length(), entries: Vec::new() });
-        self.set_view(view, promised, cx);
+    fn enter_epoch(&mut self, view: View, is_first_boot: bool, cx: &mut Context<Self>) {
+        let view_ticket = cx.persist(Record::Start { view, first_position: self.log.length(), entries: Vec::new() });
+        self.set_view(view, view_ticket, cx);
         self.last_normal_view = view;
         match self.primary == Some(cx.config.me) {
-            true if fresh && self.log.length() == 0 => self.become_primary(cx),
+            true if is_first_boot && self.log.length() == 0 => self.become_primary(cx),
             true => self.promise_view(self.view.next(), cx),
             false => {
                 self.role = Role::Backup;
@@ -150,18 +157,18 @@ impl Viewstamped {
     }
 
     /// The records of a checkpoint: the base, the retained entries, the last normal view and the promised view.
-    pub(super) fn records(&self) -> Vec<Record> {
+    pub(super) fn checkpoint_records(&self) -> Vec<Record> {
         let base = self.log.base_position();
         let mut records = vec![Record::Base { position: base }];
-        let first = self.log.entries_from(base.length, RECORD_BYTES_MAX);
-        let mut at = base.length + first.len() as u64;
+        let first_entries = self.log.entries_from(base.length, RECORD_BYTES_MAX);
+        let mut first_position = base.length + first_entries.len() as u64;
         // The entries may belong to views between the two; the record of the later view permits them.
-        records.push(Record::Start { view: self.last_normal_view, at: base.length, entries: first });
-        while at < self.log.length() {
-            let entries = self.log.entries_from(at, RECORD_BYTES_MAX);
-            let next = at + entries.len() as u64;
-            records.push(Record::Append { at, entries });
-            at = next;
+        records.push(Record::Start { view: self.last_normal_view, first_position: base.length, entries: first_entries });
+        while first_position < self.log.length() {
+            let entries = self.log.entries_from(first_position, RECORD_BYTES_MAX);
+            let next = first_position + entries.len() as u64;
+            records.push(Record::Append { first_position, entries });
+            first_position = next;
         }
         records.push(Record::View { view: self.view });
         records
@@ -169,8 +176,8 @@ impl Viewstamped {
 }
 
 /// The first view of which a voter is the primary.
-fn first_view(first: ReplicaId, cx: &Context<Viewstamped>) -> Option<View> {
+fn first_view(first_primary: ReplicaId, cx: &Context<Viewstamped>) -> Option<View> {
     let voters = cx.config.voters();
-    let index = voters.iter().position(|id| id == first)?;
+    let index = voters.iter().position(|id| id == first_primary)?;
     Some(View(if index == 0 { voters.len() } else { index } as u64))
 }

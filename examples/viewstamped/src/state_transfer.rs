@@ -2,9 +2,9 @@
 //!
 //! A replica requests a log in two cases, which differ only in the source. The primary of a view that has not started fetches the best log
 //! among the replicas that promised, which does not change while they wait. Every other replica fetches the primary's log. The replica
-//! buffers the parts and replaces its log's suffix in one step, because a mix of two logs would belong to neither view.
+//! buffers the chunks and replaces its log's suffix in one step, because a mix of two logs would belong to neither view.
 
-use super::{BEST_LOG_FETCHED, Entry, LOG_REPLACED, LogPosition, Message, Record, Role, View, Viewstamped, Waiting};
+use super::{BEST_LOG_FETCHED, Entry, LOG_REPLACED, LogPosition, Message, Record, Role, View, ViewChangeState, Viewstamped};
 use crate::LogTransfer;
 use concur_core::{Context, Frontier, Instance, LaneId, Mark, ReplicaId, ReplicaSet};
 use std::collections::BTreeSet;
@@ -12,87 +12,87 @@ use std::collections::BTreeSet;
 impl Viewstamped {
     /// Starts fetching the primary's log for a view that has started.
     pub(super) fn join_view(&mut self, primary: ReplicaId, cx: &mut Context<Self>) {
-        let Role::Waiting(waiting) = &mut self.role else { return };
-        if waiting.transfer.is_none() {
-            waiting.transfer = Some(LogTransfer::new(primary));
+        let Role::ViewChange(view_change) = &mut self.role else { return };
+        if view_change.transfer.is_none() {
+            view_change.transfer = Some(LogTransfer::new(primary));
             self.send_get_state(cx);
         }
     }
 
-    /// Requests the next part from the source.
+    /// Requests the next chunk from the source.
     pub(super) fn send_get_state(&self, cx: &mut Context<Self>) {
-        let Role::Waiting(Waiting { transfer: Some(transfer), .. }) = &self.role else { return };
-        let committed = self.log.position_at(self.committed).expect("the committed length is at least the log's base");
+        let Role::ViewChange(ViewChangeState { transfer: Some(transfer), .. }) = &self.role else { return };
+        let commit_position = self.log.position_at(self.commit_number).expect("the committed length is at least the log's base");
         let end = transfer.end().unwrap_or(self.log.end());
         // The request depends only on the promised view.
-        cx.send_after(self.view_ticket, ReplicaSet::one(transfer.from), Message::GetState { view: self.view, end, committed });
+        cx.send_after(self.view_ticket, ReplicaSet::one(transfer.source), Message::GetState { view: self.view, end, commit_position });
     }
 
     /// Sends a replica the entries that it lacks. The primary serves any replica; a waiting replica serves only the primary.
-    pub(super) fn handle_get_state(&mut self, from: ReplicaId, end: LogPosition, committed: LogPosition, cx: &mut Context<Self>) {
+    pub(super) fn handle_get_state(&mut self, from: ReplicaId, end: LogPosition, commit_position: LogPosition, cx: &mut Context<Self>) {
         let start_length = match &self.role {
             Role::Primary(primary) => primary.start_length,
-            Role::Waiting(_) if self.primary == Some(from) => self.log.length(),
+            Role::ViewChange(_) if self.primary == Some(from) => self.log.length(),
             _ => return,
         };
         let (view, to) = (self.view, ReplicaSet::one(from));
-        if let Some(prev) = [end, committed].into_iter().find(|&point| self.log.contains(point)) {
+        if let Some(prev) = [end, commit_position].into_iter().find(|&position| self.log.contains(position)) {
             let entries = self.log.entries_from(prev.length, cx.config.message_bytes_max);
             // A waiting replica reported only durable entries, and a primary does not lead this view after a restart.
-            cx.send_after(self.view_ticket, to, Message::NewState { view, prev, entries, start_length, committed: self.committed });
-        } else if committed.length < self.log.base() {
+            cx.send_after(self.view_ticket, to, Message::NewState { view, prev, entries, start_length, commit_number: self.commit_number });
+        } else if commit_position.length < self.log.base() {
             // Everything below the base is durably applied here.
             cx.send_after(self.view_ticket, to, Message::SnapshotRequired { view, base: self.log.base() });
         }
     }
 
-    /// Handles one part of the log transfer.
+    /// Handles one chunk of the log transfer.
     pub(super) fn handle_new_state(
         &mut self,
         from: ReplicaId,
         prev: LogPosition,
         entries: Vec<Entry>,
         start_length: u64,
-        committed: u64,
+        commit_number: u64,
         cx: &mut Context<Self>,
     ) {
-        let is_next_part = match &self.role {
-            Role::Waiting(Waiting { transfer: Some(transfer), .. }) if transfer.from == from => match transfer.end() {
+        let is_next_chunk = match &self.role {
+            Role::ViewChange(ViewChangeState { transfer: Some(transfer), .. }) if transfer.source == from => match transfer.end() {
                 Some(end) => end == prev,
-                None => prev.length >= self.committed && self.log.contains(prev),
+                None => prev.length >= self.commit_number && self.log.contains(prev),
             },
             _ => false,
         };
-        if !is_next_part || !self.can_follow(prev.view, &entries) {
-            return; // A duplicate or stale part.
+        if !is_next_chunk || !self.can_follow(prev.view, &entries) {
+            return; // A duplicate or stale chunk.
         }
-        let Role::Waiting(Waiting { transfer: Some(transfer), .. }) = &mut self.role else { return };
-        let progress = !entries.is_empty();
+        let Role::ViewChange(ViewChangeState { transfer: Some(transfer), .. }) = &mut self.role else { return };
+        let has_new_entries = !entries.is_empty();
         transfer.prev.get_or_insert(prev);
         transfer.entries.extend(entries);
-        transfer.committed = transfer.committed.max(committed);
-        let (at, end) = (transfer.prev.map_or(0, |prev| prev.length), transfer.end().map_or(0, |end| end.length));
+        transfer.commit_number = transfer.commit_number.max(commit_number);
+        let (first_position, end) = (transfer.prev.map_or(0, |prev| prev.length), transfer.end().map_or(0, |end| end.length));
         if end < start_length {
-            if progress {
+            if has_new_entries {
                 self.send_get_state(cx);
             }
             return;
         }
-        let (entries, committed) = (std::mem::take(&mut transfer.entries), transfer.committed);
+        let (entries, commit_number) = (std::mem::take(&mut transfer.entries), transfer.commit_number);
         if self.primary == Some(cx.config.me) {
-            cx.note(BEST_LOG_FETCHED, Some(Instance::slot(at)));
+            cx.note(BEST_LOG_FETCHED, Some(Instance::slot(first_position)));
         }
-        self.install_view_log(at, entries, committed, cx);
+        self.install_view_log(first_position, entries, commit_number, cx);
     }
 
     /// Fetches a snapshot because the source has compacted entries that this replica lacks, unless one has arrived in the meantime.
     pub(super) fn handle_snapshot_required(&mut self, from: ReplicaId, base: u64, cx: &mut Context<Self>) {
-        let available = match self.role {
+        let available_length = match self.role {
             Role::Primary(_) => return,
             Role::Backup => self.log.length(),
-            Role::Waiting(_) => self.committed,
+            Role::ViewChange(_) => self.commit_number,
         };
-        if available < base {
+        if available_length < base {
             cx.fetch(from, Frontier::slots(cx.config.epoch, base));
         } else if let Role::Backup = self.role {
             self.send_prepare_ok(from, cx);
@@ -103,7 +103,7 @@ impl Viewstamped {
     pub(super) fn handle_snapshot_installed(&mut self, mark: &Mark<View>, cx: &mut Context<Self>) {
         let Some(applied) = applied_position(mark).filter(|_| mark.frontier.epoch == cx.config.epoch) else { return };
         self.needs_snapshot &= applied.length < self.log.base();
-        let replaced = self.advance_to_applied(applied, cx);
+        let is_log_replaced = self.advance_to_applied(applied, cx);
         if !cx.config.voters().contains(cx.config.me) {
             return;
         }
@@ -112,20 +112,20 @@ impl Viewstamped {
             // The snapshot is from a later view than this replica knows.
             _ if applied.view > self.view => self.promise_view(applied.view, cx),
             // The snapshot's last entry was proposed in an earlier view but committed in a later one, so this view can commit nothing more.
-            Role::Primary(_) if replaced => self.promise_view(self.view.next(), cx),
+            Role::Primary(_) if is_log_replaced => self.promise_view(self.view.next(), cx),
             // Only the primary can determine whether the snapshot is a prefix of the view's log.
-            Role::Backup if replaced => {
-                self.role = Role::Waiting(Waiting { transfer: primary.map(LogTransfer::new), ..Waiting::default() });
-                self.out_of_order.clear();
+            Role::Backup if is_log_replaced => {
+                self.role = Role::ViewChange(ViewChangeState { transfer: primary.map(LogTransfer::new), ..ViewChangeState::default() });
+                self.out_of_order_entries.clear();
                 self.send_get_state(cx);
             }
-            Role::Waiting(waiting) => {
-                waiting.transfer = waiting.transfer.as_ref().map(|transfer| LogTransfer::new(transfer.from));
+            Role::ViewChange(view_change) => {
+                view_change.transfer = view_change.transfer.as_ref().map(|transfer| LogTransfer::new(transfer.source));
                 self.send_get_state(cx);
             }
             Role::Backup => primary.into_iter().for_each(|primary| self.send_prepare_ok(primary, cx)),
             Role::Primary(primary) => {
-                primary.proposed = self.log.iter_from(self.committed).filter_map(|entry| entry.value.id()).collect();
+                primary.proposed_ids = self.log.iter_from(self.commit_number).filter_map(|entry| entry.value.id()).collect();
             }
         }
         self.serve_reads(cx);
@@ -138,23 +138,23 @@ impl Viewstamped {
     /// The last normal view is unchanged. That understates a log that now begins with entries committed in a later view, which is harmless:
     /// had anything been committed since, some replica in every quorum would report a later view.
     pub(super) fn advance_to_applied(&mut self, applied: LogPosition, cx: &mut Context<Self>) -> bool {
-        if applied.length <= self.committed {
+        if applied.length <= self.commit_number {
             return false;
         }
-        let replaces = !self.log.contains(applied);
-        if replaces {
+        let must_replace_log = !self.log.contains(applied);
+        if must_replace_log {
             cx.note(LOG_REPLACED, Some(Instance::slot(applied.length)));
-            let truncated: Vec<Entry> = self.log.iter_from(applied.length).cloned().collect();
-            self.fail_truncated(truncated, &BTreeSet::new(), cx);
+            let truncated_entries: Vec<Entry> = self.log.iter_from(applied.length).cloned().collect();
+            self.fail_truncated_values(truncated_entries, &BTreeSet::new(), cx);
             self.log.reset(applied);
             cx.persist(Record::Base { position: applied });
         }
-        self.committed = applied.length;
-        replaces
+        self.commit_number = applied.length;
+        must_replace_log
     }
 
     /// Fetches a snapshot if execution is blocked on a compacted entry.
-    pub(super) fn handle_wanted(&mut self, instance: Instance, cx: &mut Context<Self>) {
+    pub(super) fn handle_missing_decision(&mut self, instance: Instance, cx: &mut Context<Self>) {
         self.needs_snapshot |= instance.number < self.log.base();
         self.fetch_snapshot(cx);
     }
@@ -166,7 +166,7 @@ impl Viewstamped {
             _ if !self.needs_snapshot => return,
             Role::Primary(primary) => {
                 let others = primary.peers.iter().filter(|peer| peer.id != cx.config.me);
-                others.max_by_key(|peer| (peer.acknowledged, peer.last_contact)).map(|peer| peer.id)
+                others.max_by_key(|peer| (peer.acknowledged_length, peer.last_contact)).map(|peer| peer.id)
             }
             _ => self.primary.filter(|&id| id != cx.config.me),
         };

@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 
 pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
-const KEYS: u64 = 12;
+const KEY_COUNT: u64 = 12;
 const LEASE_TTL: Duration = Duration::from_secs(2);
 
-fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
+fn header_revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.expect("a response has a header").revision
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Client {
     pub(crate) history: SharedHistory,
     pub(crate) rng: Rng,
     /// A counter that makes every written value unique.
-    pub(crate) count: u64,
+    pub(crate) call_count: u64,
     /// The key that was read last, and its modification revision.
     pub(crate) last_read: (Bytes, i64),
 }
@@ -40,8 +40,8 @@ impl Client {
     pub(crate) async fn run(mut self) {
         let mut member = self.id as usize % self.channels.len();
         loop {
-            self.count += 1;
-            let key = Bytes::from(format!("k/{}", self.rng.below(KEYS)));
+            self.call_count += 1;
+            let key = Bytes::from(format!("k/{}", self.rng.below(KEY_COUNT)));
             let channel = self.channels[member].clone();
             let result = match self.rng.below(100) {
                 0..40 => self.put(channel, key).await,
@@ -62,11 +62,11 @@ impl Client {
     }
 
     fn unique_value(&self) -> Bytes {
-        Bytes::from(format!("{}/{}", self.id, self.count))
+        Bytes::from(format!("{}/{}", self.id, self.call_count))
     }
 
     fn record_attempt(&self, changes: &[Change]) {
-        self.history.borrow_mut().attempted.extend(changes.iter().cloned());
+        self.history.borrow_mut().attempted_writes.extend(changes.iter().cloned());
     }
 
     async fn put(&mut self, channel: Channel, key: Bytes) -> CallResult<()> {
@@ -75,8 +75,8 @@ impl Client {
         self.record_attempt(&changes);
         let request = pb::PutRequest { key: key.clone(), value, prev_kv: true, ..pb::PutRequest::default() };
         let reply = with_timeout(pb::kv_client::KvClient::new(channel).put(request)).await?.into_inner();
-        let response = Outcome::Write { changes, before: Some((key, reply.prev_kv)), compared: None };
-        self.history.borrow_mut().record_response(known_revision, revision(reply.header.as_ref()), response);
+        let outcome = Outcome::Write { changes, previous_entry: Some((key, reply.prev_kv)), comparison: None };
+        self.history.borrow_mut().record_response(known_revision, header_revision(reply.header.as_ref()), outcome);
         Ok(())
     }
 
@@ -87,13 +87,13 @@ impl Client {
         let reply = with_timeout(pb::kv_client::KvClient::new(channel).delete_range(request)).await?.into_inner();
         let mut history = self.history.borrow_mut();
         *history.pending_deletes.get_mut(&key).expect("the delete was recorded as pending") -= 1;
-        let response = if reply.deleted == 0 {
-            Outcome::Read { key, found: None, compared: None }
+        let outcome = if reply.deleted == 0 {
+            Outcome::Read { key, entry: None, expected_revision: None }
         } else {
-            let before = Some((key.clone(), reply.prev_kvs.into_iter().next()));
-            Outcome::Write { changes: vec![(key, None)], before, compared: None }
+            let previous_entry = Some((key.clone(), reply.prev_kvs.into_iter().next()));
+            Outcome::Write { changes: vec![(key, None)], previous_entry, comparison: None }
         };
-        history.record_response(known_revision, revision(reply.header.as_ref()), response);
+        history.record_response(known_revision, header_revision(reply.header.as_ref()), outcome);
         Ok(())
     }
 
@@ -119,18 +119,18 @@ impl Client {
         let changes = vec![(key.clone(), Some(value.clone())), (client_key, Some(value.clone()))];
         self.record_attempt(&changes);
         let reply = with_timeout(pb::kv_client::KvClient::new(channel).txn(request)).await?.into_inner();
-        let revision = revision(reply.header.as_ref());
-        let response = if reply.succeeded {
-            Outcome::Write { changes, before: None, compared: Some((key, expected_revision)) }
+        let revision = header_revision(reply.header.as_ref());
+        let outcome = if reply.succeeded {
+            Outcome::Write { changes, previous_entry: None, comparison: Some((key, expected_revision)) }
         } else {
-            let found = match reply.responses.into_iter().next().and_then(|op| op.response) {
+            let entry = match reply.responses.into_iter().next().and_then(|op| op.response) {
                 Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
                 _ => return Err("the failed transaction has no range response".into()),
             };
-            self.last_read = (key.clone(), found.as_ref().map_or(0, |kv: &KeyValue| kv.mod_revision));
-            Outcome::Read { key, found, compared: Some(expected_revision) }
+            self.last_read = (key.clone(), entry.as_ref().map_or(0, |kv: &KeyValue| kv.mod_revision));
+            Outcome::Read { key, entry, expected_revision: Some(expected_revision) }
         };
-        self.history.borrow_mut().record_response(known_revision, revision, response);
+        self.history.borrow_mut().record_response(known_revision, revision, outcome);
         Ok(())
     }
 
@@ -138,12 +138,12 @@ impl Client {
         let known_revision = self.known_revision();
         let request = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let reply = with_timeout(pb::kv_client::KvClient::new(channel).range(request)).await?.into_inner();
-        let found = reply.kvs.into_iter().next();
-        self.last_read = (key.clone(), found.as_ref().map_or(0, |kv| kv.mod_revision));
+        let entry = reply.kvs.into_iter().next();
+        self.last_read = (key.clone(), entry.as_ref().map_or(0, |kv| kv.mod_revision));
         self.history.borrow_mut().record_response(
             known_revision,
-            revision(reply.header.as_ref()),
-            Outcome::Read { key, found, compared: None },
+            header_revision(reply.header.as_ref()),
+            Outcome::Read { key, entry, expected_revision: None },
         );
         Ok(())
     }
@@ -152,22 +152,22 @@ impl Client {
     async fn put_with_lease(&mut self, channel: Channel) -> CallResult<()> {
         let requested_at = Instant::now();
         let request = pb::LeaseGrantRequest { ttl: LEASE_TTL.as_secs() as i64, id: 0 };
-        let granted = with_timeout(pb::lease_client::LeaseClient::new(channel.clone()).lease_grant(request)).await?.into_inner();
+        let lease = with_timeout(pb::lease_client::LeaseClient::new(channel.clone()).lease_grant(request)).await?.into_inner();
         let (known_revision, key, value) =
-            (self.known_revision(), Bytes::from(format!("lease/{}/{}", self.id, self.count)), self.unique_value());
+            (self.known_revision(), Bytes::from(format!("lease/{}/{}", self.id, self.call_count)), self.unique_value());
         let changes = vec![(key.clone(), Some(value.clone()))];
         self.record_attempt(&changes);
         self.history.borrow_mut().record_lease(&key, requested_at, LEASE_TTL);
-        let request = pb::PutRequest { key, value, lease: granted.id, ..pb::PutRequest::default() };
+        let request = pb::PutRequest { key, value, lease: lease.id, ..pb::PutRequest::default() };
         let reply = with_timeout(pb::kv_client::KvClient::new(channel).put(request)).await?.into_inner();
-        let response = Outcome::Write { changes, before: None, compared: None };
-        self.history.borrow_mut().record_response(known_revision, revision(reply.header.as_ref()), response);
+        let outcome = Outcome::Write { changes, previous_entry: None, comparison: None };
+        self.history.borrow_mut().record_response(known_revision, header_revision(reply.header.as_ref()), outcome);
         Ok(())
     }
 }
 
 /// Watches all keys on one member, resuming after each disconnection.
-pub(crate) async fn watch(member: usize, channel: Channel, history: SharedHistory) {
+pub(crate) async fn run_watcher(member: usize, channel: Channel, history: SharedHistory) {
     loop {
         let _ = watch_once(member, channel.clone(), &history).await;
         tokio::time::sleep(concur_testkit::POLL_INTERVAL).await;
@@ -175,35 +175,35 @@ pub(crate) async fn watch(member: usize, channel: Channel, history: SharedHistor
 }
 
 async fn watch_once(member: usize, channel: Channel, history: &SharedHistory) -> Result<(), tonic::Status> {
-    let everything = Bytes::from_static(b"\0");
+    let zero_byte = Bytes::from_static(b"\0");
     let start_revision = history.borrow().next_watch_revision(member);
     let create =
-        pb::WatchCreateRequest { key: everything.clone(), range_end: everything, start_revision, ..pb::WatchCreateRequest::default() };
+        pb::WatchCreateRequest { key: zero_byte.clone(), range_end: zero_byte, start_revision, ..pb::WatchCreateRequest::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     // Keep the request stream open.
     let requests = tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
     let mut client = pb::watch_client::WatchClient::new(channel).max_decoding_message_size(64 << 20);
     let mut responses = client.watch(requests).await?.into_inner();
-    while let Some(response) = responses.message().await? {
-        if response.canceled {
-            history.borrow_mut().violations.push(format!("n{member} cancelled a watch from revision {start_revision}: {response:?}"));
+    while let Some(outcome) = responses.message().await? {
+        if outcome.canceled {
+            history.borrow_mut().violations.push(format!("n{member} cancelled a watch from revision {start_revision}: {outcome:?}"));
             return Ok(());
         }
-        history.borrow_mut().record_events(member, response.events);
+        history.borrow_mut().record_events(member, outcome.events);
     }
     Ok(())
 }
 
 /// Periodically compacts the revisions that every watch has delivered.
-pub(crate) async fn compact(channels: Vec<Channel>, history: SharedHistory, mut rng: Rng) {
-    let mut compacted = 1;
+pub(crate) async fn run_compactor(channels: Vec<Channel>, history: SharedHistory, mut rng: Rng) {
+    let mut compacted_revision = 1;
     loop {
-        let delivered = (0..channels.len()).map(|member| history.borrow().next_watch_revision(member)).min().unwrap_or(2) - 1;
-        if delivered > compacted + 300 {
+        let delivered_revision = (0..channels.len()).map(|member| history.borrow().next_watch_revision(member)).min().unwrap_or(2) - 1;
+        if delivered_revision > compacted_revision + 300 {
             let channel = channels[rng.below(channels.len() as u64) as usize].clone();
-            let request = pb::CompactionRequest { revision: delivered, physical: false };
+            let request = pb::CompactionRequest { revision: delivered_revision, physical: false };
             if with_timeout(pb::kv_client::KvClient::new(channel).compact(request)).await.is_ok() {
-                compacted = delivered;
+                compacted_revision = delivered_revision;
             }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

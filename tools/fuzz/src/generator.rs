@@ -9,7 +9,7 @@
 //! - undefined enum values.
 
 use crate::call::Call;
-use crate::symbolic::{ASSIGNED_LEASE, COMPACTED, CURRENT, is_assigned_lease};
+use crate::symbolic::{ASSIGNED_LEASE, COMPACTED_REVISION, CURRENT_REVISION, is_assigned_lease};
 use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
 use pb::compare::{CompareResult, TargetUnion};
@@ -25,8 +25,8 @@ pub(crate) struct Rng(u64);
 impl Rng {
     pub(crate) fn new(seed: u64, sequence: u64) -> Self {
         // Mix twice, so that sequences with adjacent numbers are uncorrelated.
-        let mixed = Self(seed).next();
-        Self(Self(mixed ^ sequence).next())
+        let mixed_seed = Self(seed).next();
+        Self(Self(mixed_seed ^ sequence).next())
     }
 
     fn next(&mut self) -> u64 {
@@ -45,26 +45,26 @@ impl Rng {
         self.below(n) == 0
     }
 
-    fn pick<T: Clone>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len() as u64) as usize].clone()
+    fn choose<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize].clone()
     }
 }
 
 /// Options for generating a sequence.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Options {
+pub(crate) struct GeneratorOptions {
     /// The number of calls per sequence.
-    pub(crate) calls: usize,
+    pub(crate) call_count: usize,
     /// Whether the reference etcd is 3.7 or later. [`crate::normalisation::EXCLUDED_CALLS`] lists the calls withheld from older versions.
     pub(crate) is_etcd_3_7: bool,
 }
 
 /// Generates the sequence with the given number.
-pub(crate) fn generate_sequence(seed: u64, number: u64, options: Options) -> Vec<Call> {
+pub(crate) fn generate_sequence(seed: u64, number: u64, options: GeneratorOptions) -> Vec<Call> {
     let mut generator = Generator {
         rng: Rng::new(seed, number),
         keys: Vec::new(),
-        server_assigned_leases: 0,
+        server_assigned_lease_count: 0,
         has_watches: number.is_multiple_of(2),
         options,
     };
@@ -73,17 +73,17 @@ pub(crate) fn generate_sequence(seed: u64, number: u64, options: Options) -> Vec
     if number % 40 == 13 {
         return generator.large_sequence();
     }
-    (0..options.calls).map(|_| generator.call()).collect()
+    (0..options.call_count).map(|_| generator.call()).collect()
 }
 
 struct Generator {
     rng: Rng,
     keys: Vec<Bytes>,
     /// The number of leases with a server-assigned ID so far.
-    server_assigned_leases: u64,
+    server_assigned_lease_count: u64,
     /// Whether the sequence uses watches. Watches involve waiting, so only half of the sequences do.
     has_watches: bool,
-    options: Options,
+    options: GeneratorOptions,
 }
 
 impl Generator {
@@ -91,7 +91,7 @@ impl Generator {
         let adjacent_keys: [&[u8]; 14] =
             [b"a", b"a\0", b"aa", b"ab", b"a\xff", b"a\xff\xff", b"b", b"c", b"\0", b"\0\0", b"\xff", b"\xff\xff", b"key/1", b"key/2"];
         let count = 3 + self.rng.below(9);
-        let mut keys: Vec<Bytes> = (0..count).map(|_| Bytes::from_static(self.rng.pick(&adjacent_keys))).collect();
+        let mut keys: Vec<Bytes> = (0..count).map(|_| Bytes::from_static(self.rng.choose(&adjacent_keys))).collect();
         let len = self.rng.below(6) + 1;
         keys.push((0..len).map(|_| self.rng.below(256) as u8).collect());
         if self.rng.one_in(10) {
@@ -109,7 +109,7 @@ impl Generator {
             Bytes::new()
         } else {
             let keys = self.keys.clone();
-            self.rng.pick(&keys)
+            self.rng.choose(&keys)
         }
     }
 
@@ -139,31 +139,31 @@ impl Generator {
     fn revision(&mut self) -> i64 {
         match self.rng.below(16) {
             0..=6 => 0,
-            7 => CURRENT,
-            8 => CURRENT + 1,
-            9 => CURRENT - 1,
-            10 => CURRENT - self.rng.below(30) as i64,
-            11 => COMPACTED + self.rng.below(3) as i64 - 1,
-            12 => COMPACTED,
+            7 => CURRENT_REVISION,
+            8 => CURRENT_REVISION + 1,
+            9 => CURRENT_REVISION - 1,
+            10 => CURRENT_REVISION - self.rng.below(30) as i64,
+            11 => COMPACTED_REVISION + self.rng.below(3) as i64 - 1,
+            12 => COMPACTED_REVISION,
             13 => -1,
-            14 => self.rng.pick(&[i64::MIN, i64::MAX, -2, 1, i64::MAX - 1]),
-            _ => CURRENT - self.rng.below(8) as i64,
+            14 => self.rng.choose(&[i64::MIN, i64::MAX, -2, 1, i64::MAX - 1]),
+            _ => CURRENT_REVISION - self.rng.below(8) as i64,
         }
     }
 
     fn revision_filter(&mut self) -> i64 {
         match self.rng.below(10) {
-            0 => self.rng.pick(&[-1, i64::MAX, i64::MIN, 1]),
-            1 | 2 => CURRENT - self.rng.below(12) as i64,
+            0 => self.rng.choose(&[-1, i64::MAX, i64::MIN, 1]),
+            1 | 2 => CURRENT_REVISION - self.rng.below(12) as i64,
             _ => 0,
         }
     }
 
     fn lease(&mut self) -> i64 {
         match self.rng.below(6) {
-            0 | 1 => ASSIGNED_LEASE + self.rng.below(self.server_assigned_leases + 1) as i64,
+            0 | 1 => ASSIGNED_LEASE + self.rng.below(self.server_assigned_lease_count + 1) as i64,
             2 => 4242,
-            _ => self.rng.pick(&CLIENT_LEASE_IDS),
+            _ => self.rng.choose(&CLIENT_LEASE_IDS),
         }
     }
 
@@ -171,17 +171,17 @@ impl Generator {
         let (key, range_end) = self.key_range();
         let mut range = pb::RangeRequest { key, range_end, revision: self.revision(), ..Default::default() };
         if self.rng.one_in(3) {
-            range.limit = self.rng.pick(&[1, 2, 3, 5, 100, -1, i64::MAX, i64::MIN]);
+            range.limit = self.rng.choose(&[1, 2, 3, 5, 100, -1, i64::MAX, i64::MIN]);
         }
         if self.rng.one_in(3) {
-            range.sort_order = self.rng.pick(&[0, 1, 2, 2]);
+            range.sort_order = self.rng.choose(&[0, 1, 2, 2]);
             range.sort_target = self.rng.below(5) as i32;
         }
         if self.options.is_etcd_3_7 && self.rng.one_in(120) {
-            range.sort_order = self.rng.pick(&[3, -1, 9]);
+            range.sort_order = self.rng.choose(&[3, -1, 9]);
         }
         if self.options.is_etcd_3_7 && self.rng.one_in(120) {
-            range.sort_target = self.rng.pick(&[5, -1, 77]);
+            range.sort_target = self.rng.choose(&[5, -1, 77]);
         }
         range.serializable = self.rng.one_in(5);
         range.keys_only = self.rng.one_in(6);
@@ -223,18 +223,18 @@ impl Generator {
     fn txn(&mut self, depth: u64) -> pb::TxnRequest {
         let list_len_max = if self.rng.one_in(12) { 6 } else { 3 };
         let count = |generator: &mut Self| generator.rng.below(list_len_max);
-        let compares = count(self).min(2);
-        let (then, otherwise) = (count(self), count(self));
-        let writes = !self.rng.one_in(3);
+        let compare_count = count(self).min(2);
+        let (success_count, failure_count) = (count(self), count(self));
+        let allows_writes = !self.rng.one_in(3);
         pb::TxnRequest {
-            compare: (0..compares).map(|_| self.compare()).collect(),
-            success: (0..then).map(|_| self.op(depth, writes)).collect(),
-            failure: (0..otherwise).map(|_| self.op(depth, writes)).collect(),
+            compare: (0..compare_count).map(|_| self.compare()).collect(),
+            success: (0..success_count).map(|_| self.op(depth, allows_writes)).collect(),
+            failure: (0..failure_count).map(|_| self.op(depth, allows_writes)).collect(),
         }
     }
 
-    fn op(&mut self, depth: u64, writes: bool) -> pb::RequestOp {
-        let request = match self.rng.below(if writes { 12 } else { 3 }) {
+    fn op(&mut self, depth: u64, allows_writes: bool) -> pb::RequestOp {
+        let request = match self.rng.below(if allows_writes { 12 } else { 3 }) {
             0..=2 => Request::RequestRange(self.range()),
             3..=7 => Request::RequestPut(self.put()),
             8 | 9 => Request::RequestDeleteRange(self.delete()),
@@ -248,7 +248,7 @@ impl Generator {
         let (key, range_end) = if self.rng.one_in(3) { self.key_range() } else { (self.key(), Bytes::new()) };
         let number = self.rng.below(3) as i64;
         let (target, union) = match self.rng.below(5) {
-            0 => (0, TargetUnion::Version(self.rng.pick(&[0, 1, 2, number, i64::MAX, -1]))),
+            0 => (0, TargetUnion::Version(self.rng.choose(&[0, 1, 2, number, i64::MAX, -1]))),
             1 => (1, TargetUnion::CreateRevision(self.revision())),
             2 => (2, TargetUnion::ModRevision(self.revision())),
             3 => (3, TargetUnion::Value(self.value())),
@@ -258,8 +258,8 @@ impl Generator {
         match self.rng.below(60) {
             0 => compare.target_union = None,
             1 => compare.target = self.rng.below(5) as i32,
-            2 => compare.result = self.rng.pick(&[4, -1, 99]),
-            3 => compare.target = self.rng.pick(&[5, -1, 99]),
+            2 => compare.result = self.rng.choose(&[4, -1, 99]),
+            3 => compare.target = self.rng.choose(&[5, -1, 99]),
             _ => {}
         }
         if let Some(lease) = order_compared_lease(&mut compare)
@@ -272,37 +272,37 @@ impl Generator {
 
     fn compact(&mut self) -> pb::CompactionRequest {
         let revision = match self.rng.below(8) {
-            0..=3 => CURRENT - self.rng.below(12) as i64,
-            4 => CURRENT + 1,
-            5 => COMPACTED + self.rng.below(3) as i64 - 1,
-            6 => CURRENT,
+            0..=3 => CURRENT_REVISION - self.rng.below(12) as i64,
+            4 => CURRENT_REVISION + 1,
+            5 => COMPACTED_REVISION + self.rng.below(3) as i64 - 1,
+            6 => CURRENT_REVISION,
             _ => self.revision(),
         };
         pb::CompactionRequest { revision, physical: self.rng.one_in(4) }
     }
 
     fn grant(&mut self) -> Call {
-        let id = if self.rng.one_in(3) { 0 } else { self.rng.pick(&CLIENT_LEASE_IDS) };
+        let id = if self.rng.one_in(3) { 0 } else { self.rng.choose(&CLIENT_LEASE_IDS) };
         if self.rng.one_in(6) {
-            let ttl = self.rng.pick(&[0, 1, 2, -1, i64::MIN]);
-            return Call::GrantShort(pb::LeaseGrantRequest { id, ttl });
+            let ttl = self.rng.choose(&[0, 1, 2, -1, i64::MIN]);
+            return Call::GrantAndRevoke(pb::LeaseGrantRequest { id, ttl });
         }
-        let ttl = self.rng.pick(&[600, 3600, 86_400, 9_000_000_000, 9_000_000_001, i64::MAX, 1 << 40]);
+        let ttl = self.rng.choose(&[600, 3600, 86_400, 9_000_000_000, 9_000_000_001, i64::MAX, 1 << 40]);
         if id == 0 && ttl <= 9_000_000_000 {
-            self.server_assigned_leases += 1;
+            self.server_assigned_lease_count += 1;
         }
-        Call::Grant(pb::LeaseGrantRequest { id, ttl })
+        Call::GrantLease(pb::LeaseGrantRequest { id, ttl })
     }
 
     fn watch(&mut self) -> Call {
         let (key, range_end) = self.key_range();
         let start_revision = match self.rng.below(8) {
             0..=2 => 0,
-            3 => CURRENT - self.rng.below(30) as i64,
-            4 => COMPACTED + self.rng.below(3) as i64 - 1,
-            5 => CURRENT + self.rng.below(6) as i64,
-            6 if self.options.is_etcd_3_7 => self.rng.pick(&[-1, 1, i64::MIN, i64::MAX]),
-            _ => CURRENT - self.rng.below(5) as i64,
+            3 => CURRENT_REVISION - self.rng.below(30) as i64,
+            4 => COMPACTED_REVISION + self.rng.below(3) as i64 - 1,
+            5 => CURRENT_REVISION + self.rng.below(6) as i64,
+            6 if self.options.is_etcd_3_7 => self.rng.choose(&[-1, 1, i64::MIN, i64::MAX]),
+            _ => CURRENT_REVISION - self.rng.below(5) as i64,
         };
         let filters = match self.rng.below(8) {
             0 => vec![0],
@@ -325,15 +325,15 @@ impl Generator {
     }
 
     fn watch_id(&mut self) -> i64 {
-        if self.rng.one_in(2) { 0 } else { self.rng.pick(&[1, 2, 3, 5, -4, i64::MAX, i64::MIN]) }
+        if self.rng.one_in(2) { 0 } else { self.rng.choose(&[1, 2, 3, 5, -4, i64::MAX, i64::MIN]) }
     }
 
     fn call(&mut self) -> Call {
         if self.has_watches && self.rng.one_in(9) {
             return match self.rng.below(10) {
                 0..=4 => self.watch(),
-                5 => Call::Cancel(self.rng.below(2) as u8, self.watch_id()),
-                6 if self.options.is_etcd_3_7 => Call::Progress(self.rng.below(2) as u8),
+                5 => Call::CancelWatch(self.rng.below(2) as u8, self.watch_id()),
+                6 if self.options.is_etcd_3_7 => Call::RequestProgress(self.rng.below(2) as u8),
                 _ => Call::SyncWatches,
             };
         }
@@ -348,7 +348,7 @@ impl Generator {
             }
             89 => Call::Compact(self.compact()),
             90..=92 => self.grant(),
-            93 | 94 => Call::Revoke(self.lease()),
+            93 | 94 => Call::RevokeLease(self.lease()),
             95 | 96 => Call::TimeToLive(pb::LeaseTimeToLiveRequest { id: self.lease(), keys: self.rng.one_in(2) }),
             97 | 98 => Call::KeepAlive(self.lease()),
             _ => Call::Leases,
@@ -368,7 +368,7 @@ impl Generator {
         let mut calls = vec![Call::Watch(0, watch(true, true, 0)), Call::Watch(1, watch(false, false, 0))];
         for _ in 0..6 {
             let mut txn = pb::TxnRequest::default();
-            let value_bytes = self.rng.pick(&[100_000, 200_000, 300_000]);
+            let value_bytes = self.rng.choose(&[100_000, 200_000, 300_000]);
             for index in 0..4 {
                 let key = Bytes::from(format!("large{index}"));
                 let put = pb::PutRequest { key, value: vec![self.rng.below(256) as u8; value_bytes].into(), ..Default::default() };
@@ -376,7 +376,7 @@ impl Generator {
             }
             calls.push(Call::Txn(txn));
         }
-        calls.extend([Call::SyncWatches, Call::Watch(0, watch(true, true, CURRENT - 4)), Call::SyncWatches]);
+        calls.extend([Call::SyncWatches, Call::Watch(0, watch(true, true, CURRENT_REVISION - 4)), Call::SyncWatches]);
         for bytes in [1 << 20, 1_500_000, 1_640_000, 2_000_000] {
             let key = self.key();
             calls.push(Call::Put(pb::PutRequest { key, value: vec![b'x'; bytes].into(), ..Default::default() }));
@@ -387,7 +387,7 @@ impl Generator {
             let (success, failure) = if self.rng.one_in(2) { (ranges, vec![inner]) } else { (vec![inner], ranges) };
             calls.push(Call::Txn(make_safe_for_etcd(pb::TxnRequest { compare: vec![self.compare()], success, failure })));
         }
-        calls.extend((0..self.options.calls / 4).map(|_| self.call()));
+        calls.extend((0..self.options.call_count / 4).map(|_| self.call()));
         calls
     }
 }
@@ -400,13 +400,13 @@ fn order_compared_lease(compare: &mut pb::Compare) -> Option<&mut i64> {
     }
 }
 
-fn branches(txn: &pb::TxnRequest) -> impl Iterator<Item = &Request> {
+fn all_requests(txn: &pb::TxnRequest) -> impl Iterator<Item = &Request> {
     txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref())
 }
 
 /// Returns whether a transaction deletes a range whose end is not after its key. Such a transaction may also put a key that it deletes.
 fn has_open_ended_delete(txn: &pb::TxnRequest) -> bool {
-    branches(txn).any(|request| match request {
+    all_requests(txn).any(|request| match request {
         Request::RequestDeleteRange(delete) => !delete.range_end.is_empty() && delete.range_end <= delete.key,
         Request::RequestTxn(inner) => has_open_ended_delete(inner),
         _ => false,
@@ -436,9 +436,9 @@ fn remove_puts(txn: &mut pb::TxnRequest) {
 
 /// Returns the range end for a prefix.
 fn prefix_end(key: &Bytes) -> Bytes {
-    let Some(keep) = key.iter().rposition(|&byte| byte != u8::MAX) else { return Bytes::from_static(b"\0") };
-    let mut end = key[..=keep].to_vec();
-    end[keep] += 1;
+    let Some(last_index) = key.iter().rposition(|&byte| byte != u8::MAX) else { return Bytes::from_static(b"\0") };
+    let mut end = key[..=last_index].to_vec();
+    end[last_index] += 1;
     end.into()
 }
 
@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn sequence_is_determined_by_seed_and_number() {
-        let options = Options { calls: 300, is_etcd_3_7: true };
+        let options = GeneratorOptions { call_count: 300, is_etcd_3_7: true };
         assert_eq!(generate_sequence(7, 3, options), generate_sequence(7, 3, options));
         assert_ne!(generate_sequence(7, 3, options), generate_sequence(7, 4, options));
         assert_ne!(generate_sequence(7, 3, options), generate_sequence(8, 3, options));
@@ -457,12 +457,12 @@ mod tests {
 
     #[test]
     fn adjacent_sequences_are_independent() {
-        let options = Options { calls: 50, is_etcd_3_7: true };
-        let all: Vec<Vec<Call>> = (0..12).map(|number| generate_sequence(2, number, options)).collect();
-        for (index, one) in all.iter().enumerate() {
-            for other in &all[index + 1..] {
-                let long = |call: &&Call| matches!(call, Call::Txn(txn) if txn.success.len() > 1);
-                assert!(!one.iter().filter(long).any(|call| other.contains(call)));
+        let options = GeneratorOptions { call_count: 50, is_etcd_3_7: true };
+        let sequences: Vec<Vec<Call>> = (0..12).map(|number| generate_sequence(2, number, options)).collect();
+        for (index, sequence) in sequences.iter().enumerate() {
+            for other_sequence in &sequences[index + 1..] {
+                let is_long_txn = |call: &&Call| matches!(call, Call::Txn(txn) if txn.success.len() > 1);
+                assert!(!sequence.iter().filter(is_long_txn).any(|call| other_sequence.contains(call)));
             }
         }
     }
@@ -475,30 +475,30 @@ mod tests {
         let inner = pb::TxnRequest { success: vec![op(Request::RequestDeleteRange(delete))], ..Default::default() };
         let success = vec![op(Request::RequestTxn(inner)), op(Request::RequestPut(put))];
         let txn = make_safe_for_etcd(pb::TxnRequest { success, ..Default::default() });
-        assert!(branches(&txn).all(|request| !matches!(request, Request::RequestPut(_))));
+        assert!(all_requests(&txn).all(|request| !matches!(request, Request::RequestPut(_))));
     }
 
     #[test]
     fn only_client_chosen_lease_ids_are_compared_by_order() {
-        let calls = (0..40).flat_map(|number| generate_sequence(31316, number, Options { calls: 200, is_etcd_3_7: false }));
-        let compares = calls.flat_map(|call| if let Call::Txn(txn) = call { txn.compare } else { Vec::new() });
-        let (mut server_assigned, mut client_chosen) = (BTreeSet::new(), BTreeSet::new());
-        for compare in compares {
+        let calls = (0..40).flat_map(|number| generate_sequence(31316, number, GeneratorOptions { call_count: 200, is_etcd_3_7: false }));
+        let compare_count = calls.flat_map(|call| if let Call::Txn(txn) = call { txn.compare } else { Vec::new() });
+        let (mut server_assigned_operators, mut client_chosen_operators) = (BTreeSet::new(), BTreeSet::new());
+        for compare in compare_count {
             match compare.target_union {
-                Some(TargetUnion::Lease(lease)) if is_assigned_lease(lease) => server_assigned.insert(compare.result()),
-                Some(TargetUnion::Lease(lease)) if CLIENT_LEASE_IDS.contains(&lease) => client_chosen.insert(compare.result()),
+                Some(TargetUnion::Lease(lease)) if is_assigned_lease(lease) => server_assigned_operators.insert(compare.result()),
+                Some(TargetUnion::Lease(lease)) if CLIENT_LEASE_IDS.contains(&lease) => client_chosen_operators.insert(compare.result()),
                 _ => continue,
             };
         }
-        assert_eq!((server_assigned, client_chosen.len()), ([CompareResult::Equal, CompareResult::NotEqual].into(), 4));
+        assert_eq!((server_assigned_operators, client_chosen_operators.len()), ([CompareResult::Equal, CompareResult::NotEqual].into(), 4));
     }
 
     #[test]
     fn every_kind_of_call_is_generated() {
-        let options = Options { calls: 2000, is_etcd_3_7: true };
+        let options = GeneratorOptions { call_count: 2000, is_etcd_3_7: true };
         let calls: Vec<Call> = (0..4).flat_map(|number| generate_sequence(1, number, options)).collect();
         for (kind, name) in Call::KINDS.iter().enumerate() {
-            assert!(calls.iter().any(|call| call.kind() == kind), "{name}");
+            assert!(calls.iter().any(|call| call.kind_index() == kind), "{name}");
         }
     }
 }

@@ -98,7 +98,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 
 fn build_plan(arguments: &Arguments) -> Result<Plan, String> {
     let targets = match (&arguments.etcd, &arguments.concur) {
-        (Some(etcd), Some(concur)) => Targets::Started {
+        (Some(etcd), Some(concur)) => Targets::Binaries {
             etcd: etcd.clone(),
             concur: concur.clone(),
             members: arguments.members,
@@ -108,15 +108,15 @@ fn build_plan(arguments: &Arguments) -> Result<Plan, String> {
         _ if arguments.reference.is_empty() => {
             return Err("pass either two binaries (--etcd, --concur) or endpoints (--reference, --subject)".into());
         }
-        _ => Targets::Running { reference: arguments.reference.clone(), subject: arguments.subject.clone() },
+        _ => Targets::Endpoints { reference: arguments.reference.clone(), subject: arguments.subject.clone() },
     };
     Ok(Plan {
         seed: arguments.seed,
-        length: arguments.length,
+        sequence_length: arguments.length,
         calls_max: arguments.calls.unwrap_or(u64::MAX),
-        time_max: arguments.time,
+        duration_max: arguments.time,
         only_sequence: arguments.sequence,
-        keep: arguments.keep.clone(),
+        kept_call_indexes: arguments.keep.clone(),
         differences_max: arguments.differences,
         targets,
     })
@@ -135,32 +135,32 @@ fn main() -> ExitCode {
             return ExitCode::from(64);
         }
     };
-    let workers =
-        if plan.only_sequence.is_some() || matches!(plan.targets, Targets::Running { .. }) { 1 } else { arguments.workers.max(1) };
+    let worker_count =
+        if plan.only_sequence.is_some() || matches!(plan.targets, Targets::Endpoints { .. }) { 1 } else { arguments.workers.max(1) };
     let shared = Arc::new(SharedState::new(plan));
-    let threads: Vec<_> = (0..workers)
+    let threads: Vec<_> = (0..worker_count)
         .map(|_| {
             let shared = shared.clone();
             std::thread::spawn(move || worker::run_worker(&shared))
         })
         .collect();
-    let mut failed = false;
+    let mut has_failed = false;
     for thread in threads {
         match thread.join() {
             Ok(Ok(())) => {}
             Ok(Err(reason)) => {
                 eprintln!("concur-fuzz: {reason}");
-                failed = true;
+                has_failed = true;
             }
-            Err(_) => failed = true,
+            Err(_) => has_failed = true,
         }
     }
     println!("{}", shared.summary());
-    if shared.calls_compared() == 0 {
+    if shared.compared_call_count() == 0 {
         eprintln!("concur-fuzz: nothing was compared");
-        failed = true;
+        has_failed = true;
     }
-    if failed || shared.differences.load(Ordering::Relaxed) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if has_failed || shared.difference_count.load(Ordering::Relaxed) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 #[cfg(test)]

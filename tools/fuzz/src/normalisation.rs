@@ -46,13 +46,13 @@ pub(crate) const RULES: &[Rule] = &[
         apply: clear_identity,
     },
     Rule {
-        name: "picked-leases",
+        name: "assigned-lease-ids",
         reason: "server-assigned lease IDs are random; the n-th ID on one server corresponds to the n-th on the other",
         etcd_version: "all",
         apply: symbolise_assigned_leases,
     },
     Rule {
-        name: "time-left",
+        name: "remaining-ttl",
         reason: "a lease's remaining TTL depends on the time of the request",
         etcd_version: "all",
         apply: equalise_remaining_ttl,
@@ -76,7 +76,7 @@ pub(crate) const RULES: &[Rule] = &[
         apply: normalise_ties,
     },
     Rule {
-        name: "streams-of-a-target",
+        name: "sorted-range-streams",
         reason: "a streamed range with a sort target but no order resumes and counts from the last key of a sorted chunk, so the rest is arbitrary",
         etcd_version: "3.7",
         apply: clear_sorted_stream,
@@ -88,7 +88,7 @@ pub(crate) const RULES: &[Rule] = &[
         apply: clear_keys_only_leases,
     },
     Rule {
-        name: "first-wrong",
+        name: "first-error",
         reason: "if a transaction has two errors, 3.4 reports those of its puts first; later versions check the operations in order",
         etcd_version: "3.4",
         apply: equalise_first_error,
@@ -96,19 +96,19 @@ pub(crate) const RULES: &[Rule] = &[
 ];
 
 /// Returns whether a watch may miss deletes at the compacted revision: etcd 3.4 removes those tombstones, while later versions keep them.
-pub(crate) fn drops_tombstones_at_compaction(etcd: &str) -> bool {
-    etcd.starts_with("3.4")
+pub(crate) fn drops_tombstones_at_compaction(etcd_version: &str) -> bool {
+    etcd_version.starts_with("3.4")
 }
 
 /// Returns whether etcd rejects a watch with a negative start revision. etcd 3.4 treats it as compacted but still creates the watcher.
-pub(crate) fn rejects_negative_start_revision(etcd: &str) -> bool {
-    !etcd.starts_with("3.4")
+pub(crate) fn rejects_negative_start_revision(etcd_version: &str) -> bool {
+    !etcd_version.starts_with("3.4")
 }
 
 /// Calls that are withheld or altered, with the reasons. Most would crash etcd or leave it in an inconsistent state.
 pub(crate) const EXCLUDED_CALLS: &[(&str, &str)] = &[
     (
-        "put-of-the-deleted",
+        "put-after-delete",
         "a transaction may put a key that it deleted with an open-ended range. If the put keeps the value or lease, etcd 3.4 and 3.7 crash \
          (index out of range); if the store is compacted at that revision, 3.7 loses the key and crashes on reading it (no revision pair)",
     ),
@@ -117,12 +117,12 @@ pub(crate) const EXCLUDED_CALLS: &[(&str, &str)] = &[
         "in etcd, a watcher cancelled by compaction keeps its ID and suppresses progress until the client cancels it, so the cancel is sent immediately, as etcd's client does",
     ),
     (
-        "order-of-picked",
+        "assigned-lease-order",
         "etcd's assigned lease IDs increase within one member but are unordered across members; Concur's are unordered. Transactions \
          therefore compare assigned IDs only for equality",
     ),
     ("range-stream", "etcd supports it only since 3.7"),
-    ("no-such-sort", "etcd 3.4 ignores an undefined sort order and crashes on an undefined sort target"),
+    ("undefined-sort", "etcd 3.4 ignores an undefined sort order and crashes on an undefined sort target"),
     ("negative-start", "etcd 3.4 treats a negative start revision as compacted, so none is sent to it"),
     ("early-progress", "etcd 3.4, unlike 3.7, responds to a progress request while a watcher on the stream lags, so none is sent to it"),
 ];
@@ -140,9 +140,9 @@ pub(crate) fn format_rules() -> String {
     rules.chain(EXCLUDED_CALLS.iter().map(|(name, reason)| format!("{name:<26} not sent  {reason}\n"))).collect()
 }
 
-fn for_both(pair: &mut ReplyPair<'_>, mut change: impl FnMut(&mut Reply, &Bindings)) {
-    change(pair.reference.0, pair.reference.1);
-    change(pair.subject.0, pair.subject.1);
+fn for_both_replies(pair: &mut ReplyPair<'_>, mut normalise_reply: impl FnMut(&mut Reply, &Bindings)) {
+    normalise_reply(pair.reference.0, pair.reference.1);
+    normalise_reply(pair.subject.0, pair.subject.1);
 }
 
 fn clear_identity(pair: &mut ReplyPair<'_>) {
@@ -151,7 +151,7 @@ fn clear_identity(pair: &mut ReplyPair<'_>) {
             (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
         }
     };
-    for_both(pair, |reply, _| match reply {
+    for_both_replies(pair, |reply, _| match reply {
         Reply::Range(response) => clear_header(&mut response.header),
         Reply::Put(response) => clear_header(&mut response.header),
         Reply::Delete(response) => clear_header(&mut response.header),
@@ -167,8 +167,8 @@ fn clear_identity(pair: &mut ReplyPair<'_>) {
 }
 
 fn symbolise_assigned_leases(pair: &mut ReplyPair<'_>) {
-    let is_server_assigned = matches!(pair.call, Call::Grant(grant) if grant.id == 0);
-    for_both(pair, |reply, bindings| match reply {
+    let is_server_assigned = matches!(pair.call, Call::GrantLease(grant) if grant.id == 0);
+    for_both_replies(pair, |reply, bindings| match reply {
         Reply::Range(response) => symbolise_leases(&mut response.kvs, bindings),
         Reply::Put(response) => symbolise_leases(&mut response.prev_kv, bindings),
         Reply::Delete(response) => symbolise_leases(&mut response.prev_kvs, bindings),
@@ -212,7 +212,7 @@ fn clear_sorted_stream(pair: &mut ReplyPair<'_>) {
     let is_sorted_stream = matches!(pair.call, Call::RangeStream(request) if request.sort_target != SortTarget::Key as i32);
     let has_more_chunks = |reply: &Reply| matches!(reply, Reply::Range(response) if response.more || response.kvs.len() > FIRST_CHUNK_KEYS);
     if is_sorted_stream && (has_more_chunks(pair.reference.0) || has_more_chunks(pair.subject.0)) {
-        for_both(pair, |reply, _| {
+        for_both_replies(pair, |reply, _| {
             if let Reply::Range(response) = reply {
                 (response.count, response.more) = (0, false);
                 response.kvs.clear();
@@ -223,7 +223,7 @@ fn clear_sorted_stream(pair: &mut ReplyPair<'_>) {
 
 fn clear_keys_only_leases(pair: &mut ReplyPair<'_>) {
     let call = pair.call;
-    for_both(pair, |reply, _| match (call, reply) {
+    for_both_replies(pair, |reply, _| match (call, reply) {
         (Call::Range(request), Reply::Range(response)) => clear_leases(request, response),
         (Call::Txn(request), Reply::Txn(response)) => clear_leases_in_txn(request, response),
         _ => {}
@@ -232,14 +232,14 @@ fn clear_keys_only_leases(pair: &mut ReplyPair<'_>) {
 
 fn equalise_first_error(pair: &mut ReplyPair<'_>) {
     let is_state_dependent_error = |text: &str| {
-        ["lease not found", "key not found", "has been compacted", "is a future revision"].iter().any(|end| text.ends_with(end))
+        ["lease not found", "key not found", "has been compacted", "is a future revision"].iter().any(|suffix| text.ends_with(suffix))
     };
-    if let (Call::Txn(_), Reply::Rejected(code, text), Reply::Rejected(other_code, other)) =
+    if let (Call::Txn(_), Reply::Rejected(code, text), Reply::Rejected(other_code, other_text)) =
         (pair.call, &*pair.reference.0, &mut *pair.subject.0)
         && is_state_dependent_error(text)
-        && is_state_dependent_error(other)
+        && is_state_dependent_error(other_text)
     {
-        (*other_code, *other) = (*code, text.clone());
+        (*other_code, *other_text) = (*code, text.clone());
     }
 }
 
@@ -261,7 +261,7 @@ fn clear_leases_in_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse)
 }
 
 fn sort_leases(pair: &mut ReplyPair<'_>) {
-    for_both(pair, |reply, _| {
+    for_both_replies(pair, |reply, _| {
         if let Reply::Leases(response) = reply {
             response.leases.sort_by_key(|lease| lease.id);
         }
@@ -269,7 +269,7 @@ fn sort_leases(pair: &mut ReplyPair<'_>) {
 }
 
 fn sort_lease_keys(pair: &mut ReplyPair<'_>) {
-    for_both(pair, |reply, _| {
+    for_both_replies(pair, |reply, _| {
         if let Reply::TimeToLive(response) = reply {
             response.keys.sort();
         }
@@ -278,7 +278,7 @@ fn sort_lease_keys(pair: &mut ReplyPair<'_>) {
 
 fn normalise_ties(pair: &mut ReplyPair<'_>) {
     let call = pair.call;
-    for_both(pair, |reply, _| match (call, reply) {
+    for_both_replies(pair, |reply, _| match (call, reply) {
         (Call::Range(request), Reply::Range(response)) => order_ties(request, response),
         (Call::Txn(request), Reply::Txn(response)) => order_ties_in_txn(request, response),
         _ => {}
@@ -303,7 +303,7 @@ fn order_ties(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
         return;
     }
     // If values were omitted, all results tie here and their order is not checked.
-    let rank = |kv: &KeyValue| match target {
+    let sort_key = |kv: &KeyValue| match target {
         Ok(SortTarget::Version) => kv.version.to_be_bytes().to_vec(),
         Ok(SortTarget::Create) => kv.create_revision.to_be_bytes().to_vec(),
         Ok(SortTarget::Mod) => kv.mod_revision.to_be_bytes().to_vec(),
@@ -311,15 +311,15 @@ fn order_ties(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     };
     let mut ties: Vec<Vec<KeyValue>> = Vec::new();
     for kv in std::mem::take(&mut response.kvs) {
-        match ties.last_mut().filter(|tie| rank(&tie[0]) == rank(&kv)) {
+        match ties.last_mut().filter(|tie| sort_key(&tie[0]) == sort_key(&kv)) {
             Some(tie) => tie.push(kv),
             None => ties.push(vec![kv]),
         }
     }
-    let last = ties.len().saturating_sub(1);
+    let last_index = ties.len().saturating_sub(1);
     for (index, mut tie) in ties.into_iter().enumerate() {
         tie.sort_by(|a, b| a.key.cmp(&b.key));
-        if index == last && response.more {
+        if index == last_index && response.more {
             tie = tie
                 .iter()
                 .map(|kv| KeyValue {
@@ -337,15 +337,15 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn check(call: &Call, reference: Reply, subject: Reply, same: bool) {
-        check_for("3.7.3", call, reference, subject, same);
+    fn assert_match(call: &Call, reference: Reply, subject: Reply, should_match: bool) {
+        assert_match_for_version("3.7.3", call, reference, subject, should_match);
     }
 
-    fn check_for(etcd_version: &str, call: &Call, mut reference: Reply, mut subject: Reply, same: bool) {
-        let bindings = Bindings { current: 9, compacted: 0, assigned_leases: vec![111] };
+    fn assert_match_for_version(etcd_version: &str, call: &Call, mut reference: Reply, mut subject: Reply, should_match: bool) {
+        let bindings = Bindings { current_revision: 9, compacted_revision: 0, assigned_leases: vec![111] };
         let other = Bindings { assigned_leases: vec![222], ..bindings.clone() };
         normalise(ReplyPair { etcd_version, call, reference: (&mut reference, &bindings), subject: (&mut subject, &other) });
-        assert_eq!(reference == subject, same, "{reference:?}\n{subject:?}");
+        assert_eq!(reference == subject, should_match, "{reference:?}\n{subject:?}");
     }
 
     fn header(cluster_id: u64, revision: i64) -> Option<pb::ResponseHeader> {
@@ -356,8 +356,8 @@ mod tests {
     fn identity_may_differ_but_revision_may_not() {
         let call = Call::Leases;
         let reply = |cluster, revision| Reply::Leases(pb::LeaseLeasesResponse { header: header(cluster, revision), leases: vec![] });
-        check(&call, reply(1, 5), reply(2, 5), true);
-        check(&call, reply(1, 5), reply(1, 6), false);
+        assert_match(&call, reply(1, 5), reply(2, 5), true);
+        assert_match(&call, reply(1, 5), reply(1, 6), false);
     }
 
     #[test]
@@ -366,28 +366,28 @@ mod tests {
             let leases = ids.iter().map(|&id| pb::LeaseStatus { id }).collect();
             Reply::Leases(pb::LeaseLeasesResponse { header: None, leases })
         };
-        check(&Call::Leases, leases(&[111]), leases(&[222]), true);
-        check(&Call::Leases, leases(&[111]), leases(&[223]), false);
-        check(&Call::Leases, leases(&[5]), leases(&[6]), false);
+        assert_match(&Call::Leases, leases(&[111]), leases(&[222]), true);
+        assert_match(&Call::Leases, leases(&[111]), leases(&[223]), false);
+        assert_match(&Call::Leases, leases(&[5]), leases(&[6]), false);
         let put = |lease| {
             let kv = KeyValue { lease, ..Default::default() };
             Reply::Put(pb::PutResponse { header: None, prev_kv: Some(kv) })
         };
-        check(&Call::Put(pb::PutRequest::default()), put(111), put(222), true);
-        check(&Call::Put(pb::PutRequest::default()), put(1), put(2), false);
+        assert_match(&Call::Put(pb::PutRequest::default()), put(111), put(222), true);
+        assert_match(&Call::Put(pb::PutRequest::default()), put(1), put(2), false);
         let grant = |id| Reply::Grant(pb::LeaseGrantResponse { id, ttl: 600, ..Default::default() });
-        check(&Call::Grant(pb::LeaseGrantRequest { id: 0, ttl: 600 }), grant(31), grant(32), true);
-        check(&Call::Grant(pb::LeaseGrantRequest { id: 31, ttl: 600 }), grant(31), grant(32), false);
-        check(&Call::Grant(pb::LeaseGrantRequest { id: 0, ttl: 600 }), grant(31), grant(-32), false);
+        assert_match(&Call::GrantLease(pb::LeaseGrantRequest { id: 0, ttl: 600 }), grant(31), grant(32), true);
+        assert_match(&Call::GrantLease(pb::LeaseGrantRequest { id: 31, ttl: 600 }), grant(31), grant(32), false);
+        assert_match(&Call::GrantLease(pb::LeaseGrantRequest { id: 0, ttl: 600 }), grant(31), grant(-32), false);
     }
 
     #[test]
     fn remaining_ttl_may_differ_slightly_for_live_leases() {
         let call = Call::TimeToLive(pb::LeaseTimeToLiveRequest::default());
-        let left = |ttl| Reply::TimeToLive(pb::LeaseTimeToLiveResponse { ttl, ..Default::default() });
-        check(&call, left(599), left(600), true);
-        check(&call, left(599), left(300), false);
-        check(&call, left(-1), left(1), false);
+        let ttl_reply = |ttl| Reply::TimeToLive(pb::LeaseTimeToLiveResponse { ttl, ..Default::default() });
+        assert_match(&call, ttl_reply(599), ttl_reply(600), true);
+        assert_match(&call, ttl_reply(599), ttl_reply(300), false);
+        assert_match(&call, ttl_reply(-1), ttl_reply(1), false);
     }
 
     #[test]
@@ -396,15 +396,15 @@ mod tests {
             let leases = ids.iter().map(|&id| pb::LeaseStatus { id }).collect();
             Reply::Leases(pb::LeaseLeasesResponse { header: None, leases })
         };
-        check(&Call::Leases, leases(&[1, 2]), leases(&[2, 1]), true);
-        check(&Call::Leases, leases(&[1, 2]), leases(&[2, 2]), false);
+        assert_match(&Call::Leases, leases(&[1, 2]), leases(&[2, 1]), true);
+        assert_match(&Call::Leases, leases(&[1, 2]), leases(&[2, 2]), false);
         let call = Call::TimeToLive(pb::LeaseTimeToLiveRequest::default());
         let keys = |keys: &[&'static str]| {
             let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
             Reply::TimeToLive(pb::LeaseTimeToLiveResponse { keys, ..Default::default() })
         };
-        check(&call, keys(&["a", "b"]), keys(&["b", "a"]), true);
-        check(&call, keys(&["a", "b"]), keys(&["a"]), false);
+        assert_match(&call, keys(&["a", "b"]), keys(&["b", "a"]), true);
+        assert_match(&call, keys(&["a", "b"]), keys(&["a"]), false);
     }
 
     #[test]
@@ -413,22 +413,27 @@ mod tests {
         let reply = |count, more, kvs: &[KeyValue]| Reply::Range(pb::RangeResponse { header: None, kvs: kvs.to_vec(), more, count });
         let call = Call::Range(pb::RangeRequest { sort_target: SortTarget::Version as i32, sort_order: 1, ..Default::default() });
         let (a, b, c) = (kv("a", 1), kv("b", 1), kv("c", 2));
-        check(&call, reply(13, false, &[a.clone(), b.clone(), c.clone()]), reply(13, false, &[b.clone(), a.clone(), c.clone()]), true);
-        check(&call, reply(12, false, &[a.clone(), b.clone()]), reply(12, false, &[b.clone(), a.clone()]), false);
-        check(&call, reply(13, false, &[a.clone(), c.clone()]), reply(13, false, &[c.clone(), a.clone()]), false);
-        check(&call, reply(13, true, std::slice::from_ref(&a)), reply(13, true, std::slice::from_ref(&b)), true);
-        check(&call, reply(13, false, std::slice::from_ref(&a)), reply(13, false, std::slice::from_ref(&b)), false);
+        assert_match(
+            &call,
+            reply(13, false, &[a.clone(), b.clone(), c.clone()]),
+            reply(13, false, &[b.clone(), a.clone(), c.clone()]),
+            true,
+        );
+        assert_match(&call, reply(12, false, &[a.clone(), b.clone()]), reply(12, false, &[b.clone(), a.clone()]), false);
+        assert_match(&call, reply(13, false, &[a.clone(), c.clone()]), reply(13, false, &[c.clone(), a.clone()]), false);
+        assert_match(&call, reply(13, true, std::slice::from_ref(&a)), reply(13, true, std::slice::from_ref(&b)), true);
+        assert_match(&call, reply(13, false, std::slice::from_ref(&a)), reply(13, false, std::slice::from_ref(&b)), false);
         let by_key = Call::Range(pb::RangeRequest { sort_order: 2, ..Default::default() });
-        check(&by_key, reply(13, false, &[a.clone(), b.clone()]), reply(13, false, &[b, a]), false);
+        assert_match(&by_key, reply(13, false, &[a.clone(), b.clone()]), reply(13, false, &[b, a]), false);
     }
 
     #[test]
     fn multi_chunk_sorted_stream_is_not_compared() {
         let reply = |more, count| Reply::Range(pb::RangeResponse { more, count, ..Default::default() });
-        let by = |sort_target| Call::RangeStream(pb::RangeRequest { sort_target, ..Default::default() });
-        check(&by(2), reply(true, 6), reply(true, 4), true);
-        check(&by(2), reply(false, 6), reply(false, 4), false);
-        check(&by(0), reply(true, 6), reply(true, 4), false);
+        let stream_sorted_by = |sort_target| Call::RangeStream(pb::RangeRequest { sort_target, ..Default::default() });
+        assert_match(&stream_sorted_by(2), reply(true, 6), reply(true, 4), true);
+        assert_match(&stream_sorted_by(2), reply(false, 6), reply(false, 4), false);
+        assert_match(&stream_sorted_by(0), reply(true, 6), reply(true, 4), false);
     }
 
     #[test]
@@ -438,18 +443,30 @@ mod tests {
             Reply::Range(pb::RangeResponse { kvs, ..Default::default() })
         };
         let keys_only = Call::Range(pb::RangeRequest { keys_only: true, ..Default::default() });
-        check_for("3.4.23", &keys_only, reply(7), reply(0), true);
-        check_for("3.7.3", &keys_only, reply(7), reply(0), false);
-        check_for("3.4.23", &Call::Range(pb::RangeRequest::default()), reply(7), reply(0), false);
+        assert_match_for_version("3.4.23", &keys_only, reply(7), reply(0), true);
+        assert_match_for_version("3.7.3", &keys_only, reply(7), reply(0), false);
+        assert_match_for_version("3.4.23", &Call::Range(pb::RangeRequest::default()), reply(7), reply(0), false);
     }
 
     #[test]
     fn etcd_3_4_may_report_a_different_first_error() {
-        let rejected = |text: &str| Reply::Rejected(tonic::Code::NotFound, format!("etcdserver: {text}"));
+        let rejection = |text: &str| Reply::Rejected(tonic::Code::NotFound, format!("etcdserver: {text}"));
         let call = Call::Txn(pb::TxnRequest::default());
-        check_for("3.4.23", &call, rejected("requested lease not found"), rejected("mvcc: required revision has been compacted"), true);
-        check_for("3.7.3", &call, rejected("requested lease not found"), rejected("mvcc: required revision has been compacted"), false);
-        check_for("3.4.23", &call, rejected("requested lease not found"), rejected("request is too large"), false);
+        assert_match_for_version(
+            "3.4.23",
+            &call,
+            rejection("requested lease not found"),
+            rejection("mvcc: required revision has been compacted"),
+            true,
+        );
+        assert_match_for_version(
+            "3.7.3",
+            &call,
+            rejection("requested lease not found"),
+            rejection("mvcc: required revision has been compacted"),
+            false,
+        );
+        assert_match_for_version("3.4.23", &call, rejection("requested lease not found"), rejection("request is too large"), false);
         assert!(drops_tombstones_at_compaction("3.4.23") && !drops_tombstones_at_compaction("3.7.3"));
         assert!(rejects_negative_start_revision("3.7.3") && !rejects_negative_start_revision("3.4.23"));
     }

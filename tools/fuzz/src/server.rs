@@ -56,10 +56,11 @@ impl ServerHandle {
     pub(crate) async fn connect(endpoints: &[String]) -> Result<Self, String> {
         let mut channels = Vec::new();
         for endpoint in endpoints {
-            let parsed = Endpoint::from_shared(endpoint.clone()).map_err(|error| format!("{endpoint}: {error}"))?;
+            let parsed_endpoint = Endpoint::from_shared(endpoint.clone()).map_err(|error| format!("{endpoint}: {error}"))?;
             // Use flow-control windows large enough for the largest responses.
-            let parsed = parsed.initial_connection_window_size(16 << 20).initial_stream_window_size(8 << 20).tcp_nodelay(true);
-            channels.push(parsed.connect().await.map_err(|error| format!("{endpoint}: {error:?}"))?);
+            let parsed_endpoint =
+                parsed_endpoint.initial_connection_window_size(16 << 20).initial_stream_window_size(8 << 20).tcp_nodelay(true);
+            channels.push(parsed_endpoint.connect().await.map_err(|error| format!("{endpoint}: {error:?}"))?);
         }
         Ok(Self { bindings: Bindings::default(), streams: BTreeMap::new(), channels, last_applied_member: 0, last_write_member: 0 })
     }
@@ -131,15 +132,15 @@ impl ServerHandle {
                 let compact = pb::CompactionRequest { revision: bindings.resolve(compact.revision), ..*compact };
                 Box::pin(async move { into_reply(kv.compact(compact).await, Reply::Compact) })
             }
-            Call::Grant(grant) => {
+            Call::GrantLease(grant) => {
                 let grant = *grant;
                 Box::pin(async move { into_reply(lease.lease_grant(grant).await, Reply::Grant) })
             }
-            Call::GrantShort(grant) => {
+            Call::GrantAndRevoke(grant) => {
                 let grant = *grant;
-                Box::pin(async move { grant_short(&mut lease, grant).await })
+                Box::pin(async move { grant_and_revoke(&mut lease, grant).await })
             }
-            Call::Revoke(id) => {
+            Call::RevokeLease(id) => {
                 let id = bindings.resolve(*id);
                 Box::pin(async move { into_reply(lease.lease_revoke(pb::LeaseRevokeRequest { id }).await, Reply::Revoke) })
             }
@@ -152,7 +153,7 @@ impl ServerHandle {
                 Box::pin(async move { keep_alive(&mut lease, id).await })
             }
             Call::Leases => Box::pin(async move { into_reply(lease.lease_leases(pb::LeaseLeasesRequest {}).await, Reply::Leases) }),
-            Call::Watch(..) | Call::Cancel(..) | Call::Progress(_) | Call::SyncWatches => {
+            Call::Watch(..) | Call::CancelWatch(..) | Call::RequestProgress(_) | Call::SyncWatches => {
                 Box::pin(std::future::ready(Reply::Violation(format!("{call} is not a unary call"))))
             }
         };
@@ -163,43 +164,43 @@ impl ServerHandle {
     }
 }
 
-fn rejection(status: &Status) -> Reply {
+fn rejection_reply(status: &Status) -> Reply {
     Reply::Rejected(status.code(), status.message().to_owned())
 }
 
-fn into_reply<T>(result: Result<Response<T>, Status>, wrap: fn(T) -> Reply) -> Reply {
-    result.map_or_else(|status| rejection(&status), |response| wrap(response.into_inner()))
+fn into_reply<T>(result: Result<Response<T>, Status>, to_reply: fn(T) -> Reply) -> Reply {
+    result.map_or_else(|status| rejection_reply(&status), |response| to_reply(response.into_inner()))
 }
 
 async fn keep_alive(lease: &mut LeaseClient<Channel>, id: i64) -> Reply {
     let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut stream = match lease.lease_keep_alive(requests).await {
         Ok(response) => response.into_inner(),
-        Err(status) => return rejection(&status),
+        Err(status) => return rejection_reply(&status),
     };
-    let first = match stream.message().await {
-        Ok(Some(first)) => first,
+    let first_response = match stream.message().await {
+        Ok(Some(first_response)) => first_response,
         Ok(None) => return Reply::Violation("a keep-alive got no response".into()),
-        Err(status) => return rejection(&status),
+        Err(status) => return rejection_reply(&status),
     };
     match stream.message().await {
-        Ok(None) => Reply::KeepAlive(first),
-        Ok(Some(second)) => Reply::Violation(format!("a keep-alive got a second response: {second:?}")),
-        Err(status) => rejection(&status),
+        Ok(None) => Reply::KeepAlive(first_response),
+        Ok(Some(second_response)) => Reply::Violation(format!("a keep-alive got a second response: {second_response:?}")),
+        Err(status) => rejection_reply(&status),
     }
 }
 
 /// Grants a lease and revokes it. Returns the grant's reply, unless the revocation fails.
-async fn grant_short(lease: &mut LeaseClient<Channel>, grant: pb::LeaseGrantRequest) -> Reply {
-    let granted = match lease.lease_grant(grant).await {
-        Ok(granted) => granted.into_inner(),
-        Err(status) => return rejection(&status),
+async fn grant_and_revoke(lease: &mut LeaseClient<Channel>, grant: pb::LeaseGrantRequest) -> Reply {
+    let grant_response = match lease.lease_grant(grant).await {
+        Ok(grant_response) => grant_response.into_inner(),
+        Err(status) => return rejection_reply(&status),
     };
-    match lease.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await {
+    match lease.lease_revoke(pb::LeaseRevokeRequest { id: grant_response.id }).await {
         // The lease is already revoked, so its server-assigned ID is never used again.
-        Ok(_) if grant.id == 0 && granted.id > 0 => Reply::Grant(pb::LeaseGrantResponse { id: 0, ..granted }),
-        Ok(_) => Reply::Grant(granted),
-        Err(status) => rejection(&status),
+        Ok(_) if grant.id == 0 && grant_response.id > 0 => Reply::Grant(pb::LeaseGrantResponse { id: 0, ..grant_response }),
+        Ok(_) => Reply::Grant(grant_response),
+        Err(status) => rejection_reply(&status),
     }
 }
 
@@ -207,24 +208,24 @@ async fn grant_short(lease: &mut LeaseClient<Channel>, grant: pb::LeaseGrantRequ
 async fn range_stream(kv: &mut KvClient<Channel>, range: pb::RangeRequest) -> Reply {
     let mut stream = match kv.range_stream(range).await {
         Ok(response) => response.into_inner(),
-        Err(status) => return rejection(&status),
+        Err(status) => return rejection_reply(&status),
     };
-    let (mut merged, mut ended) = (pb::RangeResponse::default(), false);
+    let (mut merged_response, mut has_ended) = (pb::RangeResponse::default(), false);
     loop {
         let chunk = match stream.message().await {
             Ok(Some(chunk)) => chunk.range_response.unwrap_or_default(),
-            Ok(None) if ended => return Reply::Range(merged),
+            Ok(None) if has_ended => return Reply::Range(merged_response),
             Ok(None) => return Reply::Violation("a streamed range ended without its last chunk".into()),
-            Err(status) => return rejection(&status),
+            Err(status) => return rejection_reply(&status),
         };
-        if ended {
+        if has_ended {
             return Reply::Violation(format!("a chunk arrived after the last one: {chunk:?}"));
         }
-        merged.kvs.extend(chunk.kvs);
-        ended = chunk.header.is_some();
-        if !ended && (chunk.more || chunk.count != 0) {
+        merged_response.kvs.extend(chunk.kvs);
+        has_ended = chunk.header.is_some();
+        if !has_ended && (chunk.more || chunk.count != 0) {
             return Reply::Violation("`more` or `count` is set before the last chunk".into());
         }
-        (merged.header, merged.more, merged.count) = (chunk.header, chunk.more, chunk.count);
+        (merged_response.header, merged_response.more, merged_response.count) = (chunk.header, chunk.more, chunk.count);
     }
 }

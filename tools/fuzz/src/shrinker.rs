@@ -19,22 +19,22 @@ pub(crate) async fn shrink(
     harness: &mut Harness<'_>,
     mut calls: IndexedCalls,
     mut difference: Difference,
-    fresh: bool,
+    needs_fresh_clusters: bool,
 ) -> Result<(IndexedCalls, Difference), String> {
     calls.truncate(difference.index + 1);
     harness.watch_sync_timeout = SHRINK_SYNC_TIMEOUT;
-    let mut attempts = 0;
+    let mut attempt_count = 0;
     let mut chunk_len = calls.len().div_ceil(2);
     while chunk_len > 0 {
         let mut end = calls.len();
         let mut has_shrunk = false;
-        while end > 0 && attempts < ATTEMPTS_MAX {
+        while end > 0 && attempt_count < ATTEMPTS_MAX {
             let start = end.saturating_sub(chunk_len);
-            let candidate = without(&calls, start, end);
-            attempts += 1;
+            let candidate = without_range(&calls, start, end);
+            attempt_count += 1;
             let candidate_calls: Vec<Call> = candidate.iter().map(|(_, call)| call.clone()).collect();
-            if let Some(found) = harness.run(&candidate_calls, fresh).await? {
-                (calls, difference) = (candidate, found);
+            if let Some(new_difference) = harness.run(&candidate_calls, needs_fresh_clusters).await? {
+                (calls, difference) = (candidate, new_difference);
                 calls.truncate(difference.index + 1);
                 has_shrunk = true;
                 end = start.min(calls.len());
@@ -42,7 +42,7 @@ pub(crate) async fn shrink(
                 end = start;
             }
         }
-        if attempts >= ATTEMPTS_MAX || (chunk_len == 1 && !has_shrunk) {
+        if attempt_count >= ATTEMPTS_MAX || (chunk_len == 1 && !has_shrunk) {
             break;
         }
         chunk_len = if chunk_len == 1 { 1 } else { chunk_len / 2 };
@@ -51,6 +51,6 @@ pub(crate) async fn shrink(
     Ok((calls, difference))
 }
 
-fn without(calls: &IndexedCalls, start: usize, end: usize) -> IndexedCalls {
+fn without_range(calls: &IndexedCalls, start: usize, end: usize) -> IndexedCalls {
     calls[..start].iter().chain(&calls[end..]).cloned().collect()
 }

@@ -10,9 +10,9 @@ use pb::compare::TargetUnion;
 use pb::request_op::Request;
 
 /// Stands for the current revision. Nearby numbers are offsets from it.
-pub(crate) const CURRENT: i64 = 1 << 40;
+pub(crate) const CURRENT_REVISION: i64 = 1 << 40;
 /// Stands for the compacted revision.
-pub(crate) const COMPACTED: i64 = 1 << 41;
+pub(crate) const COMPACTED_REVISION: i64 = 1 << 41;
 /// Stands for the first lease with a server-assigned ID.
 pub(crate) const ASSIGNED_LEASE: i64 = 1 << 42;
 /// How far a band extends in each direction.
@@ -21,8 +21,8 @@ const BAND_RADIUS: i64 = 1 << 20;
 /// The values of the symbolic numbers on one server.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Bindings {
-    pub(crate) current: i64,
-    pub(crate) compacted: i64,
+    pub(crate) current_revision: i64,
+    pub(crate) compacted_revision: i64,
     pub(crate) assigned_leases: Vec<i64>,
 }
 
@@ -38,10 +38,10 @@ pub(crate) fn is_assigned_lease(number: i64) -> bool {
 impl Bindings {
     /// Returns the concrete number to send.
     pub(crate) fn resolve(&self, number: i64) -> i64 {
-        if let Some(offset) = offset_in_band(number, CURRENT) {
-            self.current + offset
-        } else if let Some(offset) = offset_in_band(number, COMPACTED) {
-            self.compacted + offset
+        if let Some(offset) = offset_in_band(number, CURRENT_REVISION) {
+            self.current_revision + offset
+        } else if let Some(offset) = offset_in_band(number, COMPACTED_REVISION) {
+            self.compacted_revision + offset
         } else if let Some(offset) = offset_in_band(number, ASSIGNED_LEASE) {
             // A lease that has not been assigned resolves to a nonexistent ID.
             usize::try_from(offset).ok().and_then(|index| self.assigned_leases.get(index).copied()).unwrap_or(ASSIGNED_LEASE - 1 - offset)
@@ -52,7 +52,7 @@ impl Bindings {
 
     /// Maps a server-assigned lease ID back to its symbolic number.
     pub(crate) fn symbolic_lease(&self, id: i64) -> i64 {
-        self.assigned_leases.iter().position(|&picked| picked == id).map_or(id, |index| ASSIGNED_LEASE + index as i64)
+        self.assigned_leases.iter().position(|&assigned_id| assigned_id == id).map_or(id, |index| ASSIGNED_LEASE + index as i64)
     }
 
     pub(crate) fn resolve_range(&self, range: &pb::RangeRequest) -> pb::RangeRequest {
@@ -71,11 +71,11 @@ impl Bindings {
     }
 
     pub(crate) fn resolve_txn(&self, txn: &pb::TxnRequest) -> pb::TxnRequest {
-        let ops = |ops: &[pb::RequestOp]| ops.iter().map(|op| self.resolve_op(op)).collect();
+        let resolve_ops = |resolve_ops: &[pb::RequestOp]| resolve_ops.iter().map(|op| self.resolve_op(op)).collect();
         pb::TxnRequest {
             compare: txn.compare.iter().map(|compare| self.resolve_compare(compare)).collect(),
-            success: ops(&txn.success),
-            failure: ops(&txn.failure),
+            success: resolve_ops(&txn.success),
+            failure: resolve_ops(&txn.failure),
         }
     }
 
@@ -104,16 +104,16 @@ impl Bindings {
 
 /// Formats a number, by name if it is symbolic.
 pub(crate) fn format_number(number: i64) -> String {
-    let named = |name: &str, offset: i64| match offset {
+    let with_offset = |name: &str, offset: i64| match offset {
         0 => name.to_owned(),
         offset => format!("{name}{offset:+}"),
     };
-    if let Some(offset) = offset_in_band(number, CURRENT) {
-        named("current", offset)
-    } else if let Some(offset) = offset_in_band(number, COMPACTED) {
-        named("compacted", offset)
+    if let Some(offset) = offset_in_band(number, CURRENT_REVISION) {
+        with_offset("current", offset)
+    } else if let Some(offset) = offset_in_band(number, COMPACTED_REVISION) {
+        with_offset("compacted", offset)
     } else if let Some(offset) = offset_in_band(number, ASSIGNED_LEASE) {
-        format!("picked#{offset}")
+        format!("assigned#{offset}")
     } else {
         number.to_string()
     }
@@ -133,9 +133,11 @@ mod tests {
 
     #[test]
     fn only_symbolic_numbers_are_resolved() {
-        let bindings = Bindings { current: 90, compacted: 40, assigned_leases: vec![777, 888] };
-        for (number, resolved) in [(CURRENT - 3, 87), (CURRENT, 90), (COMPACTED + 1, 41), (ASSIGNED_LEASE + 1, 888), (0, 0), (-1, -1)] {
-            assert_eq!(bindings.resolve(number), resolved, "{}", super::format_number(number));
+        let bindings = Bindings { current_revision: 90, compacted_revision: 40, assigned_leases: vec![777, 888] };
+        for (number, expected_number) in
+            [(CURRENT_REVISION - 3, 87), (CURRENT_REVISION, 90), (COMPACTED_REVISION + 1, 41), (ASSIGNED_LEASE + 1, 888), (0, 0), (-1, -1)]
+        {
+            assert_eq!(bindings.resolve(number), expected_number, "{}", super::format_number(number));
         }
         assert_eq!(bindings.resolve(i64::MAX), i64::MAX);
         assert_eq!(bindings.resolve(i64::MIN), i64::MIN);
@@ -145,9 +147,9 @@ mod tests {
 
     #[test]
     fn numbers_and_bytes_are_formatted_compactly() {
-        assert_eq!(format_number(CURRENT - 3), "current-3");
-        assert_eq!(format_number(COMPACTED), "compacted");
-        assert_eq!(format_number(ASSIGNED_LEASE + 2), "picked#2");
+        assert_eq!(format_number(CURRENT_REVISION - 3), "current-3");
+        assert_eq!(format_number(COMPACTED_REVISION), "compacted");
+        assert_eq!(format_number(ASSIGNED_LEASE + 2), "assigned#2");
         assert_eq!(format_number(-1), "-1");
         assert_eq!(format_bytes(&Bytes::from_static(b"a\0\xff")), "\"a\\x00\\xff\"");
         assert_eq!(format_bytes(&Bytes::from(vec![b'v'; 99])), "\"vvvvvvvvvvvvvvvv…\" (99 bytes)");

@@ -18,14 +18,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The watch ID of a response that applies to no watcher or to all of them.
 const NO_WATCHER: i64 = -1;
 /// The ID of the marker watcher, whose event shows that earlier writes have been delivered.
-pub(crate) const MARKER_ID: i64 = 9007;
+pub(crate) const MARKER_WATCH_ID: i64 = 9007;
 /// The key that the marker watches.
 pub(crate) const MARKER_KEY: &[u8] = b"~marker";
 
 /// A notification that a watcher received.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Notification {
-    Created { revision: i64, id: i64, canceled: bool, compact_revision: i64, reason: String },
+    Created { revision: i64, id: i64, is_canceled: bool, compact_revision: i64, reason: String },
     Canceled { id: i64, compact_revision: i64, reason: String },
     Event { id: i64, event: mvccpb::Event },
     Violation(String),
@@ -66,27 +66,27 @@ impl WatchStream {
         let (requests, request_rx) = mpsc::channel(64);
         let (sender, responses) = mpsc::unbounded_channel();
         let mut client = WatchClient::new(channel).max_decoding_message_size(64 << 20);
-        let marker = pb::WatchCreateRequest { key: MARKER_KEY.into(), watch_id: MARKER_ID, ..Default::default() };
-        let first = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(marker)) };
-        requests.send(first).await.map_err(|error| error.to_string())?;
-        let opened = client.watch(tokio_stream::wrappers::ReceiverStream::new(request_rx)).await;
-        let mut incoming = opened.map_err(|status| format!("the watch stream was rejected: {status}"))?.into_inner();
+        let marker = pb::WatchCreateRequest { key: MARKER_KEY.into(), watch_id: MARKER_WATCH_ID, ..Default::default() };
+        let first_request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(marker)) };
+        requests.send(first_request).await.map_err(|error| error.to_string())?;
+        let open_result = client.watch(tokio_stream::wrappers::ReceiverStream::new(request_rx)).await;
+        let mut response_stream = open_result.map_err(|status| format!("the watch stream was rejected: {status}"))?.into_inner();
         tokio::spawn(async move {
             loop {
-                let next = incoming.message().await;
-                let is_finished = !matches!(next, Ok(Some(_)));
-                let Some(next) = next.transpose() else { return };
-                if sender.send(next).is_err() || is_finished {
+                let next_response = response_stream.message().await;
+                let is_finished = !matches!(next_response, Ok(Some(_)));
+                let Some(next_response) = next_response.transpose() else { return };
+                if sender.send(next_response).is_err() || is_finished {
                     return;
                 }
             }
         });
-        let (notification, last_revision) = (Vec::new(), BTreeMap::new());
+        let (notifications, last_event_revisions) = (Vec::new(), BTreeMap::new());
         let mut stream = Self {
             requests,
             responses,
-            notifications: notification,
-            last_event_revisions: last_revision,
+            notifications: notifications,
+            last_event_revisions: last_event_revisions,
             progress_revisions: BTreeMap::new(),
             progress_response_count: 0,
             marker_revision: 0,
@@ -95,7 +95,7 @@ impl WatchStream {
         };
         stream.wait_for_created(&Bindings::default()).await;
         match stream.notifications.pop() {
-            Some(Notification::Created { id: MARKER_ID, canceled: false, .. }) => Ok(stream),
+            Some(Notification::Created { id: MARKER_WATCH_ID, is_canceled: false, .. }) => Ok(stream),
             other => Err(format!("the marker was not created: {other:?}")),
         }
     }
@@ -107,8 +107,8 @@ impl WatchStream {
     }
 
     /// Creates a watcher and waits for the response.
-    pub(crate) async fn create(&mut self, create: pb::WatchCreateRequest, bindings: &Bindings) {
-        self.send(RequestUnion::CreateRequest(create)).await;
+    pub(crate) async fn create(&mut self, create_request: pb::WatchCreateRequest, bindings: &Bindings) {
+        self.send(RequestUnion::CreateRequest(create_request)).await;
         self.wait_for_created(bindings).await;
     }
 
@@ -121,8 +121,9 @@ impl WatchStream {
     }
 
     async fn wait_for_created(&mut self, bindings: &Bindings) {
-        let before = self.notifications.iter().filter(|notification| matches!(notification, Notification::Created { .. })).count();
-        while self.notifications.iter().filter(|notification| matches!(notification, Notification::Created { .. })).count() == before {
+        let created_count = self.notifications.iter().filter(|notification| matches!(notification, Notification::Created { .. })).count();
+        while self.notifications.iter().filter(|notification| matches!(notification, Notification::Created { .. })).count() == created_count
+        {
             if !self.receive_next(bindings).await {
                 return;
             }
@@ -162,58 +163,62 @@ impl WatchStream {
             Ok(response) => response,
             Err(status) => return self.notifications.push(Notification::Violation(format!("the stream ended: {status}"))),
         };
-        let pb::WatchResponse { header, watch_id: id, created, canceled, compact_revision, cancel_reason: reason, fragment, events } =
+        let pb::WatchResponse { header, watch_id: id, created, is_canceled, compact_revision, cancel_reason: reason, is_fragment, events } =
             response;
         let revision = header.map_or(0, |header| header.revision);
         if created {
-            if !canceled {
+            if !is_canceled {
                 self.last_event_revisions.remove(&id);
                 self.compacted_watchers.remove(&id);
                 self.progress_revisions.insert(id, 0);
             }
-            self.notifications.push(Notification::Created { revision, id, canceled, compact_revision, reason });
-        } else if canceled && compact_revision == 0 && self.compacted_watchers.contains(&id) {
+            self.notifications.push(Notification::Created { revision, id, is_canceled, compact_revision, reason });
+        } else if is_canceled && compact_revision == 0 && self.compacted_watchers.contains(&id) {
             // Ignore etcd's response to cancelling a watcher that it had already cancelled.
-        } else if canceled {
+        } else if is_canceled {
             self.progress_revisions.remove(&id);
             self.notifications.push(Notification::Canceled { id, compact_revision, reason });
         } else if events.is_empty() {
             self.progress_response_count += usize::from(id == NO_WATCHER);
-            for (_, progress) in self.progress_revisions.iter_mut().filter(|(watcher, _)| id == NO_WATCHER || **watcher == id) {
-                *progress = revision;
+            for (_, progress_revision) in self.progress_revisions.iter_mut().filter(|(watcher, _)| id == NO_WATCHER || **watcher == id) {
+                *progress_revision = revision;
             }
         } else {
-            self.handle_events(id, revision, fragment, events, bindings);
+            self.handle_events(id, revision, is_fragment, events, bindings);
         }
     }
 
-    fn handle_events(&mut self, id: i64, revision: i64, fragment: bool, events: Vec<mvccpb::Event>, bindings: &Bindings) {
-        let index = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        let (first, last) = (events.first().map_or(0, index), events.last().map_or(0, index));
+    fn handle_events(&mut self, id: i64, revision: i64, is_fragment: bool, events: Vec<mvccpb::Event>, bindings: &Bindings) {
+        let revision_of = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        let (first_revision, last_event_revision) = (events.first().map_or(0, revision_of), events.last().map_or(0, revision_of));
         let is_continuation = self.fragmented_watcher.take() == Some(id);
-        self.fragmented_watcher = fragment.then_some(id);
+        self.fragmented_watcher = is_fragment.then_some(id);
         if self
             .last_event_revisions
             .get(&id)
-            .is_some_and(|&last_revision| if is_continuation { first < last_revision } else { first <= last_revision })
+            .is_some_and(|&last_revision| if is_continuation { first_revision < last_revision } else { first_revision <= last_revision })
         {
-            self.notifications
-                .push(Notification::Violation(format!("watcher {id} received revision {first} in two responses that are not fragments")));
+            self.notifications.push(Notification::Violation(format!(
+                "watcher {id} received revision {first_revision} in two responses that are not fragments"
+            )));
         }
-        if !events.is_sorted_by_key(index) {
+        if !events.is_sorted_by_key(revision_of) {
             self.notifications.push(Notification::Violation(format!("watcher {id} received revisions out of order")));
         }
-        if revision < last {
-            self.notifications
-                .push(Notification::Violation(format!("a response with header revision {revision} contains an event of revision {last}")));
+        if revision < last_event_revision {
+            self.notifications.push(Notification::Violation(format!(
+                "a response with header revision {revision} contains an event of revision {last_event_revision}"
+            )));
         }
-        if let Some(progress) = self.progress_revisions.get(&id).filter(|progress| first <= **progress) {
-            self.notifications
-                .push(Notification::Violation(format!("watcher {id} received revision {first} after progress up to {progress}")));
+        if let Some(progress_revision) = self.progress_revisions.get(&id).filter(|progress_revision| first_revision <= **progress_revision)
+        {
+            self.notifications.push(Notification::Violation(format!(
+                "watcher {id} received revision {first_revision} after progress up to {progress_revision}"
+            )));
         }
-        self.last_event_revisions.insert(id, last);
-        if id == MARKER_ID {
-            self.marker_revision = self.marker_revision.max(last);
+        self.last_event_revisions.insert(id, last_event_revision);
+        if id == MARKER_WATCH_ID {
+            self.marker_revision = self.marker_revision.max(last_event_revision);
             return;
         }
         for mut event in events {
@@ -236,9 +241,9 @@ impl WatchStream {
     }
 
     /// Returns the notifications, grouped by watcher ID and in order of arrival.
-    pub(crate) fn by_watcher(&self) -> Vec<Notification> {
-        let mut notification = self.notifications.clone();
-        notification.sort_by_key(Notification::id);
-        notification
+    pub(crate) fn notifications_by_watcher(&self) -> Vec<Notification> {
+        let mut notifications = self.notifications.clone();
+        notifications.sort_by_key(Notification::id);
+        notifications
     }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-/// The program that the members of a [`Cluster`] run.
+/// The binary that the members of a [`Cluster`] run.
 #[derive(Debug, Clone)]
 pub enum Server {
     /// `concur serve`, with small log segments. It exits when the test process does.
@@ -28,7 +28,7 @@ pub struct Cluster {
     members: Vec<Member>,
     server: Server,
     args: Vec<String>,
-    config: Option<PathBuf>,
+    config_path: Option<PathBuf>,
     initial_members: Vec<usize>,
     peer_scheme: &'static str,
     network: Option<Network>,
@@ -38,27 +38,38 @@ pub struct Cluster {
 
 #[derive(Debug)]
 struct Member {
-    client: String,
-    peer: String,
+    client_address: String,
+    peer_address: String,
     env: Vec<(String, OsString)>,
     process: Option<Process>,
 }
 
-/// Setting up.
+/// Setup.
 impl Cluster {
     /// Prepares `size` members on the loopback interface. None is started.
     pub fn new(server: Server, dir: TempDir, size: usize) -> Self {
         let mut ports = PortReservation::new();
-        let member = |_| Member { client: ports.next_address(), peer: ports.next_address(), env: Vec::new(), process: None };
+        let member =
+            |_| Member { client_address: ports.next_address(), peer_address: ports.next_address(), env: Vec::new(), process: None };
         let (members, initial_members) = ((0..size).map(member).collect(), (0..size).collect());
-        Self { members, server, args: Vec::new(), config: None, initial_members, peer_scheme: "http", network: None, _ports: ports, dir }
+        Self {
+            members,
+            server,
+            args: Vec::new(),
+            config_path: None,
+            initial_members,
+            peer_scheme: "http",
+            network: None,
+            _ports: ports,
+            dir,
+        }
     }
 
     /// Moves each member to a host of its own in a new [`Network`].
     pub fn with_network(mut self) -> Self {
         let network = Network::new(self.size());
         for (i, member) in self.members.iter_mut().enumerate() {
-            [member.client, member.peer] = [2379, 2380].map(|port| format!("{}:{port}", network.address(i)));
+            [member.client_address, member.peer_address] = [2379, 2380].map(|port| format!("{}:{port}", network.address(i)));
         }
         self.network = Some(network);
         self.with_args(&["--insecure"])
@@ -66,10 +77,11 @@ impl Cluster {
 
     /// Writes a configuration file with `sections` and the members' addresses.
     pub fn with_config(mut self, sections: &str) -> Self {
-        let member = |i| format!("[[members]]\nname = \"n{i}\"\npeer = \"{}\"\nclient = \"{}\"\n", self.peer(i), self.client(i));
+        let member =
+            |i| format!("[[members]]\nname = \"n{i}\"\npeer = \"{}\"\nclient = \"{}\"\n", self.peer_address(i), self.client_address(i));
         let path = self.dir.join("system.toml");
         std::fs::write(&path, (0..self.size()).map(member).collect::<String>() + sections).unwrap();
-        self.config = Some(path);
+        self.config_path = Some(path);
         self
     }
 
@@ -92,7 +104,7 @@ impl Cluster {
     }
 
     /// Starts every initial member, without waiting for it.
-    pub fn started(mut self) -> Self {
+    pub fn start_all(mut self) -> Self {
         self.initial_members.clone().into_iter().for_each(|i| self.start(i));
         self
     }
@@ -123,25 +135,25 @@ impl Cluster {
     /// The command that starts a member, for a test to change and [`spawn`](Self::spawn) or run.
     pub fn command(&self, i: usize) -> Command {
         let mut command = match &self.server {
-            Server::Concur(program) => {
-                let mut command = clean_command(program, "concur");
+            Server::Concur(binary) => {
+                let mut command = clean_command(binary, "concur");
                 command.arg("serve").env("CONCUR_LOG_SEGMENT_BYTES", "1MiB");
                 command
             }
-            Server::Etcd(program) => clean_command(program, "etcd"),
+            Server::Etcd(binary) => clean_command(binary, "etcd"),
         };
         command.args(["--name", &format!("n{i}"), "--data-dir"]).arg(self.data_dir(i)).args(&self.args);
-        if let Some(config) = &self.config {
+        if let Some(config) = &self.config_path {
             command.arg("--config").arg(config);
         } else {
-            let (client, peer) = (format!("http://{}", self.client(i)), self.peer_url(i));
+            let (client, peer) = (format!("http://{}", self.client_address(i)), self.peer_url(i));
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
             command.args(["--initial-cluster", &self.initial_cluster()]);
         }
         command.envs(self.members[i].env.iter().cloned());
         match &self.network {
-            Some(network) => network.on_host(i, &command),
+            Some(network) => network.command_on_host(i, &command),
             None => command,
         }
     }
@@ -179,9 +191,9 @@ impl Cluster {
         self.members[i].process.as_mut().expect("the member was started")
     }
 
-    /// The network of [`with_network`](Self::with_network), to cut and heal.
+    /// The network created by [`with_network`](Self::with_network), for injecting and healing partitions.
     pub fn network(&mut self) -> &mut Network {
-        self.network.as_mut().expect("the cluster was made with_network")
+        self.network.as_mut().expect("the cluster was built with `with_network`")
     }
 }
 
@@ -193,23 +205,23 @@ impl Cluster {
     }
 
     /// A member's client address, as `host:port`.
-    pub fn client(&self, i: usize) -> &str {
-        &self.members[i].client
+    pub fn client_address(&self, i: usize) -> &str {
+        &self.members[i].client_address
     }
 
     /// The client addresses of all members.
-    pub fn clients(&self) -> Vec<String> {
-        self.members.iter().map(|member| member.client.clone()).collect()
+    pub fn client_addresses(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.client_address.clone()).collect()
     }
 
     /// The value of `--endpoints` for some members.
     pub fn endpoints(&self, members: &[usize]) -> String {
-        members.iter().map(|&i| self.client(i)).collect::<Vec<_>>().join(",")
+        members.iter().map(|&i| self.client_address(i)).collect::<Vec<_>>().join(",")
     }
 
     /// A member's peer address, as `host:port`.
-    pub fn peer(&self, i: usize) -> &str {
-        &self.members[i].peer
+    pub fn peer_address(&self, i: usize) -> &str {
+        &self.members[i].peer_address
     }
 
     /// The value of `--initial-cluster`.
@@ -244,7 +256,7 @@ impl Cluster {
     }
 
     fn peer_url(&self, i: usize) -> String {
-        format!("{}://{}", self.peer_scheme, self.peer(i))
+        format!("{}://{}", self.peer_scheme, self.peer_address(i))
     }
 
     fn log_path(&self, i: usize) -> PathBuf {
@@ -256,8 +268,8 @@ impl Cluster {
 impl Cluster {
     /// Calls `attempt` until it returns a value.
     #[track_caller]
-    pub fn wait_for<T>(&self, what: &str, attempt: impl FnMut() -> Option<T>) -> T {
-        crate::wait_for(|| format!("{what}\n{}", self.log_tails()), attempt)
+    pub fn wait_for<T>(&self, description: &str, attempt: impl FnMut() -> Option<T>) -> T {
+        crate::wait_for(|| format!("{description}\n{}", self.log_tails()), attempt)
     }
 
     /// Repeats a request until it succeeds.
@@ -275,27 +287,27 @@ impl Cluster {
     /// Writes through a member until the write is acknowledged, so possibly more than once. Returns the revision.
     pub async fn put(&self, i: usize, key: &str, value: &str) -> i64 {
         let request = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-        let mut kv = grpc::kv_client(self.client(i));
+        let mut kv = grpc::kv_client(self.client_address(i));
         self.retry(async || kv.put(request.clone()).await).await.into_inner().header.unwrap().revision
     }
 
     /// Retries a range request on a member until it succeeds.
     pub async fn range(&self, i: usize, request: pb::RangeRequest) -> pb::RangeResponse {
-        let mut kv = grpc::kv_client(self.client(i));
+        let mut kv = grpc::kv_client(self.client_address(i));
         self.retry(async || kv.range(request.clone()).await).await.into_inner()
     }
 
     /// Reads a key with a linearizable read.
     pub async fn get(&self, i: usize, key: &str) -> Option<String> {
-        self.value(i, key, false).await
+        self.read_value(i, key, false).await
     }
 
     /// Reads a key from the member's own state.
     pub async fn get_serializable(&self, i: usize, key: &str) -> Option<String> {
-        self.value(i, key, true).await
+        self.read_value(i, key, true).await
     }
 
-    async fn value(&self, i: usize, key: &str, serializable: bool) -> Option<String> {
+    async fn read_value(&self, i: usize, key: &str, serializable: bool) -> Option<String> {
         let request = pb::RangeRequest { key: key.to_owned().into(), serializable, ..Default::default() };
         self.range(i, request).await.kvs.first().map(|kv| crate::text(&kv.value))
     }

@@ -4,9 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output};
 
-/// A command that runs `program` under the name `name`, without the variables that would configure Concur or etcd.
-pub fn clean_command(program: impl AsRef<OsStr>, name: &str) -> Command {
-    let mut command = Command::new(program);
+/// A command that runs `binary` with `name` as `argv[0]`, without the environment variables that would configure Concur or etcd.
+pub fn clean_command(binary: impl AsRef<OsStr>, name: &str) -> Command {
+    let mut command = Command::new(binary);
     for (variable, _) in std::env::vars_os() {
         if ["CONCUR_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|prefix| variable.to_string_lossy().starts_with(prefix)) {
             command.env_remove(variable);
@@ -16,45 +16,45 @@ pub fn clean_command(program: impl AsRef<OsStr>, name: &str) -> Command {
     command
 }
 
-/// Ways to run a command in a test.
+/// Extension methods that run a command in a test.
 pub trait CommandExt {
     /// Runs the command, asserts that it succeeds, and returns its standard output.
-    fn success(&mut self) -> String;
+    fn assert_success(&mut self) -> String;
 
     /// Runs the command with `-o json`, asserts that it succeeds, and parses its output.
-    fn json(&mut self) -> serde_json::Value;
+    fn json_output(&mut self) -> serde_json::Value;
 
     /// Runs the command and calls [`assert_fails_with`].
-    fn fails_with(&mut self, code: i32, fragments: &[&str]);
+    fn assert_fails_with(&mut self, code: i32, fragments: &[&str]);
 
     /// The same command behind a wrapper that executes its arguments, such as `ip netns exec NAME`.
-    fn wrapped(&self, wrapper: &[&str]) -> Command;
+    fn with_wrapper(&self, wrapper: &[&str]) -> Command;
 
     /// The same command, executed by a shell after `script`, such as `ulimit -v 1000000`.
-    fn after_shell(&self, script: &str) -> Command {
-        self.wrapped(&["sh", "-c", &format!("{script} && exec \"$0\" \"$@\"")])
+    fn with_shell_setup(&self, script: &str) -> Command {
+        self.with_wrapper(&["sh", "-c", &format!("{script} && exec \"$0\" \"$@\"")])
     }
 }
 
 impl CommandExt for Command {
     #[track_caller]
-    fn success(&mut self) -> String {
+    fn assert_success(&mut self) -> String {
         let output = self.output().unwrap();
         assert!(output.status.success(), "{self:?}: {}\n{}{}", output.status, text(&output.stdout), text(&output.stderr));
         text(&output.stdout)
     }
 
     #[track_caller]
-    fn json(&mut self) -> serde_json::Value {
-        serde_json::from_str(&self.args(["-o", "json"]).success()).unwrap()
+    fn json_output(&mut self) -> serde_json::Value {
+        serde_json::from_str(&self.args(["-o", "json"]).assert_success()).unwrap()
     }
 
     #[track_caller]
-    fn fails_with(&mut self, code: i32, fragments: &[&str]) {
+    fn assert_fails_with(&mut self, code: i32, fragments: &[&str]) {
         assert_fails_with(&self.output().unwrap(), code, fragments);
     }
 
-    fn wrapped(&self, wrapper: &[&str]) -> Command {
+    fn with_wrapper(&self, wrapper: &[&str]) -> Command {
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]).arg(self.get_program()).args(self.get_args());
         for (name, value) in self.get_envs() {
@@ -77,7 +77,7 @@ pub fn assert_fails_with(output: &Output, code: i32, fragments: &[&str]) {
     }
 }
 
-/// A program's output as text.
+/// Converts a process's output to text, replacing invalid UTF-8.
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

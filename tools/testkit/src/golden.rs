@@ -1,4 +1,4 @@
-//! Golden files: checked-in copies of what the program prints or generates.
+//! Golden files: checked-in copies of printed or generated output.
 //!
 //! `cargo xtask bless` rewrites them. It runs the tests that have `golden` in their path, with `CONCUR_TEST_WRITE=1`.
 
@@ -17,12 +17,12 @@ pub fn check(path: &Path, actual: &str) -> Result<(), String> {
     if std::env::var_os("CONCUR_TEST_WRITE").is_some() {
         return std::fs::write(path, actual).map_err(|error| format!("{}: {error}", path.display()));
     }
-    let line = expected.lines().zip(actual.lines()).take_while(|(expected, actual)| expected == actual).count();
-    let [expected, actual] = [&expected[..], actual].map(|text| text.lines().nth(line).unwrap_or("(end of file)"));
+    let line_index = expected.lines().zip(actual.lines()).take_while(|(expected, actual)| expected == actual).count();
+    let [expected, actual] = [&expected[..], actual].map(|text| text.lines().nth(line_index).unwrap_or("(end of file)"));
     Err(format!(
         "{}:{} differs; run `cargo xtask bless` and review the diff\n  expected: {expected}\n  actual:   {actual}",
         path.display(),
-        line + 1
+        line_index + 1
     ))
 }
 

@@ -6,17 +6,17 @@ use std::net::TcpStream;
 /// Sends a GET request.
 #[track_caller]
 pub fn get(address: &str, path: &str) -> String {
-    exchange(address, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+    send_request(address, &format!("GET {path} HTTP/1.0\r\n\r\n"))
 }
 
 /// Sends a POST request.
 #[track_caller]
 pub fn post(address: &str, path: &str, body: &str) -> String {
-    exchange(address, &format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+    send_request(address, &format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
 }
 
 #[track_caller]
-fn exchange(address: &str, request: &str) -> String {
+fn send_request(address: &str, request: &str) -> String {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(crate::TIMEOUT)).unwrap();
     socket.write_all(request.as_bytes()).unwrap();

@@ -1,6 +1,7 @@
-//! Hosts that can be partitioned: a network namespace for each, joined by a bridge on which the clients sit. Needs root and iproute2.
+//! A network of hosts that can be partitioned. Each host is a network namespace, and a bridge connects the hosts and the clients. Needs
+//! root and iproute2.
 //!
-//! A blackhole route cuts one direction between two hosts, so clients still reach a host that is cut off.
+//! A blackhole route blocks one direction between two hosts, so clients still reach a partitioned host.
 
 use crate::{CommandExt, text};
 use std::collections::BTreeSet;
@@ -9,28 +10,28 @@ use std::process::Command;
 /// A bridge and its hosts. They are deleted on drop.
 #[derive(Debug)]
 pub struct Network {
-    /// Names the addresses, interfaces and namespaces. Creating the bridge reserves the number.
+    /// The number in the addresses, interface names and namespace names. Creating the bridge reserves it.
     number: u8,
-    hosts: usize,
-    cuts: BTreeSet<(usize, usize)>,
+    host_count: usize,
+    blocked_links: BTreeSet<(usize, usize)>,
 }
 
 impl Network {
-    /// Creates a network of `hosts` hosts.
-    pub fn new(hosts: usize) -> Self {
+    /// Creates a network of `host_count` hosts.
+    pub fn new(host_count: usize) -> Self {
         let number = (0..=u8::MAX).find(|&number| create_bridge(number));
-        let number = number.expect("every network is taken; delete the bridges that killed runs left");
-        let (network, bridge) = (Self { number, hosts, cuts: BTreeSet::new() }, bridge(number));
-        ip(&["addr", "add", &format!("{}/24", network.address(253)), "dev", &bridge]).success();
-        ip(&["link", "set", &bridge, "up"]).success();
-        for host in 0..hosts {
+        let number = number.expect("all 256 network numbers are in use; delete the `concurN` bridges left by killed test runs");
+        let (network, bridge) = (Self { number, host_count, blocked_links: BTreeSet::new() }, bridge_name(number));
+        ip(&["addr", "add", &format!("{}/24", network.address(253)), "dev", &bridge]).assert_success();
+        ip(&["link", "set", &bridge, "up"]).assert_success();
+        for host in 0..host_count {
             let (namespace, veth) = (network.namespace(host), network.veth(host));
-            ip(&["netns", "add", &namespace]).success();
-            ip(&["link", "add", &veth, "type", "veth", "peer", "name", "eth0", "netns", &namespace]).success();
-            ip(&["link", "set", &veth, "master", &bridge, "up"]).success();
-            ip(&["-n", &namespace, "addr", "add", &format!("{}/24", network.address(host)), "dev", "eth0"]).success();
-            ip(&["-n", &namespace, "link", "set", "eth0", "up"]).success();
-            ip(&["-n", &namespace, "link", "set", "lo", "up"]).success();
+            ip(&["netns", "add", &namespace]).assert_success();
+            ip(&["link", "add", &veth, "type", "veth", "peer", "name", "eth0", "netns", &namespace]).assert_success();
+            ip(&["link", "set", &veth, "master", &bridge, "up"]).assert_success();
+            ip(&["-n", &namespace, "addr", "add", &format!("{}/24", network.address(host)), "dev", "eth0"]).assert_success();
+            ip(&["-n", &namespace, "link", "set", "eth0", "up"]).assert_success();
+            ip(&["-n", &namespace, "link", "set", "lo", "up"]).assert_success();
         }
         network
     }
@@ -41,21 +42,21 @@ impl Network {
     }
 
     /// Drops every packet that `from` sends to `to`.
-    pub fn cut(&mut self, from: usize, to: usize) {
-        if self.cuts.insert((from, to)) {
-            ip(&["-n", &self.namespace(from), "route", "add", "blackhole", &self.address(to)]).success();
+    pub fn block_link(&mut self, from: usize, to: usize) {
+        if self.blocked_links.insert((from, to)) {
+            ip(&["-n", &self.namespace(from), "route", "add", "blackhole", &self.address(to)]).assert_success();
         }
     }
 
-    /// Undoes all cuts.
+    /// Unblocks all links.
     pub fn heal(&mut self) {
-        for (from, to) in std::mem::take(&mut self.cuts) {
-            ip(&["-n", &self.namespace(from), "route", "del", "blackhole", &self.address(to)]).success();
+        for (from, to) in std::mem::take(&mut self.blocked_links) {
+            ip(&["-n", &self.namespace(from), "route", "del", "blackhole", &self.address(to)]).assert_success();
         }
     }
 
-    pub(crate) fn on_host(&self, host: usize, command: &Command) -> Command {
-        command.wrapped(&["ip", "netns", "exec", &self.namespace(host)])
+    pub(crate) fn command_on_host(&self, host: usize, command: &Command) -> Command {
+        command.with_wrapper(&["ip", "netns", "exec", &self.namespace(host)])
     }
 
     fn veth(&self, host: usize) -> String {
@@ -69,23 +70,23 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for host in 0..self.hosts {
+        for host in 0..self.host_count {
             // A namespace lives as long as its last process, so its interface is deleted explicitly.
             let _ = ip(&["link", "del", &self.veth(host)]).output();
             let _ = ip(&["netns", "del", &self.namespace(host)]).output();
         }
-        let _ = ip(&["link", "del", &bridge(self.number)]).output();
+        let _ = ip(&["link", "del", &bridge_name(self.number)]).output();
     }
 }
 
-/// Returns false if another run has the bridge.
+/// Creates a network's bridge. Returns false if another test run already owns it.
 fn create_bridge(number: u8) -> bool {
-    let output = ip(&["link", "add", &bridge(number), "type", "bridge"]).output().expect("iproute2 is installed");
+    let output = ip(&["link", "add", &bridge_name(number), "type", "bridge"]).output().expect("iproute2 is installed");
     assert!(output.status.success() || text(&output.stderr).contains("File exists"), "ip link add: {}", text(&output.stderr));
     output.status.success()
 }
 
-fn bridge(number: u8) -> String {
+fn bridge_name(number: u8) -> String {
     format!("concur{number}")
 }
 

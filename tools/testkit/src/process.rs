@@ -37,13 +37,13 @@ impl Process {
     #[track_caller]
     pub fn wait_for_log(&mut self, fragment: &str) {
         let log = self.log.clone();
-        let is_logged = || {
+        let check_log = || {
             let status = self.exit_status();
-            let found = self.log().contains(fragment);
-            assert!(found || status.is_none(), "exited with {status:?} before logging {fragment:?}\n{}", self.log());
-            found.then_some(())
+            let has_fragment = self.log().contains(fragment);
+            assert!(has_fragment || status.is_none(), "exited with {status:?} before logging {fragment:?}\n{}", self.log());
+            has_fragment.then_some(())
         };
-        wait_for(|| format!("{fragment:?} in the log\n{}", log_tail(&log)), is_logged);
+        wait_for(|| format!("{fragment:?} in the log\n{}", log_tail(&log)), check_log);
     }
 
     /// Waits until the server logs that it serves clients.
@@ -56,7 +56,7 @@ impl Process {
     #[track_caller]
     pub fn signal(&mut self, signal: Signal) {
         let status = self.exit_status();
-        assert!(status.is_none(), "exited by itself with {status:?}\n{}", log_tail(&self.log));
+        assert!(status.is_none(), "the process exited unexpectedly with {status:?}\n{}", log_tail(&self.log));
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 

@@ -15,8 +15,8 @@ impl TempDir {
 
     /// Creates a directory in `parent`.
     pub fn new_in(parent: &Path, label: &str) -> Self {
-        let created = tempfile::Builder::new().prefix(&format!("concur-test-{label}-")).tempdir_in(parent);
-        Self(created.unwrap_or_else(|error| panic!("cannot create a directory in {}: {error}", parent.display())))
+        let result = tempfile::Builder::new().prefix(&format!("concur-test-{label}-")).tempdir_in(parent);
+        Self(result.unwrap_or_else(|error| panic!("cannot create a directory in {}: {error}", parent.display())))
     }
 
     /// The path of a file in the directory, as a command-line argument.

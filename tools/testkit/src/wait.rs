@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// The deadline of every wait. It is far longer than anything takes, because test machines are busy.
+/// The timeout of every wait. It far exceeds any expected duration, because test machines are heavily loaded.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
-/// The pause between two checks of a condition.
+/// The interval between two checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Calls `attempt` until it returns a value. Panics after [`TIMEOUT`], with the text from `describe`.

@@ -1,7 +1,7 @@
-//! `cargo xtask full`: the checks that are too slow for the gate or need root, in named parts.
+//! `cargo xtask full`: the checks that are too slow for `cargo xtask ci` or need root. Each named check is a *part*.
 
-use crate::gate::{fuzzer, system_tests};
-use crate::shell::{CommandExt, command, files_below, line, run_parallel, script, target};
+use crate::gate::{fuzzer_command, system_tests};
+use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
 use crate::summary::Summary;
 use crate::{UsageError, api, defects, parser_fuzz, released, targets, tools};
 use anyhow::{Context, Result, ensure};
@@ -17,27 +17,27 @@ struct Part {
 const PARTS: [Part; 15] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
-    Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: browser },
+    Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
-    Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: crash },
-    Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: partition },
-    Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: power },
-    Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: upgrade },
-    Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: etcd },
+    Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
+    Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
+    Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
+    Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: run_upgrade_tests },
+    Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: run_etcd_compatibility_tests },
     Part { name: "fuzz", count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
-    Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: search },
-    Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: sweep },
-    Part { name: "defects", count: Some(("seeds per defect at most", 10_000, 10_000)), run: seeded_defects },
-    Part { name: "bench", count: Some(("paired rounds", 3, 1)), run: bench },
-    Part { name: "packages", count: None, run: packages },
+    Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: explore_state_space },
+    Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: run_seed_sweep },
+    Part { name: "defects", count: Some(("seeds per defect at most", 10_000, 10_000)), run: run_seeded_defects },
+    Part { name: "bench", count: Some(("paired rounds", 3, 1)), run: run_benchmarks },
+    Part { name: "packages", count: None, run: check_packages },
 ];
 
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Options {
     count: u64,
-    quick: bool,
+    is_quick: bool,
     resume: bool,
-    only: Option<String>,
+    defect_filter: Option<String>,
 }
 
 pub(crate) fn describe_parts() -> String {
@@ -61,34 +61,37 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 fn repeat_command(part: &Part, options: &Options) -> String {
     let seed = std::env::var("CONCUR_SEED").map(|seed| format!("CONCUR_SEED={seed} ")).unwrap_or_default();
     let count = part.count.map(|_| format!("={}", options.count)).unwrap_or_default();
-    let flags = match (part.name, &options.only) {
+    let flags = match (part.name, &options.defect_filter) {
         ("defects", Some(only)) => format!(" --resume --only {only}"),
         ("defects", None) => " --resume".to_owned(),
-        _ if options.quick => " --quick".to_owned(),
+        _ if options.is_quick => " --quick".to_owned(),
         _ => String::new(),
     };
     format!("{seed}cargo xtask full {}{count}{flags}", part.name)
 }
 
 fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
-    let (mut options, mut chosen, mut arguments) = (Options::default(), Vec::new(), arguments.iter());
+    let (mut options, mut selected_parts, mut arguments) = (Options::default(), Vec::new(), arguments.iter());
     while let Some(&argument) = arguments.next() {
         match argument {
-            "--quick" => options.quick = true,
+            "--quick" => options.is_quick = true,
             "--resume" => options.resume = true,
-            "--only" => options.only = Some((*arguments.next().ok_or("--only needs a part of a defect's name")?).to_owned()),
-            _ if argument.starts_with("--only=") => options.only = Some(argument["--only=".len()..].to_owned()),
-            _ => chosen.push(parse_part(argument)?),
+            "--only" => options.defect_filter = Some((*arguments.next().ok_or("--only needs a part of a defect's name")?).to_owned()),
+            _ if argument.starts_with("--only=") => options.defect_filter = Some(argument["--only=".len()..].to_owned()),
+            _ => selected_parts.push(parse_part(argument)?),
         }
     }
-    if chosen.is_empty() {
-        chosen = PARTS.iter().map(|part| (part, None)).collect();
+    if selected_parts.is_empty() {
+        selected_parts = PARTS.iter().map(|part| (part, None)).collect();
     }
-    if (options.resume || options.only.is_some()) && chosen.iter().all(|(part, _)| part.name != "defects") {
+    if (options.resume || options.defect_filter.is_some()) && selected_parts.iter().all(|(part, _)| part.name != "defects") {
         return Err("--resume and --only apply only to the part `defects`".into());
     }
-    let default_count = |part: &Part| part.count.map_or(0, |(_, default, quick)| if options.quick { quick } else { default });
-    Ok(chosen.into_iter().map(|(part, count)| (part, Options { count: count.unwrap_or(default_count(part)), ..options.clone() })).collect())
+    let default_count = |part: &Part| part.count.map_or(0, |(_, default, quick)| if options.is_quick { quick } else { default });
+    Ok(selected_parts
+        .into_iter()
+        .map(|(part, count)| (part, Options { count: count.unwrap_or(default_count(part)), ..options.clone() }))
+        .collect())
 }
 
 fn parse_part(argument: &str) -> Result<(&'static Part, Option<u64>), String> {
@@ -112,24 +115,24 @@ fn check_api(_: &Options) -> Result<()> {
     released::check_programs()
 }
 
-fn browser(options: &Options) -> Result<()> {
+fn check_in_browser(options: &Options) -> Result<()> {
     tools::require(&["chromium", "python3"])?;
-    let dir = target("lab");
-    command(tools::concur()?).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
+    let dir = target_path("lab");
+    command(tools::build_concur()?).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
     script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
     println!("screenshots are in {}", dir.join("screenshots").display());
-    browser_replays()
+    check_replays_in_browser()
 }
 
 /// Checks every lesson, a replay with one group, one with two, and a failing one.
-fn browser_replays() -> Result<()> {
-    let dir = target("replay");
-    command(tools::concur()?).args(["learn", "--dir"]).arg(&dir).run()?;
+fn check_replays_in_browser() -> Result<()> {
+    let dir = target_path("replay");
+    command(tools::build_concur()?).args(["learn", "--dir"]).arg(&dir).run()?;
     for groups in ["1", "2"] {
         let page = dir.join(format!("groups-{groups}.html"));
-        command(tools::concur()?).args(["check", "--seed", "91", "--groups", groups, "--replay"]).arg(page).run()?;
+        command(tools::build_concur()?).args(["check", "--seed", "91", "--groups", groups, "--replay"]).arg(page).run()?;
     }
-    line("cargo run --quiet --package concur-replay --example failing_run --").arg(dir.join("failing.html")).run()?;
+    command_line("cargo run --quiet --package concur-replay --example failing_run --").arg(dir.join("failing.html")).run()?;
     let mut pages = std::fs::read_dir(&dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "html"));
     pages.sort();
@@ -138,99 +141,101 @@ fn browser_replays() -> Result<()> {
     Ok(())
 }
 
-fn crash(options: &Options) -> Result<()> {
+fn run_crash_tests(options: &Options) -> Result<()> {
     let mut tests = system_tests("crashes:: --nocapture --test-threads 3");
     tests.env("CONCUR_KILL_ROUNDS", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()
 }
 
-fn partition(options: &Options) -> Result<()> {
+fn run_partition_tests(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
     tools::require(&["ip"])?;
     let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
     tests.env("CONCUR_PARTITION_ROUNDS", options.count.to_string()).env("CONCUR_PARTITION_SEED", first_seed(1)?.to_string()).run()
 }
 
-fn power(options: &Options) -> Result<()> {
+fn run_power_loss_tests(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to mount file systems");
     tools::require(&["mkfs.ext4", "python3"])?;
-    script("tests/power/power_loss.py").arg(tools::concur()?).arg(options.count.to_string()).run()?;
+    script("tests/power/power_loss.py").arg(tools::build_concur()?).arg(options.count.to_string()).run()?;
     system_tests("group_threads:: --ignored").run()
 }
 
-fn upgrade(options: &Options) -> Result<()> {
+fn run_upgrade_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
-    let (new, strategies, mut upgrades) = (tools::concur()?, tools::strategies()?, Vec::new());
+    let (current_binary, strategies, mut upgrades) = (tools::build_concur()?, tools::strategies()?, Vec::new());
     for commit in released::commits()? {
-        let old = released::build_program(&commit)?;
+        let released_binary = released::build_binary(&commit)?;
         for strategy in strategies.iter().cycle().take(options.count.try_into()?) {
             let mut upgrade = script("tests/released/upgrade.py");
-            upgrade.arg(&old).arg(&new).arg(strategy);
+            upgrade.arg(&released_binary).arg(&current_binary).arg(strategy);
             upgrades.push(upgrade);
         }
     }
     run_parallel(2, upgrades)?;
-    // This release builds every response in memory, without a size limit.
-    let unbounded = released::build_program("0458f46")?;
-    script("tests/released/large_requests.py").arg(unbounded).arg(new).run()
+    // Release 0458f46 builds every response in memory, without a size limit.
+    let unbounded_binary = released::build_binary("0458f46")?;
+    script("tests/released/large_requests.py").arg(unbounded_binary).arg(current_binary).run()
 }
 
-fn etcd(options: &Options) -> Result<()> {
+fn run_etcd_compatibility_tests(options: &Options) -> Result<()> {
     tools::require(&["curl", "etcdctl", "mvn", "npm", "openssl", "protoc"])?;
     tools::require_venv()?;
-    let (concur, current, debian) = (tools::concur()?, tools::current_etcd()?, tools::debian_etcd()?);
+    let (concur, current_etcd, debian_etcd) = (tools::build_concur()?, tools::current_etcd()?, tools::debian_etcd()?);
     let mut suites = ["gateway.sh", "snapshots.py", "etcdctl.sh", "clients/run.sh"].map(|name| script(&format!("tests/compat/{name}")));
-    suites[0].arg(target("debug/etcd"));
-    suites[1].arg(&concur).arg(&current).arg(&debian);
-    suites[2].arg(&concur).arg("raft").args(["etcdctl-3.5.0", "etcdctl"].map(|name| current.join(name)));
+    suites[0].arg(target_path("debug/etcd"));
+    suites[1].arg(&concur).arg(&current_etcd).arg(&debian_etcd);
+    suites[2].arg(&concur).arg("raft").args(["etcdctl-3.5.0", "etcdctl"].map(|name| current_etcd.join(name)));
     suites[3].arg(&concur).arg("raft");
     run_parallel(2, suites.into())?;
 
     // The tests of etcd's changes and limits must hold for etcd itself.
-    let current = current.join("etcd");
-    line("cargo test --locked -q --package concur-server --test integration -- changes:: limits::")
-        .env("CONCUR_TEST_ETCD", &current)
+    let current_etcd = current_etcd.join("etcd");
+    command_line("cargo test --locked -q --package concur-server --test integration -- changes:: limits::")
+        .env("CONCUR_TEST_ETCD", &current_etcd)
         .run()?;
 
-    let runs = [(&current, "raft", 1), (&current, "multipaxos", 3), (&current, "mencius", 3), (&debian, "raft", 3)];
+    let runs = [(&current_etcd, "raft", 1), (&current_etcd, "multipaxos", 3), (&current_etcd, "mencius", 3), (&debian_etcd, "raft", 3)];
     for ((etcd, strategy, members), seed) in runs.into_iter().zip(first_seed(31_313)?..) {
-        fuzzer(etcd, strategy, members, seed)?.args(["--time", &format!("{}s", options.count)]).run()?;
+        fuzzer_command(etcd, strategy, members, seed)?.args(["--time", &format!("{}s", options.count)]).run()?;
     }
     Ok(())
 }
 
-fn search(options: &Options) -> Result<()> {
-    let mut tests = line("cargo test --locked -q --package concur-decision --test integration -- explore:: --include-ignored --nocapture");
+fn explore_state_space(options: &Options) -> Result<()> {
+    let mut tests = command_line(
+        "cargo test --locked -q --package concur-decision --test integration -- state_space_search:: --include-ignored --nocapture",
+    );
     tests.env("EXPLORE_STATES_MAX", options.count.to_string()).run()
 }
 
-fn sweep(options: &Options) -> Result<()> {
-    line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
+fn run_seed_sweep(options: &Options) -> Result<()> {
+    command_line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
     let (strategies, first, seeds) = (tools::strategies()?, first_seed(1_000_000)?.to_string(), options.count.to_string());
     for replicas in ["3", "5"] {
         for strategy in &strategies {
             let arguments = ["--strategy", strategy, "--replicas", replicas, "--first", &first, "--seeds", &seeds];
-            command(target("sweep/examples/check")).args(arguments).run()?;
+            command(target_path("sweep/examples/check")).args(arguments).run()?;
         }
     }
     Ok(())
 }
 
-fn seeded_defects(options: &Options) -> Result<()> {
+fn run_seeded_defects(options: &Options) -> Result<()> {
     tools::require(&["timeout"])?;
-    defects::run(options.only.as_deref(), options.count, options.resume)
+    defects::run(options.defect_filter.as_deref(), options.count, options.resume)
 }
 
-/// Shows speed and size beside etcd. No figure is asserted.
-fn bench(options: &Options) -> Result<()> {
+/// Compares speed and size with etcd. No result is asserted.
+fn run_benchmarks(options: &Options) -> Result<()> {
     let etcd = tools::current_etcd()?.join("etcd");
-    line("cargo build --locked -q --release").run()?;
+    command_line("cargo build --locked -q --release").run()?;
     let compare = format!("compare --rounds {} -c 1,64 -d 1s --warm-up 300ms --no-syncs", options.count);
     for arguments in [&compare, "large --keys 50000 --reads 5000"] {
-        command(target("release/concur"))
+        command(target_path("release/concur"))
             .arg("bench")
             .args(arguments.split(' '))
             .arg("--dir")
-            .arg(target(""))
+            .arg(target_path(""))
             .arg("--etcd")
             .arg(&etcd)
             .run()?;
@@ -239,16 +244,16 @@ fn bench(options: &Options) -> Result<()> {
 }
 
 /// Builds the packages and runs the demo from each of them. `--quick` packages the release profile instead of `dist`.
-fn packages(options: &Options) -> Result<()> {
+fn check_packages(options: &Options) -> Result<()> {
     tools::require(&["dpkg-deb"])?;
-    script("packaging/build").env("CONCUR_PROFILE", if options.quick { "release" } else { "dist" }).run()?;
-    let unpacked = target("dist/unpacked");
+    script("packaging/build").env("CONCUR_PROFILE", if options.is_quick { "release" } else { "dist" }).run()?;
+    let unpacked_dir = target_path("dist/unpacked");
     let unpack = "rm -rf unpacked && mkdir unpacked && tar -xzf concur-*.tar.gz -C unpacked && dpkg-deb -x concur_*.deb unpacked/deb";
-    command("sh").args(["-c", unpack]).current_dir(target("dist")).run()?;
-    let mut programs: Vec<_> = files_below(&unpacked)?.into_iter().filter(|path| path.ends_with("bin/concur")).collect();
-    ensure!(programs.len() == 2, "expected one program in the archive and one in the Debian package: {programs:?}");
-    programs.push(target("dist/container/concur"));
-    programs.iter().try_for_each(|program| command(program).args(["demo", "--once"]).run())
+    command("sh").args(["-c", unpack]).current_dir(target_path("dist")).run()?;
+    let mut binaries: Vec<_> = files_below(&unpacked_dir)?.into_iter().filter(|path| path.ends_with("bin/concur")).collect();
+    ensure!(binaries.len() == 2, "expected one binary in the archive and one in the Debian package: {binaries:?}");
+    binaries.push(target_path("dist/container/concur"));
+    binaries.iter().try_for_each(|binary| command(binary).args(["demo", "--once"]).run())
 }
 
 #[cfg(test)]
@@ -275,7 +280,7 @@ mod tests {
 
     #[test]
     fn contributing_page_lists_every_part() {
-        let page = crate::shell::read_file(&crate::shell::root().join("CONTRIBUTING.md")).unwrap();
+        let page = crate::shell::read_file(&crate::shell::repository_root().join("CONTRIBUTING.md")).unwrap();
         for part in &PARTS {
             assert!(page.contains(&format!("\n| `{}` |", part.name)), "{}", part.name);
         }

@@ -1,34 +1,34 @@
-//! `cargo xtask ci`: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
+//! `cargo xtask ci`, the *gate*: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
 
-use crate::shell::{CommandExt, command, line, repository_files, root, run_parallel, script, target};
+use crate::shell::{CommandExt, command, command_line, repository_files, repository_root, run_parallel, script, target_path};
 use crate::summary::Summary;
 use crate::{UsageError, defects, parser_fuzz, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
 
-const SEEDS: &str = "100";
+const SWEEP_SEEDS: &str = "100";
 
 type Step = (&'static str, fn() -> Result<()>);
 
-/// Quick steps come first.
+/// Fast steps come first.
 const STEPS: [Step; 16] = [
     ("tools", install_tools),
-    ("format", format),
+    ("format", check_format),
     ("scripts", lint_scripts),
     ("defects", defects::check_snippets),
     ("features", shared_build::check),
-    ("clippy", clippy),
-    ("docs", docs),
-    ("generated", || protogen("test").run()),
-    ("build", build),
-    ("test", || line("cargo test --workspace").run()),
-    ("examples", examples),
-    ("demo", demo),
-    ("sweep", sweep),
+    ("clippy", run_clippy),
+    ("docs", build_docs),
+    ("generated", || protogen_command("test").run()),
+    ("build", build_tests),
+    ("test", || command_line("cargo test --workspace").run()),
+    ("examples", run_examples),
+    ("demo", run_demo),
+    ("sweep", run_seed_sweep),
     ("released", || system_tests("released_data::").arg("--ignored").run()),
-    ("etcdctl", etcdctl),
-    ("differential", differential),
+    ("etcdctl", run_etcdctl_suite),
+    ("differential", run_differential_fuzzer),
 ];
 
 pub(crate) fn step_names() -> String {
@@ -49,10 +49,11 @@ pub(crate) fn run(names: &[&str]) -> Result<()> {
     summary.finish()
 }
 
-/// Rewrites generated code first, because the programs whose output is recorded are built from it.
+/// Rewrites generated code first, because the binaries whose output is recorded are built from it.
 pub(crate) fn bless() -> Result<()> {
-    protogen("test").env("CONCUR_TEST_WRITE", "1").run()?;
-    let mut golden_tests = line("cargo test -q --package concur --package concur-cli --package concur-server --test integration golden");
+    protogen_command("test").env("CONCUR_TEST_WRITE", "1").run()?;
+    let mut golden_tests =
+        command_line("cargo test -q --package concur --package concur-cli --package concur-server --test integration golden");
     golden_tests.env("CONCUR_TEST_WRITE", "1").run()?;
     println!("review the changes with `git diff`");
     Ok(())
@@ -60,13 +61,13 @@ pub(crate) fn bless() -> Result<()> {
 
 /// The system tests that match a filter. Further arguments go to the test harness.
 pub(crate) fn system_tests(filter: &str) -> Command {
-    line(&format!("cargo test --locked -q --workspace --test system -- {filter}"))
+    command_line(&format!("cargo test --locked -q --workspace --test system -- {filter}"))
 }
 
 /// A Cargo command for the code generator, which is a workspace of its own.
-fn protogen(subcommand: &str) -> Command {
-    let mut command = line(&format!("cargo {subcommand} --locked -q --manifest-path tools/protogen/Cargo.toml"));
-    command.arg("--target-dir").arg(target(""));
+fn protogen_command(subcommand: &str) -> Command {
+    let mut command = command_line(&format!("cargo {subcommand} --locked -q --manifest-path tools/protogen/Cargo.toml"));
+    command.arg("--target-dir").arg(target_path(""));
     command
 }
 
@@ -77,53 +78,53 @@ fn install_tools() -> Result<()> {
     tools::debian_etcd().map(drop)
 }
 
-fn format() -> Result<()> {
-    line("cargo fmt --all --check").run()?;
+fn check_format() -> Result<()> {
+    command_line("cargo fmt --all --check").run()?;
     parser_fuzz::check_format()?;
-    line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
+    command_line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
 }
 
 fn lint_scripts() -> Result<()> {
-    let with_interpreter = |names: &[&str], extension: &str| -> Result<Vec<PathBuf>> {
-        let matches = |path: &PathBuf| {
-            let contents = std::fs::read(root().join(path)).unwrap_or_default();
+    let find_scripts = |names: &[&str], extension: &str| -> Result<Vec<PathBuf>> {
+        let is_script = |path: &PathBuf| {
+            let contents = std::fs::read(repository_root().join(path)).unwrap_or_default();
             let first_line = String::from_utf8_lossy(contents.split(|&byte| byte == b'\n').next().unwrap_or_default()).into_owned();
             let interpreter = first_line.strip_prefix("#!").and_then(|line| line.split([' ', '/', '\r']).find(|word| names.contains(word)));
             interpreter.is_some() || path.extension() == Some(extension.as_ref())
         };
-        Ok(repository_files()?.into_iter().filter(matches).collect())
+        Ok(repository_files()?.into_iter().filter(is_script).collect())
     };
-    let (shell, python) = (with_interpreter(&["sh", "bash"], "sh")?, with_interpreter(&["python", "python3"], "py")?);
+    let (shell_scripts, python_scripts) = (find_scripts(&["sh", "bash"], "sh")?, find_scripts(&["python", "python3"], "py")?);
     tools::require(&["shellcheck"])?;
-    line("shellcheck --external-sources").args(&shell).run()?;
-    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python).run()?;
-    println!("{} shell and {} Python scripts", shell.len(), python.len());
+    command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
+    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).run()?;
+    println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
     Ok(())
 }
 
-fn clippy() -> Result<()> {
-    line("cargo clippy --locked -q --workspace --all-targets -- -D warnings").run()?;
-    line("cargo clippy --locked -q --package concur --no-default-features -- -D warnings").run()?;
-    protogen("clippy").args(["--all-targets", "--", "-D", "warnings"]).run()
+fn run_clippy() -> Result<()> {
+    command_line("cargo clippy --locked -q --workspace --all-targets -- -D warnings").run()?;
+    command_line("cargo clippy --locked -q --package concur --no-default-features -- -D warnings").run()?;
+    protogen_command("clippy").args(["--all-targets", "--", "-D", "warnings"]).run()
 }
 
-fn docs() -> Result<()> {
-    line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
+fn build_docs() -> Result<()> {
+    command_line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
 }
 
-fn build() -> Result<()> {
-    line("cargo test --locked --workspace --no-run -q").run()?;
+fn build_tests() -> Result<()> {
+    command_line("cargo test --locked --workspace --no-run -q").run()?;
     shared_build::check_fresh()
 }
 
 /// Runs every example of the crates that users embed.
-fn examples() -> Result<()> {
+fn run_examples() -> Result<()> {
     tools::require(&["timeout"])?;
-    line("cargo build --locked -q --workspace --examples").run()?;
+    command_line("cargo build --locked -q --workspace --examples").run()?;
     let is_example = |path: &PathBuf| ["crates/concur/examples", "crates/concur-client/examples"].iter().any(|dir| path.starts_with(dir));
     let run = |path: PathBuf| {
-        let mut example = line("timeout 300");
-        example.arg(target("debug/examples").join(path.file_stem().unwrap_or_default()));
+        let mut example = command_line("timeout 300");
+        example.arg(target_path("debug/examples").join(path.file_stem().unwrap_or_default()));
         example
     };
     let examples: Vec<Command> = repository_files()?.into_iter().filter(is_example).map(run).collect();
@@ -131,19 +132,21 @@ fn examples() -> Result<()> {
     run_parallel(3, examples)
 }
 
-fn demo() -> Result<()> {
-    let concur = tools::concur()?;
+fn run_demo() -> Result<()> {
+    let concur = tools::build_concur()?;
     tools::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["demo", "--once", "--strategy", strategy]).run())
 }
 
-fn sweep() -> Result<()> {
-    let concur = tools::concur()?;
-    tools::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["check", "--strategy", strategy, "--seeds", SEEDS]).run())
+fn run_seed_sweep() -> Result<()> {
+    let concur = tools::build_concur()?;
+    tools::strategies()?
+        .iter()
+        .try_for_each(|strategy| command(&concur).args(["check", "--strategy", strategy, "--seeds", SWEEP_SEEDS]).run())
 }
 
-fn etcdctl() -> Result<()> {
+fn run_etcdctl_suite() -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
-    let concur = tools::concur()?;
+    let concur = tools::build_concur()?;
     let suite = |strategy: &String| {
         let mut suite = script("tests/compat/etcdctl.sh");
         suite.arg(&concur).arg(strategy);
@@ -152,16 +155,16 @@ fn etcdctl() -> Result<()> {
     run_parallel(3, tools::strategies()?.iter().map(suite).collect())
 }
 
-fn differential() -> Result<()> {
-    fuzzer(&tools::debian_etcd()?, "raft", 3, 31_316)?.args(["--calls", "4000"]).run()
+fn run_differential_fuzzer() -> Result<()> {
+    fuzzer_command(&tools::debian_etcd()?, "raft", 3, 31_316)?.args(["--calls", "4000"]).run()
 }
 
 /// The differential fuzzer, which sends the same random calls to `etcd` and to Concur.
-pub(crate) fn fuzzer(etcd: &std::path::Path, strategy: &str, members: usize, seed: u64) -> Result<Command> {
-    let mut fuzzer = command(target("debug/concur-fuzz"));
-    fuzzer.arg("--etcd").arg(etcd).arg("--concur").arg(tools::concur()?);
+pub(crate) fn fuzzer_command(etcd: &std::path::Path, strategy: &str, members: usize, seed: u64) -> Result<Command> {
+    let mut fuzzer = command(target_path("debug/concur-fuzz"));
+    fuzzer.arg("--etcd").arg(etcd).arg("--concur").arg(tools::build_concur()?);
     fuzzer.args(["--strategy", strategy, "--members", &members.to_string(), "--seed", &seed.to_string()]);
-    // Syncs are free in memory, so that far more calls are compared.
+    // Syncs cost nothing on a memory file system, so far more calls are compared.
     if std::path::Path::new("/dev/shm").is_dir() {
         fuzzer.args(["--scratch", "/dev/shm"]);
     }

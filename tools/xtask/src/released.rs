@@ -1,7 +1,7 @@
-//! Released commits: their programs for upgrade tests, and the code that their users wrote.
+//! Released commits: their binaries for upgrade tests, and the code that their users wrote.
 
 use crate::api::PUBLIC_CRATES;
-use crate::shell::{CommandExt, command, line, root, rust_files, target, write_if_changed};
+use crate::shell::{CommandExt, command, command_line, repository_root, rust_files, target_path, write_if_changed};
 use anyhow::{Context, Result};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const TEST_FILES: [&str; 9] = [
 
 /// The released commits: those with a directory in `tests/released/data`.
 pub(crate) fn commits() -> Result<Vec<String>> {
-    let entries = std::fs::read_dir(root().join("tests/released/data"))?;
+    let entries = std::fs::read_dir(repository_root().join("tests/released/data"))?;
     let mut commits = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<Result<Vec<_>>>()?;
     commits.sort();
     Ok(commits)
@@ -32,24 +32,24 @@ pub(crate) fn commits() -> Result<Vec<String>> {
 
 /// Extracts a commit's sources. Their modification times are now, so Cargo never mistakes another commit's build for theirs.
 pub(crate) fn checkout(commit: &str) -> Result<PathBuf> {
-    let (tree, archive) = (target(&format!("released/{commit}/tree")), target("released/archive.tar"));
-    std::fs::create_dir_all(target("released"))?;
-    let archived = line("git archive --output").arg(&archive).args(["--end-of-options", commit]).run();
-    archived.with_context(|| format!("commit {commit} is not in this clone; in a shallow clone, run `git fetch --unshallow`"))?;
+    let (tree, archive) = (target_path(&format!("released/{commit}/tree")), target_path("released/archive.tar"));
+    std::fs::create_dir_all(target_path("released"))?;
+    let archive_result = command_line("git archive --output").arg(&archive).args(["--end-of-options", commit]).run();
+    archive_result.with_context(|| format!("commit {commit} is not in this clone; in a shallow clone, run `git fetch --unshallow`"))?;
     std::fs::create_dir_all(&tree)?;
-    line("tar -xmf").arg(&archive).current_dir(&tree).run()?;
+    command_line("tar -xmf").arg(&archive).current_dir(&tree).run()?;
     Ok(tree)
 }
 
 /// The build directory that all released commits share.
 pub(crate) fn build_dir() -> PathBuf {
-    target("released/build")
+    target_path("released/build")
 }
 
 /// Builds a released commit's `concur` once, and returns its path.
-pub(crate) fn build_program(commit: &str) -> Result<PathBuf> {
-    let program = target(&format!("released/{commit}/concur"));
-    if !program.exists() {
+pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
+    let binary = target_path(&format!("released/{commit}/concur"));
+    if !binary.exists() {
         println!("building commit {commit}");
         let tree = checkout(commit)?;
         // Without the commit's own profiles nothing is optimised, which builds in a third of the time.
@@ -57,22 +57,22 @@ pub(crate) fn build_program(commit: &str) -> Result<PathBuf> {
         manifest.remove("profile");
         std::fs::write(tree.join("Cargo.toml"), manifest.to_string())?;
         let mut build =
-            line("cargo build --locked -q --bin concur --config profile.dev.debug=false --config profile.dev.incremental=false");
+            command_line("cargo build --locked -q --bin concur --config profile.dev.debug=false --config profile.dev.incremental=false");
         build.arg("--target-dir").arg(build_dir()).current_dir(tree).run()?;
-        std::fs::rename(build_dir().join("debug/concur"), &program)?;
+        std::fs::rename(build_dir().join("debug/concur"), &binary)?;
     }
-    Ok(program)
+    Ok(binary)
 }
 
-/// Builds code that was written against released commits with today's crates, and runs some of it.
+/// Builds code that was written against released commits with the current crates, and runs some of it.
 pub(crate) fn check_programs() -> Result<()> {
-    let package = target("released/programs");
+    let package = target_path("released/programs");
     write_if_changed(&package.join("Cargo.toml"), programs_manifest(&checkout(PROGRAMS_COMMIT)?.join("crates"))?.as_bytes())?;
-    std::fs::copy(root().join("Cargo.lock"), package.join("Cargo.lock"))?;
+    std::fs::copy(repository_root().join("Cargo.lock"), package.join("Cargo.lock"))?;
     let steps = ["build --all-targets", "run --bin program-1435709", "run --example embedded_store", "run --example change_members"];
     for step in steps {
         let mut cargo = command("cargo");
-        cargo.args(step.split(' ')).arg("-q").arg("--target-dir").arg(target("api"));
+        cargo.args(step.split(' ')).arg("-q").arg("--target-dir").arg(target_path("api"));
         // Old names may be deprecated.
         cargo.env("RUSTFLAGS", "--cap-lints allow").current_dir(&package).run()?;
     }
@@ -80,24 +80,28 @@ pub(crate) fn check_programs() -> Result<()> {
 }
 
 fn programs_manifest(old_crates: &Path) -> Result<String> {
-    let quoted = |path: PathBuf| toml::Value::from(path.display().to_string());
+    let toml_path = |path: PathBuf| toml::Value::from(path.display().to_string());
     // The package is named for the example protocol, which its examples and tests import.
     let mut manifest = "[package]\nname = \"concur-example-viewstamped\"\nversion = \"0.1.0\"\nedition = \"2024\"\n".to_owned();
     writeln!(manifest, "[workspace]\n[profile.dev]\ndebug = false")?;
-    writeln!(manifest, "[lib]\npath = {}", quoted(old_crates.join("concur-example-viewstamped/src/lib.rs")))?;
-    writeln!(manifest, "[[bin]]\nname = \"program-1435709\"\npath = {}", quoted(root().join("tests/released/program-1435709/main.rs")))?;
+    writeln!(manifest, "[lib]\npath = {}", toml_path(old_crates.join("concur-example-viewstamped/src/lib.rs")))?;
+    writeln!(
+        manifest,
+        "[[bin]]\nname = \"program-1435709\"\npath = {}",
+        toml_path(repository_root().join("tests/released/program-1435709/main.rs"))
+    )?;
     for dir in EXAMPLE_DIRS {
         for file in rust_files(&old_crates.join(dir))? {
             let name = file.file_stem().unwrap_or_default().display().to_string();
-            writeln!(manifest, "[[example]]\nname = \"{name}\"\npath = {}", quoted(file))?;
+            writeln!(manifest, "[[example]]\nname = \"{name}\"\npath = {}", toml_path(file))?;
         }
     }
     for (number, file) in TEST_FILES.into_iter().enumerate() {
-        writeln!(manifest, "[[test]]\nname = \"test{number}\"\npath = {}", quoted(old_crates.join(file)))?;
+        writeln!(manifest, "[[test]]\nname = \"test{number}\"\npath = {}", toml_path(old_crates.join(file)))?;
     }
     writeln!(manifest, "[dependencies]")?;
     for name in PUBLIC_CRATES {
-        writeln!(manifest, "{name} = {{ path = {} }}", quoted(root().join("crates").join(name)))?;
+        writeln!(manifest, "{name} = {{ path = {} }}", toml_path(repository_root().join("crates").join(name)))?;
     }
     Ok(manifest
         + r#"bytes = "1"

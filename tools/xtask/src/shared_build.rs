@@ -3,7 +3,7 @@
 //! Cargo chooses a dependency's features from the packages that a command selects. If `cargo run` or `cargo test -p CRATE` gets other
 //! features than `cargo test --workspace`, that dependency and everything above it is compiled a second time.
 
-use crate::shell::{CommandExt, line};
+use crate::shell::{CommandExt, command_line};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ const COMMANDS: [(&str, &str); 7] = [
 pub(crate) fn check() -> Result<()> {
     let workspace = features("--workspace")?;
     for (command, selection) in COMMANDS {
-        let different: Vec<String> = features(selection)?.difference(&workspace).cloned().collect();
+        let differing_packages: Vec<String> = features(selection)?.difference(&workspace).cloned().collect();
         ensure!(
-            different.is_empty(),
+            differing_packages.is_empty(),
             "`{command}` would rebuild these with other features than `cargo test --workspace`:\n  {}\n\
              Find the difference with `cargo tree --workspace -e features -i CRATE`. For tests, tools/testkit/Cargo.toml can make it up.",
-            different.join("\n  ")
+            differing_packages.join("\n  ")
         );
     }
     println!("these share the build of `cargo test --workspace`:\n  {}", COMMANDS.map(|(command, _)| command).join("\n  "));
@@ -35,19 +35,19 @@ pub(crate) fn check() -> Result<()> {
 
 /// After the tests were built, `cargo build` must compile no library. Profile settings can prevent that even with equal features.
 pub(crate) fn check_fresh() -> Result<()> {
-    let mut rebuilt = Vec::new();
-    for message in line("cargo build --locked -q --message-format json").read()?.lines() {
+    let mut rebuilt_libraries = Vec::new();
+    for message in command_line("cargo build --locked -q --message-format json").read_stdout()?.lines() {
         let message: serde_json::Value = serde_json::from_str(message)?;
         if message["fresh"] == false && message["target"]["kind"][0] == "lib" {
-            rebuilt.push(message["target"]["name"].to_string());
+            rebuilt_libraries.push(message["target"]["name"].to_string());
         }
     }
-    ensure!(rebuilt.is_empty(), "`cargo build` does not share the tests' build of {}", rebuilt.join(", "));
+    ensure!(rebuilt_libraries.is_empty(), "`cargo build` does not share the tests' build of {}", rebuilt_libraries.join(", "));
     Ok(())
 }
 
 /// Each selected package with its features.
 fn features(selection: &str) -> Result<BTreeSet<String>> {
-    let tree = line(&format!("cargo tree --locked -q --prefix none {selection}")).args(["--format", "{p} {f}"]).read()?;
+    let tree = command_line(&format!("cargo tree --locked -q --prefix none {selection}")).args(["--format", "{p} {f}"]).read_stdout()?;
     Ok(tree.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
 }

@@ -7,19 +7,19 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex};
 
 /// The repository's root.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn repository_root() -> PathBuf {
     // Cargo sets the variable at run time too, which stays correct when a checkout is moved or copied with its build directory.
     let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
     manifest_dir.ancestors().nth(2).expect("xtask is in tools/xtask").to_owned()
 }
 
 /// A path in Cargo's build directory, wherever Cargo is configured to put that.
-pub(crate) fn target(path: &str) -> PathBuf {
+pub(crate) fn target_path(path: &str) -> PathBuf {
     static DIR: LazyLock<PathBuf> = LazyLock::new(|| {
         // In the caller's directory, which a relative CARGO_TARGET_DIR refers to.
         let mut metadata = Command::new("cargo");
-        metadata.args(["metadata", "--no-deps", "--format-version", "1", "--manifest-path"]).arg(root().join("Cargo.toml"));
-        let metadata = metadata.read().expect("Cargo reads the workspace from which it built xtask");
+        metadata.args(["metadata", "--no-deps", "--format-version", "1", "--manifest-path"]).arg(repository_root().join("Cargo.toml"));
+        let metadata = metadata.read_stdout().expect("Cargo reads the workspace from which it built xtask");
         let metadata: serde_json::Value = serde_json::from_str(&metadata).expect("Cargo prints JSON");
         metadata["target_directory"].as_str().expect("Cargo names its build directory").into()
     });
@@ -36,53 +36,53 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
-    command.env("CARGO_TARGET_DIR", target("")).current_dir(root()).stdin(Stdio::null());
+    command.env("CARGO_TARGET_DIR", target_path("")).current_dir(repository_root()).stdin(Stdio::null());
     command
 }
 
 /// A command from words that are separated by spaces.
-pub(crate) fn line(words: &str) -> Command {
+pub(crate) fn command_line(words: &str) -> Command {
     let mut words = words.split_whitespace();
-    let mut command = command(words.next().expect("a program"));
+    let mut command = command(words.next().expect("the command line names an executable"));
     command.args(words);
     command
 }
 
 /// A script of the repository.
 pub(crate) fn script(path: &str) -> Command {
-    command(root().join(path))
+    command(repository_root().join(path))
 }
 
 pub(crate) trait CommandExt {
     /// Runs the command and fails unless it succeeds.
     fn run(&mut self) -> Result<()>;
-    /// The same, and returns its standard output.
-    fn read(&mut self) -> Result<String>;
+    /// Like `run`, and returns the command's standard output.
+    fn read_stdout(&mut self) -> Result<String>;
     /// Runs the command, and returns its exit code and everything that it printed.
     fn capture(&mut self) -> Result<(Option<i32>, String)>;
 }
 
 impl CommandExt for Command {
     fn run(&mut self) -> Result<()> {
-        let status = self.status().with_context(|| format!("cannot start `{}`", display(self)))?;
-        ensure!(status.success(), "`{}` failed with {status}", display(self));
+        let status = self.status().with_context(|| format!("cannot start `{}`", display_command(self)))?;
+        ensure!(status.success(), "`{}` failed with {status}", display_command(self));
         Ok(())
     }
 
-    fn read(&mut self) -> Result<String> {
-        let output = self.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start `{}`", display(self)))?;
-        ensure!(output.status.success(), "`{}` failed with {}", display(self), output.status);
+    fn read_stdout(&mut self) -> Result<String> {
+        let output = self.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start `{}`", display_command(self)))?;
+        ensure!(output.status.success(), "`{}` failed with {}", display_command(self), output.status);
         Ok(String::from_utf8(output.stdout)?)
     }
 
     fn capture(&mut self) -> Result<(Option<i32>, String)> {
-        let output = self.output().with_context(|| format!("cannot start `{}`", display(self)))?;
+        let output = self.output().with_context(|| format!("cannot start `{}`", display_command(self)))?;
         Ok((output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
     }
 }
 
 /// The command line with its variables, to run it again by hand.
-fn display(command: &Command) -> String {
+fn display_command(command: &Command) -> String {
     let variables = command.get_envs().filter(|(name, _)| *name != "CARGO_TARGET_DIR");
     let variables = variables.filter_map(|(name, value)| Some(format!("{}={}", name.display(), quote(value?))));
     variables.chain([command.get_program()].into_iter().chain(command.get_args()).map(quote)).collect::<Vec<_>>().join(" ")
@@ -97,15 +97,15 @@ fn quote(word: &OsStr) -> String {
 /// Runs up to `jobs` commands at once, and prints each one's output when it ends. Fails after all have ended, if any failed.
 pub(crate) fn run_parallel(jobs: usize, commands: Vec<Command>) -> Result<()> {
     let (queue, failures) = (Mutex::new(commands.into_iter()), Mutex::new(Vec::new()));
-    let next = || queue.lock().expect("no job panics").next();
+    let next_command = || queue.lock().expect("no job panics").next();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                while let Some(mut command) = next() {
+                while let Some(mut command) = next_command() {
                     let (code, output) = command.capture().unwrap_or_else(|error| (None, format!("{error:#}\n")));
-                    print!("-- {}\n{output}", display(&command));
+                    print!("-- {}\n{output}", display_command(&command));
                     if code != Some(0) {
-                        failures.lock().expect("no job panics").push(display(&command));
+                        failures.lock().expect("no job panics").push(display_command(&command));
                     }
                 }
             });
@@ -120,12 +120,12 @@ pub(crate) fn read_file(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Writes a file unless it has these contents already, so that Cargo does not rebuild for nothing.
+/// Writes a file unless it has these contents already, so that Cargo does not rebuild needlessly.
 pub(crate) fn write_if_changed(path: &Path, contents: &[u8]) -> Result<()> {
     if std::fs::read(path).is_ok_and(|old| old == contents) {
         return Ok(());
     }
-    std::fs::create_dir_all(path.parent().context("a file has a parent")?)?;
+    std::fs::create_dir_all(path.parent().context("the path has no parent directory")?)?;
     std::fs::write(path, contents).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -146,7 +146,8 @@ pub(crate) fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// The files of the work tree that Git does not ignore, relative to the root.
 pub(crate) fn repository_files() -> Result<Vec<PathBuf>> {
-    let listed = line("git ls-files -z --cached --others --exclude-standard").read().context("this check needs a Git clone")?;
-    let is_source = |path: &PathBuf| root().join(path).is_file() && !root().join(path).starts_with(target(""));
-    Ok(listed.split_terminator('\0').map(PathBuf::from).filter(is_source).collect())
+    let file_list =
+        command_line("git ls-files -z --cached --others --exclude-standard").read_stdout().context("this check needs a Git clone")?;
+    let is_source = |path: &PathBuf| repository_root().join(path).is_file() && !repository_root().join(path).starts_with(target_path(""));
+    Ok(file_list.split_terminator('\0').map(PathBuf::from).filter(is_source).collect())
 }

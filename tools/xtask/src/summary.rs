@@ -5,39 +5,39 @@ use std::time::Instant;
 
 /// The error of a step that found no fault but could not check everything on this machine. It does not fail the run.
 #[derive(Debug)]
-pub(crate) struct Incomplete(pub(crate) String);
+pub(crate) struct IncompleteError(pub(crate) String);
 
-impl std::fmt::Display for Incomplete {
+impl std::fmt::Display for IncompleteError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Incomplete {}
+impl std::error::Error for IncompleteError {}
 
 #[derive(Default)]
 pub(crate) struct Summary {
     rows: Vec<(&'static str, u64, String)>,
-    /// The commands that repeat the failed steps.
-    repeats: Vec<String>,
+    /// The commands that rerun the failed steps.
+    rerun_commands: Vec<String>,
 }
 
 impl Summary {
-    /// Runs a step, and returns false if it failed. `repeat` is the command that runs only this step.
-    pub(crate) fn run(&mut self, name: &'static str, repeat: String, step: impl FnOnce() -> Result<()>) -> bool {
+    /// Runs a step, and returns false if it failed. `rerun_command` runs only this step.
+    pub(crate) fn run(&mut self, name: &'static str, rerun_command: String, step: impl FnOnce() -> Result<()>) -> bool {
         println!("\n== {name}");
         let start = Instant::now();
-        let (passed, result) = match step() {
+        let (has_passed, result) = match step() {
             Ok(()) => (true, "ok".to_owned()),
-            Err(error) if error.is::<Incomplete>() => (true, format!("INCOMPLETE: {error}")),
+            Err(error) if error.is::<IncompleteError>() => (true, format!("INCOMPLETE: {error}")),
             Err(error) => {
                 eprintln!("error: {error:#}");
-                self.repeats.push(repeat);
+                self.rerun_commands.push(rerun_command);
                 (false, "FAILED".to_owned())
             }
         };
         self.rows.push((name, start.elapsed().as_secs(), result));
-        passed
+        has_passed
     }
 
     pub(crate) fn finish(self) -> Result<()> {
@@ -46,7 +46,7 @@ impl Summary {
             println!("{name:<14}{seconds:>6} s  {result}");
         }
         println!("{:<14}{:>6} s", "total", self.rows.iter().map(|(_, seconds, _)| seconds).sum::<u64>());
-        ensure!(self.repeats.is_empty(), "to repeat what failed:\n  {}", self.repeats.join("\n  "));
+        ensure!(self.rerun_commands.is_empty(), "to rerun the failed steps:\n  {}", self.rerun_commands.join("\n  "));
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
-//! The programs that checks need: outside tools, which are installed on demand, and this workspace's own.
+//! The executables that checks need: external tools, which are installed on demand, and this workspace's own binaries.
 
-use crate::shell::{CommandExt, command, line, script, target};
+use crate::shell::{CommandExt, command, command_line, script, target_path};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 
@@ -45,8 +45,8 @@ fn install(packages: &str) -> Result<()> {
     }
     ensure!(is_root()? && is_on_path("apt-get"), "install these Debian packages, or their equivalents, and try again: {packages}");
     println!("installing {packages}");
-    line("apt-get update -qq").run()?;
-    line(&format!("apt-get install -y -qq {packages}")).env("DEBIAN_FRONTEND", "noninteractive").read().map(drop)
+    command_line("apt-get update -qq").run()?;
+    command_line(&format!("apt-get install -y -qq {packages}")).env("DEBIAN_FRONTEND", "noninteractive").read_stdout().map(drop)
 }
 
 fn is_on_path(program: &str) -> bool {
@@ -54,15 +54,15 @@ fn is_on_path(program: &str) -> bool {
 }
 
 pub(crate) fn is_root() -> Result<bool> {
-    Ok(line("id -u").read()?.trim() == "0")
+    Ok(command_line("id -u").read_stdout()?.trim() == "0")
 }
 
 /// The Python linter, in a virtual environment of its own.
 pub(crate) fn ruff() -> Result<PathBuf> {
-    let venv = target(&format!("tools/ruff-{RUFF_VERSION}"));
+    let venv = target_path(&format!("tools/ruff-{RUFF_VERSION}"));
     if !venv.join("bin/ruff").exists() {
         require_venv()?;
-        line("python3 -m venv").arg(&venv).run()?;
+        command_line("python3 -m venv").arg(&venv).run()?;
         command(venv.join("bin/pip")).args(["install", "-q", "--disable-pip-version-check", &format!("ruff=={RUFF_VERSION}")]).run()?;
     }
     Ok(venv.join("bin/ruff"))
@@ -70,10 +70,10 @@ pub(crate) fn ruff() -> Result<PathBuf> {
 
 /// `cargo fuzz`, built without optimisation because it only starts other programs.
 pub(crate) fn cargo_fuzz() -> Result<PathBuf> {
-    let dir = target(&format!("tools/cargo-fuzz-{CARGO_FUZZ_VERSION}"));
+    let dir = target_path(&format!("tools/cargo-fuzz-{CARGO_FUZZ_VERSION}"));
     if !dir.join("bin/cargo-fuzz").exists() {
         println!("installing cargo-fuzz {CARGO_FUZZ_VERSION}");
-        let mut install = line(&format!("cargo install -q --locked --debug cargo-fuzz@{CARGO_FUZZ_VERSION} --root"));
+        let mut install = command_line(&format!("cargo install -q --locked --debug cargo-fuzz@{CARGO_FUZZ_VERSION} --root"));
         install.arg(&dir).env_remove("CARGO_TARGET_DIR").run()?;
     }
     Ok(dir.join("bin/cargo-fuzz"))
@@ -81,13 +81,14 @@ pub(crate) fn cargo_fuzz() -> Result<PathBuf> {
 
 /// Debian's prebuilt etcd. It is unpacked rather than installed, because installing it would start a service.
 pub(crate) fn debian_etcd() -> Result<PathBuf> {
-    let dir = target("tools/debian-etcd");
+    let dir = target_path("tools/debian-etcd");
     let program = dir.join("usr/bin/etcd");
     if !program.exists() {
         std::fs::create_dir_all(&dir)?;
-        let download = || line("apt-get download -qq -o APT::Sandbox::User=root etcd-server").current_dir(&dir).run();
-        let downloaded = download().or_else(|_| line("apt-get update -qq").run().and_then(|()| download()));
-        downloaded.with_context(|| format!("cannot download Debian's etcd-server; put an etcd 3.4 or later at {}", program.display()))?;
+        let download = || command_line("apt-get download -qq -o APT::Sandbox::User=root etcd-server").current_dir(&dir).run();
+        let download_result = download().or_else(|_| command_line("apt-get update -qq").run().and_then(|()| download()));
+        download_result
+            .with_context(|| format!("cannot download Debian's etcd-server; put an etcd 3.4 or later at {}", program.display()))?;
         command("sh").args(["-c", "dpkg-deb -x etcd-server_*.deb . && rm etcd-server_*.deb"]).current_dir(&dir).run()?;
     }
     Ok(program)
@@ -96,19 +97,20 @@ pub(crate) fn debian_etcd() -> Result<PathBuf> {
 /// Builds the current etcd with its tools from source, and returns their directory.
 pub(crate) fn current_etcd() -> Result<PathBuf> {
     require(&["go"])?;
-    script("tests/compat/etcd/build.sh").arg(target("etcd")).run()?;
-    Ok(target("etcd"))
+    script("tests/compat/etcd/build.sh").arg(target_path("etcd")).run()?;
+    Ok(target_path("etcd"))
 }
 
-/// Builds the workspace's programs in the profile of the tests, and returns the path of `concur`.
-pub(crate) fn concur() -> Result<PathBuf> {
-    line("cargo build --locked -q --workspace --exclude xtask").run()?;
-    Ok(target("debug/concur"))
+/// Builds the workspace's binaries in the profile of the tests, and returns the path of `concur`.
+pub(crate) fn build_concur() -> Result<PathBuf> {
+    command_line("cargo build --locked -q --workspace --exclude xtask").run()?;
+    Ok(target_path("debug/concur"))
 }
 
 /// The names of the registered strategies.
 pub(crate) fn strategies() -> Result<Vec<String>> {
-    let listed: Vec<serde_json::Value> = serde_json::from_str(&command(concur()?).args(["strategies", "-o", "json"]).read()?)?;
-    let names: Option<Vec<String>> = listed.iter().map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
+    let strategy_list: Vec<serde_json::Value> =
+        serde_json::from_str(&command(build_concur()?).args(["strategies", "-o", "json"]).read_stdout()?)?;
+    let names: Option<Vec<String>> = strategy_list.iter().map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
     names.filter(|names| !names.is_empty()).context("`concur strategies` lists no names")
 }

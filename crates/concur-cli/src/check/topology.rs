@@ -1,7 +1,7 @@
 //! Parses user-supplied round-trip tables, tolerating the formats that spreadsheets and editors produce.
 
 use crate::csv_table::{self, Row};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::escape_bytes;
 use crate::text_file;
 use concur_sim::latency::{self, Topology};
@@ -17,23 +17,23 @@ const HEADER_SEARCH_ROWS_MAX: usize = 20;
 const COLUMNS_MAX: usize = 50;
 
 /// Reads a table of round trips.
-pub(crate) fn read(file: &Path, sites_max: usize) -> Outcome<Topology> {
+pub(crate) fn read_topology(file: &Path, sites_max: usize) -> CliResult<Topology> {
     let text = text_file::read(file)?;
     parse_topology(&text, sites_max).map_err(|reason| {
         let reason = escape_bytes(reason.as_bytes());
-        Failure::new(Exit::Invalid, format!("{} is not a valid round-trip table: {reason}", file.display()))
+        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid round-trip table: {reason}", file.display()))
     })
 }
 
 /// Builds a topology of cloud regions from the catalog that `validate` and the lab use.
-pub(super) fn from_regions(names: &[String]) -> Outcome<(String, Topology)> {
-    let invalid = |message: String| Failure::new(Exit::Invalid, escape_bytes(message.as_bytes()));
+pub(super) fn from_regions(names: &[String]) -> CliResult<(String, Topology)> {
+    let invalid_input = |message: String| Failure::new(ExitStatus::InvalidInput, escape_bytes(message.as_bytes()));
     if names.len() > SITES_MAX {
-        return Err(invalid(format!("--regions lists {} regions, but the limit is {SITES_MAX}", names.len())));
+        return Err(invalid_input(format!("--regions lists {} regions, but the limit is {SITES_MAX}", names.len())));
     }
     if let Some(name) = names.iter().find(|name| concur::regions::find(name).is_none()) {
         let suggestion = concur::regions::suggest(name).map(|suggestion| format!("; did you mean `{suggestion}`?")).unwrap_or_default();
-        return Err(invalid(format!(
+        return Err(invalid_input(format!(
             "`{name}` is not an AWS, Google Cloud or Azure region (use --topology for your own sites){suggestion}"
         )));
     }
@@ -41,44 +41,44 @@ pub(super) fn from_regions(names: &[String]) -> Outcome<(String, Topology)> {
     let table: Vec<Vec<_>> = names.iter().map(|from| names.iter().map(|to| catalog.between(from, to)).collect()).collect();
     let source = table.iter().flatten().flatten().map(|round_trip| round_trip.source).max();
     let rtt =
-        table.iter().map(|row| row.iter().map(|known| known.map(|round_trip| round_trip.time).unwrap_or_default()).collect()).collect();
+        table.iter().map(|row| row.iter().map(|entry| entry.map(|round_trip| round_trip.time).unwrap_or_default()).collect()).collect();
     Ok((source.map_or("one region".into(), |source| format!("round trips {source}")), Topology { sites: names.to_vec(), rtt }))
 }
 
 fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
     let table = csv_table::parse(text)?;
-    let (header, names) = find_header(&table.rows);
+    let (header, name_column) = find_header(&table.rows);
     let Some((header, rows)) = table.rows[header..].split_first() else {
         return Err("it is empty: expected a `site,A,B` header, then one row of milliseconds per site".into());
     };
     // A column without a name or without any number is not a site.
     let is_site = |column: &usize| {
-        let is_number = |row: &Row| row.cells.get(*column).is_some_and(|cell| cell.contains(|c: char| c.is_ascii_digit()));
-        let is_named = |row: &Row| eq_ignore_case(row.cells.get(names), &header.cells[*column]);
-        rows.is_empty() || rows.iter().any(|row| is_named(row) || is_number(row))
+        let has_number = |row: &Row| row.cells.get(*column).is_some_and(|cell| cell.contains(|c: char| c.is_ascii_digit()));
+        let has_site_name = |row: &Row| eq_ignore_case(row.cells.get(name_column), &header.cells[*column]);
+        rows.is_empty() || rows.iter().any(|row| has_site_name(row) || has_number(row))
     };
-    let named = (0..header.cells.len()).filter(|column| *column != names && !header.cells[*column].is_empty());
-    let columns: Vec<usize> = named.take(COLUMNS_MAX).filter(is_site).collect();
+    let named_columns = (0..header.cells.len()).filter(|column| *column != name_column && !header.cells[*column].is_empty());
+    let columns: Vec<usize> = named_columns.take(COLUMNS_MAX).filter(is_site).collect();
     let sites: Vec<String> = columns.iter().map(|column| header.cells[*column].clone()).collect();
     if sites.len() > sites_max {
         return Err(format!("line {} has more than {sites_max} sites, which is the simulation limit", header.line));
     }
-    let sign = rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0));
-    let numbers = NumberFormat { decimal_mark: sign, separator: table.separator };
+    let mark = rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0));
+    let number_format = NumberFormat { decimal_mark: mark, separator: table.separator };
     let row = |row: &Row| {
-        let site = row.cells.get(names).cloned().unwrap_or_default();
-        let site = sites.iter().find(|known| eq_ignore_case(Some(&site), known)).cloned().unwrap_or(site);
+        let site = row.cells.get(name_column).cloned().unwrap_or_default();
+        let site = sites.iter().find(|entry| eq_ignore_case(Some(&site), entry)).cloned().unwrap_or(site);
         let cell = |(column, to): (&usize, &String)| {
             let cell = row.cells.get(*column).map_or("", String::as_str);
             match cell {
                 // The diagonal may be left blank.
                 "" | "-" | "–" | "—" | "x" | "X" if *to == site => Ok(0.0),
                 "" => Err(format!("line {}: the round trip from `{site}` to `{to}` is missing", row.line)),
-                _ => numbers.parse_millis(cell).map_err(|reason| format!("line {}: {reason}", row.line)),
+                _ => number_format.parse_millis(cell).map_err(|reason| format!("line {}: {reason}", row.line)),
             }
         };
-        let is_known = sites.contains(&site) || site.is_empty();
-        let rtt_ms = if is_known { columns.iter().zip(&sites).map(cell).collect::<Result<_, _>>()? } else { Vec::new() };
+        let is_known_site = sites.contains(&site) || site.is_empty();
+        let rtt_ms = if is_known_site { columns.iter().zip(&sites).map(cell).collect::<Result<_, _>>()? } else { Vec::new() };
         Ok(latency::Row { line: row.line, site, rtt_ms })
     };
     Topology::from_rows(sites.clone(), rows.iter().map(row).collect::<Result<_, String>>()?)
@@ -87,19 +87,20 @@ fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
 /// Returns the index of the header row and of the site-name column, in which a later row repeats a site from the header.
 fn find_header(rows: &[Row]) -> (usize, usize) {
     let first_rows = &rows[..rows.len().min(2 * HEADER_SEARCH_ROWS_MAX)];
-    let named = |at: usize| {
+    let try_header_row = |row_index: usize| {
         let column = |row: &Row| {
-            let names = |(column, name): (usize, &String)| {
-                let mut others = first_rows[at].cells.iter().take(COLUMNS_MAX).enumerate().filter(|(other, _)| *other != column);
+            let repeats_header_site = |(column, name): (usize, &String)| {
+                let mut other_header_cells =
+                    first_rows[row_index].cells.iter().take(COLUMNS_MAX).enumerate().filter(|(other, _)| *other != column);
                 // Numeric site names are accepted only if the header is the first row.
-                let may_be_name = !name.is_empty() && (at == 0 || name.parse::<f64>().is_err());
-                may_be_name && others.any(|(_, site)| eq_ignore_case(Some(name), site))
+                let may_be_name = !name.is_empty() && (row_index == 0 || name.parse::<f64>().is_err());
+                may_be_name && other_header_cells.any(|(_, site)| eq_ignore_case(Some(name), site))
             };
-            row.cells.iter().take(COLUMNS_MAX).enumerate().position(names)
+            row.cells.iter().take(COLUMNS_MAX).enumerate().position(repeats_header_site)
         };
-        first_rows[at + 1..].iter().find_map(column).map(|column| (at, column))
+        first_rows[row_index + 1..].iter().find_map(column).map(|column| (row_index, column))
     };
-    (0..first_rows.len().min(HEADER_SEARCH_ROWS_MAX)).find_map(named).unwrap_or((0, 0))
+    (0..first_rows.len().min(HEADER_SEARCH_ROWS_MAX)).find_map(try_header_row).unwrap_or((0, 0))
 }
 
 fn eq_ignore_case(name: Option<&String>, other: &str) -> bool {
@@ -117,28 +118,34 @@ impl NumberFormat {
     /// Parses a cell into milliseconds: `90`, `90.5`, `90,5`, `1.234,5`, `90 ms` or `0.09 s`.
     fn parse_millis(&self, cell: &str) -> Result<f64, String> {
         let (number, factor) = split_unit(cell);
-        let value = |sign: char| {
-            let other = if sign == ',' { '.' } else { ',' };
-            number.replace([other, ' ', '\u{a0}', '\u{202f}'], "").replace(sign, ".").parse::<f64>().map(|number| number * factor)
+        let parse_with_mark = |mark: char| {
+            let thousands_separator = if mark == ',' { '.' } else { ',' };
+            number
+                .replace([thousands_separator, ' ', '\u{a0}', '\u{202f}'], "")
+                .replace(mark, ".")
+                .parse::<f64>()
+                .map(|number| number * factor)
         };
-        let first_mark = number.find([',', '.']).map(|at| if number[at..].starts_with(',') { ',' } else { '.' });
+        let first_mark = number.find([',', '.']).map(|row_index| if number[row_index..].starts_with(',') { ',' } else { '.' });
         // If no number reveals the decimal mark, a comma-separated table uses a point.
-        let default_mark = first_mark.filter(|sign| *sign == '.' && self.separator == ',');
-        let sign = decimal_mark(number).or(self.decimal_mark).or(default_mark);
-        let not_a_number = |_| format!("`{cell}` is not a number of milliseconds, such as 90 or 90.5");
-        let millis = match (sign, first_mark) {
-            (Some(sign), _) => value(sign),
-            (None, None) => value('.'),
+        let default_mark = first_mark.filter(|mark| *mark == '.' && self.separator == ',');
+        let mark = decimal_mark(number).or(self.decimal_mark).or(default_mark);
+        let not_a_number_error = |_| format!("`{cell}` is not a number of milliseconds, such as 90 or 90.5");
+        let millis = match (mark, first_mark) {
+            (Some(mark), _) => parse_with_mark(mark),
+            (None, None) => parse_with_mark('.'),
             // As a thousands separator, the mark would give an impossibly long round trip.
-            (None, Some(first_mark)) if value(if first_mark == ',' { '.' } else { ',' }).is_ok_and(|millis| millis > RTT_MS_MAX) => {
-                value(first_mark)
+            (None, Some(first_mark))
+                if parse_with_mark(if first_mark == ',' { '.' } else { ',' }).is_ok_and(|millis| millis > RTT_MS_MAX) =>
+            {
+                parse_with_mark(first_mark)
             }
             (None, Some(first_mark)) => {
-                let (small, large) = (number.replace(first_mark, "."), number.replace(first_mark, ""));
-                return Err(format!("`{cell}` may mean {small} or {large}: write {small}0 or {large}"));
+                let (as_decimal, as_thousands) = (number.replace(first_mark, "."), number.replace(first_mark, ""));
+                return Err(format!("`{cell}` may mean {as_decimal} or {as_thousands}: write {as_decimal}0 or {as_thousands}"));
             }
         };
-        let millis = millis.map_err(not_a_number)?;
+        let millis = millis.map_err(not_a_number_error)?;
         if millis.is_finite() && !(0.0..=RTT_MS_MAX).contains(&millis) {
             return Err(format!("the round trip `{cell}` is out of range: expected 0 to {RTT_MS_MAX} milliseconds"));
         }
@@ -160,15 +167,15 @@ fn split_unit(cell: &str) -> (&str, f64) {
 
 /// Returns a number's decimal mark if it is unambiguous, as in `90,5` and `1.234,5` but not `1,234` or `90`.
 fn decimal_mark(number: &str) -> Option<char> {
-    let last = number.rfind([',', '.'])?;
-    let (before, after) = (&number[..last], &number[last + 1..]);
-    let (sign, other) = if number[last..].starts_with(',') { (',', '.') } else { ('.', ',') };
+    let last_mark_offset = number.rfind([',', '.'])?;
+    let (before, after) = (&number[..last_mark_offset], &number[last_mark_offset + 1..]);
+    let (mark, other_mark) = if number[last_mark_offset..].starts_with(',') { (',', '.') } else { ('.', ',') };
     let is_number = number.chars().all(|c| c.is_ascii_digit() || " ,.\u{a0}\u{202f}".contains(c)) && !after.is_empty();
-    let is_grouped = after.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0');
+    let may_be_thousands_group = after.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0');
     match before {
         _ if !is_number => None,
-        _ if before.contains(other) => Some(sign),
-        _ if before.contains(sign) => Some(other),
-        _ => (!is_grouped).then_some(sign),
+        _ if before.contains(other_mark) => Some(mark),
+        _ if before.contains(mark) => Some(other_mark),
+        _ => (!may_be_thousands_group).then_some(mark),
     }
 }

@@ -30,23 +30,23 @@ impl Client {
     /// Writes a key and returns the revision.
     pub(crate) async fn put(&mut self, key: &str, value: &str) -> Result<i64, Status> {
         let request = PutRequest { key: to_bytes(key), value: to_bytes(value), ..PutRequest::default() };
-        let reply = with_timeout(self.timeout, self.kv.put(request)).await?;
-        Ok(reply.into_inner().header.map_or(0, |header| header.revision))
+        let response = with_timeout(self.timeout, self.kv.put(request)).await?;
+        Ok(response.into_inner().header.map_or(0, |header| header.revision))
     }
 
     /// Reads one key, linearizably.
     pub(crate) async fn get(&mut self, key: &str) -> Result<Option<Bytes>, Status> {
         let request = RangeRequest { key: to_bytes(key), ..RangeRequest::default() };
-        let reply = with_timeout(self.timeout, self.kv.range(request)).await?;
-        Ok(reply.into_inner().kvs.into_iter().next().map(|kv| kv.value))
+        let response = with_timeout(self.timeout, self.kv.range(request)).await?;
+        Ok(response.into_inner().kvs.into_iter().next().map(|kv| kv.value))
     }
 
     /// Reads all keys under a prefix that ends in `/`, from this node's local state.
     pub(crate) async fn scan_prefix(&mut self, prefix: &str) -> Result<BTreeMap<Bytes, Bytes>, Status> {
         let range_end = to_bytes(&prefix.replace('/', "0")); // `0` follows `/` in ASCII.
         let request = RangeRequest { key: to_bytes(prefix), range_end, serializable: true, ..RangeRequest::default() };
-        let reply = with_timeout(self.timeout * 5, self.kv.range(request)).await?;
-        Ok(reply.into_inner().kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
+        let response = with_timeout(self.timeout * 5, self.kv.range(request)).await?;
+        Ok(response.into_inner().kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
     }
 
     /// Returns the node's status.

@@ -1,7 +1,7 @@
 //! `concur kill` and `concur start`: control a running demo through a Unix socket in its directory.
 
-use super::nodes::{Nodes, demo_directories, is_alive};
-use crate::exit::{Exit, Failure, Outcome};
+use super::nodes::{DemoCluster, demo_directories, is_alive};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Write};
@@ -13,31 +13,31 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
-const SOCKET: &str = "control";
+const SOCKET_FILE: &str = "control";
 const COMMAND_BYTES_MAX: u64 = 256;
 
 /// Kill a node of the running demo with SIGKILL
 #[derive(Debug, Args)]
-pub(crate) struct Kill {
+pub(crate) struct KillArgs {
     /// Node name, such as n3
     node: String,
 }
 
 /// Restart a killed node of the running demo
 #[derive(Debug, Args)]
-pub(crate) struct Start {
+pub(crate) struct StartArgs {
     /// Node name, such as n3
     node: String,
 }
 
-impl Kill {
-    pub(crate) fn run(self) -> Outcome {
+impl KillArgs {
+    pub(crate) fn run(self) -> CliResult {
         run_command("kill", &self.node)
     }
 }
 
-impl Start {
-    pub(crate) fn run(self) -> Outcome {
+impl StartArgs {
+    pub(crate) fn run(self) -> CliResult {
         run_command("start", &self.node)
     }
 }
@@ -54,27 +54,27 @@ const ENDPOINTS_COMMAND: &str = "endpoints of all";
 fn find_running_demo() -> Option<PathBuf> {
     let uid = rustix::process::geteuid().as_raw();
     let is_owned = |directory: &PathBuf| std::fs::metadata(directory).is_ok_and(|directory| directory.uid() == uid);
-    let running = demo_directories().filter(|directory| is_owned(directory) && is_alive(directory));
-    running.max_by_key(|directory| std::fs::metadata(directory).and_then(|m| m.modified()).ok())
+    let running_demos = demo_directories().filter(|directory| is_owned(directory) && is_alive(directory));
+    running_demos.max_by_key(|directory| std::fs::metadata(directory).and_then(|m| m.modified()).ok())
 }
 
 /// Sends a command to the running demo and prints the result.
-fn run_command(verb: &str, node: &str) -> Outcome {
+fn run_command(verb: &str, node: &str) -> CliResult {
     let Some(directory) = find_running_demo() else {
-        return Err(Failure::new(Exit::Unreachable, "no demo is running: start one with `concur demo`"));
+        return Err(Failure::new(ExitStatus::Unreachable, "no demo is running: start one with `concur demo`"));
     };
-    let failed = |error: std::io::Error| Failure::new(Exit::Unreachable, format!("the demo is not responding: {error}"));
-    let reply = send_command(&directory, &format!("{verb} {node}")).map_err(failed)?;
+    let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Unreachable, format!("the demo is not responding: {error}"));
+    let reply = send_command(&directory, &format!("{verb} {node}")).map_err(io_failure)?;
     match reply.trim_end().split_once(' ') {
-        Some(("ok", text)) => crate::output::write(format!("{text}\n")),
-        Some((_, text)) => Err(Failure::new(Exit::Invalid, text)),
-        None => Err(Failure::new(Exit::Unreachable, "the demo has exited")),
+        Some(("ok", text)) => crate::output::write_stdout(format!("{text}\n")),
+        Some((_, text)) => Err(Failure::new(ExitStatus::InvalidInput, text)),
+        None => Err(Failure::new(ExitStatus::Unreachable, "the demo has exited")),
     }
 }
 
 /// Sends a command and waits for the reply.
 fn send_command(directory: &Path, command: &str) -> std::io::Result<String> {
-    let mut socket = UnixStream::connect(directory.join(SOCKET))?;
+    let mut socket = UnixStream::connect(directory.join(SOCKET_FILE))?;
     socket.set_read_timeout(Some(Duration::from_secs(10)))?;
     socket.write_all(format!("{command}\n").as_bytes())?;
     let mut reply = String::new();
@@ -83,10 +83,10 @@ fn send_command(directory: &Path, command: &str) -> std::io::Result<String> {
 }
 
 /// Serves the control socket, one command per connection.
-pub(super) fn serve(nodes: Rc<RefCell<Nodes>>) -> Outcome<impl Future<Output = ()>> {
-    let path = nodes.borrow().directory.join(SOCKET);
+pub(super) fn serve(nodes: Rc<RefCell<DemoCluster>>) -> CliResult<impl Future<Output = ()>> {
+    let path = nodes.borrow().directory.join(SOCKET_FILE);
     let listener =
-        UnixListener::bind(&path).map_err(|error| Failure::new(Exit::Failure, format!("cannot use {}: {error}", path.display())))?;
+        UnixListener::bind(&path).map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot use {}: {error}", path.display())))?;
     Ok(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let (reader, mut writer) = socket.into_split();
@@ -105,21 +105,21 @@ pub(super) fn serve(nodes: Rc<RefCell<Nodes>>) -> Outcome<impl Future<Output = (
     })
 }
 
-fn handle_command(nodes: &mut Nodes, command: &str) -> Result<String, String> {
+fn handle_command(nodes: &mut DemoCluster, command: &str) -> Result<String, String> {
     if command == ENDPOINTS_COMMAND {
         return Ok(nodes.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect::<Vec<_>>().join(","));
     }
     let (verb, name) = command.split_once(' ').ok_or("expected a command and a node name")?;
     let names = || nodes.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
-    let i = nodes.find(name).ok_or_else(|| format!("unknown node `{name}`: the nodes are {}", names()))?;
-    match (verb, nodes.is_running(i)) {
+    let node_index = nodes.index_of(name).ok_or_else(|| format!("unknown node `{name}`: the nodes are {}", names()))?;
+    match (verb, nodes.is_running(node_index)) {
         ("kill", true) => {
-            let pid = nodes.kill(i).ok_or("the process could not be killed")?;
+            let pid = nodes.kill(node_index).ok_or("the process could not be killed")?;
             Ok(format!("killed {name} (pid {pid})"))
         }
         ("kill", false) => Err(format!("{name} is not running: start it with `concur start {name}`")),
         ("start", true) => Err(format!("{name} is already running")),
-        ("start", false) => match nodes.spawn(i) {
+        ("start", false) => match nodes.spawn(node_index) {
             Ok(()) => Ok(format!("started {name}")),
             Err(_) => Err(format!("{name} could not be started")),
         },

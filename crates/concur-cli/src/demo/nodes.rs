@@ -1,6 +1,6 @@
 //! The nodes of a demo: child processes, their ports and their directory.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use concur::Strategy;
 use std::cell::RefCell;
 use std::fs::File;
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 /// The time that a node has to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Small, so that the demo starts quickly.
+/// The log segment size of the nodes. It is small, so that the demo starts quickly.
 const SEGMENT_BYTES: &str = "8MiB";
 const DIRECTORY_PREFIX: &str = "concur-demo-";
 
 /// A demo node.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct DemoNode {
     pub(crate) name: String,
     pub(crate) client_port: u16,
     peer_port: u16,
@@ -28,9 +28,9 @@ pub(crate) struct Node {
 
 /// The nodes of one demo.
 #[derive(Debug)]
-pub(crate) struct Nodes {
+pub(crate) struct DemoCluster {
     pub(crate) directory: PathBuf,
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<DemoNode>,
     strategy: Strategy,
     /// Locked while the demo runs, so that other demos can tell that it is alive.
     _lock: File,
@@ -49,7 +49,7 @@ pub(crate) fn is_alive(directory: &Path) -> bool {
     File::open(directory.join("lock")).is_ok_and(|lock| lock.try_lock().is_err())
 }
 
-/// A starting demo may have created its lock file without having locked it yet.
+/// How long a new demo directory is exempt from clean-up. A starting demo may have created its lock file without having locked it yet.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 
 /// Removes the directories of demos that were killed.
@@ -62,36 +62,39 @@ pub(crate) fn remove_stale_directories() {
     }
 }
 
-impl Nodes {
-    /// Starts `count` nodes.
-    pub(crate) fn start(strategy: Strategy, count: usize) -> Outcome<Self> {
+impl DemoCluster {
+    /// Starts `node_count` nodes.
+    pub(crate) fn start(strategy: Strategy, node_count: usize) -> CliResult<Self> {
         let directory = std::env::temp_dir().join(format!("{DIRECTORY_PREFIX}{}", std::process::id()));
-        let io_failure = |error: std::io::Error| Failure::new(Exit::Failure, format!("cannot use {}: {error}", directory.display()));
+        let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot use {}: {error}", directory.display()));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).map_err(io_failure)?;
         let lock = File::create(directory.join("lock")).map_err(io_failure)?;
         lock.lock().map_err(io_failure)?;
         // Keep the ports bound until all are chosen, so that they are distinct.
-        let mut reserved = Vec::new();
-        let nodes = (0..count).map(|i| allocate_node(i, &mut reserved).map_err(io_failure)).collect::<Outcome<Vec<_>>>()?;
-        drop(reserved);
-        let mut all = Self { directory: directory.clone(), nodes, strategy, _lock: lock };
-        for i in 0..count {
-            all.spawn(i)?;
+        let mut reserved_ports = Vec::new();
+        let nodes = (0..node_count)
+            .map(|node_index| allocate_node(node_index, &mut reserved_ports).map_err(io_failure))
+            .collect::<CliResult<Vec<_>>>()?;
+        drop(reserved_ports);
+        let mut cluster = Self { directory: directory.clone(), nodes, strategy, _lock: lock };
+        for node_index in 0..node_count {
+            cluster.spawn(node_index)?;
         }
-        Ok(all)
+        Ok(cluster)
     }
 
     /// Returns the index of the node with this name.
-    pub(crate) fn find(&self, name: &str) -> Option<usize> {
+    pub(crate) fn index_of(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == name)
     }
 
     /// Starts one node that is not running.
-    pub(crate) fn spawn(&mut self, i: usize) -> Outcome {
-        let io_failure = |error: std::io::Error| Failure::new(Exit::Failure, format!("cannot start {}: {error}", self.nodes[i].name));
-        let peer = |node: &Node| format!("{}=http://127.0.0.1:{}", node.name, node.peer_port);
-        let cluster = self.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
-        let node = &self.nodes[i];
+    pub(crate) fn spawn(&mut self, node_index: usize) -> CliResult {
+        let io_failure =
+            |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot start {}: {error}", self.nodes[node_index].name));
+        let peer = |node: &DemoNode| format!("{}=http://127.0.0.1:{}", node.name, node.peer_port);
+        let initial_cluster = self.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
+        let node = &self.nodes[node_index];
         let log = File::options().create(true).append(true).open(self.directory.join(format!("{}.log", node.name))).map_err(io_failure)?;
         let mut command = Command::new(std::env::current_exe().map_err(io_failure)?);
         // This process's `CONCUR_*` variables must not configure the nodes.
@@ -102,35 +105,35 @@ impl Nodes {
         let (client, peer) = (format!("http://127.0.0.1:{}", node.client_port), format!("http://127.0.0.1:{}", node.peer_port));
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &cluster, "--initial-cluster-token", &self.directory.to_string_lossy()]);
+        command.args(["--initial-cluster", &initial_cluster, "--initial-cluster-token", &self.directory.to_string_lossy()]);
         command.args(["--strategy", self.strategy.traits.name, "--log-segment-bytes", SEGMENT_BYTES, "--until-stdin-ends"]);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().map_err(io_failure)?;
-        self.nodes[i].child = Some(child);
+        self.nodes[node_index].child = Some(child);
         Ok(())
     }
 
     /// Sends SIGKILL to a node. Returns its process ID, if it was running.
-    pub(crate) fn kill(&mut self, i: usize) -> Option<u32> {
-        let mut child = self.nodes[i].child.take()?;
+    pub(crate) fn kill(&mut self, node_index: usize) -> Option<u32> {
+        let mut child = self.nodes[node_index].child.take()?;
         let pid = child.id();
-        let killed = child.kill().and_then(|()| child.wait());
-        killed.ok().map(|_| pid)
+        let exit_status = child.kill().and_then(|()| child.wait());
+        exit_status.ok().map(|_| pid)
     }
 
     /// Whether a node is running.
-    pub(crate) fn is_running(&mut self, i: usize) -> bool {
-        self.nodes[i].child.as_mut().is_some_and(|child| child.try_wait().is_ok_and(|status| status.is_none()))
+    pub(crate) fn is_running(&mut self, node_index: usize) -> bool {
+        self.nodes[node_index].child.as_mut().is_some_and(|child| child.try_wait().is_ok_and(|status| status.is_none()))
     }
 
     /// Returns the last lines of a node's log.
-    pub(crate) fn log_tail(&self, i: usize) -> String {
-        let text = std::fs::read_to_string(self.directory.join(format!("{}.log", self.nodes[i].name))).unwrap_or_default();
+    pub(crate) fn log_tail(&self, node_index: usize) -> String {
+        let text = std::fs::read_to_string(self.directory.join(format!("{}.log", self.nodes[node_index].name))).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")
     }
 
     fn is_any_running(&mut self) -> bool {
-        (0..self.nodes.len()).any(|i| self.is_running(i))
+        (0..self.nodes.len()).any(|node_index| self.is_running(node_index))
     }
 
     fn terminate_all(&self) {
@@ -143,15 +146,15 @@ impl Nodes {
     }
 
     fn clean_up(&mut self) {
-        for i in 0..self.nodes.len() {
-            self.kill(i);
+        for node_index in 0..self.nodes.len() {
+            self.kill(node_index);
         }
         drop(std::fs::remove_dir_all(&self.directory));
     }
 }
 
 /// Sends SIGTERM to every node, kills those that do not exit in time, and removes the directory.
-pub(crate) async fn stop(nodes: &RefCell<Nodes>) {
+pub(crate) async fn stop(nodes: &RefCell<DemoCluster>) {
     nodes.borrow().terminate_all();
     let deadline = Instant::now() + STOP_TIMEOUT;
     while Instant::now() < deadline && nodes.borrow_mut().is_any_running() {
@@ -160,28 +163,28 @@ pub(crate) async fn stop(nodes: &RefCell<Nodes>) {
     nodes.borrow_mut().clean_up();
 }
 
-impl Drop for Nodes {
+impl Drop for DemoCluster {
     fn drop(&mut self) {
         self.clean_up();
     }
 }
 
-fn allocate_node(i: usize, reserved: &mut Vec<TcpListener>) -> std::io::Result<Node> {
+fn allocate_node(node_index: usize, reserved_ports: &mut Vec<TcpListener>) -> std::io::Result<DemoNode> {
     // Prefer etcd's default port for the first node, and the ports of etcd's local cluster examples for the next four.
-    let preferred_port = match i {
+    let preferred_port = match node_index {
         0 => 2379,
-        1..=4 => (2379 + 10_000 * (i + 1)) as u16,
+        1..=4 => (2379 + 10_000 * (node_index + 1)) as u16,
         _ => 0,
     };
     let mut free_port = || -> std::io::Result<u16> {
-        reserved.push(TcpListener::bind(("127.0.0.1", 0))?);
-        Ok(reserved[reserved.len() - 1].local_addr()?.port())
+        reserved_ports.push(TcpListener::bind(("127.0.0.1", 0))?);
+        Ok(reserved_ports[reserved_ports.len() - 1].local_addr()?.port())
     };
     let (client_port, peer_port) = match preferred_port {
         1.. if is_port_free(preferred_port) && is_port_free(preferred_port + 1) => (preferred_port, preferred_port + 1),
         _ => (free_port()?, free_port()?),
     };
-    Ok(Node { name: format!("n{}", i + 1), client_port, peer_port, child: None })
+    Ok(DemoNode { name: format!("n{}", node_index + 1), client_port, peer_port, child: None })
 }
 
 fn is_port_free(port: u16) -> bool {

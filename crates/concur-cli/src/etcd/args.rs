@@ -15,24 +15,24 @@ pub(super) enum Invocation {
 
 /// Parses a command line. Error messages match etcd's.
 pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
-    if let Some(other @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
+    if let Some(subcommand @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
         return Err(format!(
-            "`etcd {other}` is not supported: clients can connect to any member, and members connect to each other directly"
+            "`etcd {subcommand}` is not supported: clients can connect to any member, and members connect to each other directly"
         ));
     }
-    let (mut given, mut version) = (Vec::new(), false);
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let bare = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
-        let Some(bare) = bare.filter(|bare| !bare.is_empty()) else {
-            return positional_error(if argument == "--" { rest.next() } else { Some(argument) })
+    let (mut parsed_flags, mut is_version_request) = (Vec::new(), false);
+    let mut remaining_arguments = arguments.iter();
+    while let Some(argument) = remaining_arguments.next() {
+        let flag_text = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
+        let Some(flag_text) = flag_text.filter(|flag_text| !flag_text.is_empty()) else {
+            return positional_error(if argument == "--" { remaining_arguments.next() } else { Some(argument) })
                 .map_or(Ok(()), Err)
-                .map(|()| Invocation::Flags(given));
+                .map(|()| Invocation::Flags(parsed_flags));
         };
-        if bare.starts_with(['-', '=']) {
+        if flag_text.starts_with(['-', '=']) {
             return Err(format!("bad flag syntax: {argument}"));
         }
-        let (name, value) = bare.split_once('=').map_or((bare, None), |(name, value)| (name, Some(value.to_owned())));
+        let (name, value) = flag_text.split_once('=').map_or((flag_text, None), |(name, value)| (name, Some(value.to_owned())));
         if matches!(name, "h" | "help") {
             return Ok(Invocation::Help);
         }
@@ -40,12 +40,12 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
         let value = match (flag.kind, value) {
             (FlagKind::Bool, value) => parse_bool(name, &value.unwrap_or_else(|| "true".into()))?,
             (_, Some(value)) => value,
-            (_, None) => rest.next().cloned().ok_or_else(|| format!("flag needs an argument: -{name}"))?,
+            (_, None) => remaining_arguments.next().cloned().ok_or_else(|| format!("flag needs an argument: -{name}"))?,
         };
-        version |= name == "version" && value == "true";
-        given.push((name.to_owned(), value));
+        is_version_request |= name == "version" && value == "true";
+        parsed_flags.push((name.to_owned(), value));
     }
-    Ok(if version { Invocation::Version } else { Invocation::Flags(given) })
+    Ok(if is_version_request { Invocation::Version } else { Invocation::Flags(parsed_flags) })
 }
 
 fn positional_error(argument: Option<&String>) -> Option<String> {
@@ -75,8 +75,8 @@ mod tests {
 
     #[test]
     fn flags_follow_go_syntax() {
-        let both = flags(&[("name", "a"), ("data-dir", "/d"), ("pre-vote", "true"), ("name", "b")]);
-        assert_eq!(parse_line("-name a --data-dir=/d --pre-vote -name=b"), both);
+        let expected = flags(&[("name", "a"), ("data-dir", "/d"), ("pre-vote", "true"), ("name", "b")]);
+        assert_eq!(parse_line("-name a --data-dir=/d --pre-vote -name=b"), expected);
         assert_eq!(parse_line("--client-cert-auth=false --initial-cluster a=http://x:1,b=http://y:2"), {
             flags(&[("client-cert-auth", "false"), ("initial-cluster", "a=http://x:1,b=http://y:2")])
         });

@@ -25,7 +25,7 @@ fn parse_flags(text: &str) -> Result<Vec<(String, String)>, String> {
     };
     let mut flags = Vec::new();
     for (key, value) in table {
-        let (prefix, names) = match key.as_str() {
+        let (prefix, renamed_keys) = match key.as_str() {
             "client-transport-security" => ("", CLIENT_TLS_KEYS),
             "peer-transport-security" => ("peer-", PEER_TLS_KEYS),
             _ => {
@@ -33,10 +33,10 @@ fn parse_flags(text: &str) -> Result<Vec<(String, String)>, String> {
                 continue;
             }
         };
-        let Value::Object(inner) = value else { return Err(format!("`{key}` must be a mapping")) };
-        for (inner_key, value) in inner {
-            let named = names.iter().find(|(name, _)| *name == inner_key).map(|(_, flag)| (*flag).to_owned());
-            flags.push((named.unwrap_or_else(|| format!("{prefix}{inner_key}")), to_flag_value(value)?));
+        let Value::Object(tls_table) = value else { return Err(format!("`{key}` must be a mapping")) };
+        for (tls_key, value) in tls_table {
+            let flag_name = renamed_keys.iter().find(|(name, _)| *name == tls_key).map(|(_, flag)| (*flag).to_owned());
+            flags.push((flag_name.unwrap_or_else(|| format!("{prefix}{tls_key}")), to_flag_value(value)?));
         }
     }
     Ok(flags)
@@ -68,7 +68,7 @@ fn to_flag_value(value: Value) -> Result<String, String> {
         Value::Bool(flag) => Ok(flag.to_string()),
         // This file gives durations in nanoseconds.
         Value::Number(number) => {
-            Ok(super::flags::parse_integer(&number.to_string()).map_or_else(|| number.to_string(), |whole| whole.to_string()))
+            Ok(super::flags::parse_integer(&number.to_string()).map_or_else(|| number.to_string(), |integer| integer.to_string()))
         }
         Value::Array(list) => Ok(list.into_iter().map(to_flag_value).collect::<Result<Vec<_>, _>>()?.join(",")),
         Value::Object(_) => Err("expected a value, found a mapping".into()),

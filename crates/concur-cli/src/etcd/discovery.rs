@@ -14,10 +14,10 @@ use std::time::Duration;
 
 /// The variable that overrides the system's DNS server with `IP:PORT`.
 const SERVER_VARIABLE: &str = "CONCUR_DNS_SERVER";
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the members that `domain` lists, and the name of the member whose address is in `own`.
-pub(super) fn members(domain: &str, suffix: &str, own: &[String]) -> Result<(Vec<Member>, String), String> {
+/// Returns the members that `domain` lists, and the name of the member whose address is in `own_addresses`.
+pub(super) fn discover_members(domain: &str, suffix: &str, own_addresses: &[String]) -> Result<(Vec<Member>, String), String> {
     let resolver = Resolver::from_system()?;
     let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
     let mut entries = Vec::new();
@@ -35,12 +35,13 @@ pub(super) fn members(domain: &str, suffix: &str, own: &[String]) -> Result<(Vec
     entries.sort_by(|a, b| a.split('=').next().cmp(&b.split('=').next()));
     let members = serve::parse_initial_cluster(&entries).map_err(Failure::into_message)?;
     let resolve = |address: &str| concur_tls::host_port(address).to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
-    let own_sockets: Vec<SocketAddr> = own.iter().flat_map(|address| resolve(address)).collect();
-    let by_text = members.iter().find(|member| own.contains(&member.peer));
-    let found = by_text.or_else(|| members.iter().find(|member| resolve(&member.peer).iter().any(|socket| own_sockets.contains(socket))));
-    let name = found.map(|member| member.name.clone()).ok_or_else(|| {
-        let listed: Vec<&str> = members.iter().map(|member| member.peer.as_str()).collect();
-        format!("cannot find local etcd member in SRV records: --initial-advertise-peer-urls is none of {}", listed.join(", "))
+    let own_sockets: Vec<SocketAddr> = own_addresses.iter().flat_map(|address| resolve(address)).collect();
+    let exact_match = members.iter().find(|member| own_addresses.contains(&member.peer));
+    let own_member =
+        exact_match.or_else(|| members.iter().find(|member| resolve(&member.peer).iter().any(|socket| own_sockets.contains(socket))));
+    let name = own_member.map(|member| member.name.clone()).ok_or_else(|| {
+        let listed_addresses: Vec<&str> = members.iter().map(|member| member.peer.as_str()).collect();
+        format!("cannot find local etcd member in SRV records: --initial-advertise-peer-urls is none of {}", listed_addresses.join(", "))
     })?;
     Ok((members, name))
 }
@@ -48,14 +49,14 @@ pub(super) fn members(domain: &str, suffix: &str, own: &[String]) -> Result<(Vec
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Resolver {
     servers: Vec<SocketAddr>,
-    search: Vec<String>,
+    search_domains: Vec<String>,
 }
 
 impl Resolver {
     fn from_system() -> Result<Self, String> {
         if let Ok(server) = std::env::var(SERVER_VARIABLE) {
             let server = server.parse().map_err(|_| format!("invalid value `{server}` for {SERVER_VARIABLE}: expected IP:PORT"))?;
-            return Ok(Self { servers: vec![server], search: Vec::new() });
+            return Ok(Self { servers: vec![server], search_domains: Vec::new() });
         }
         std::fs::read_to_string("/etc/resolv.conf")
             .map(|text| Self::parse(&text))
@@ -69,7 +70,7 @@ impl Resolver {
                 Some("nameserver") => {
                     resolver.servers.extend(words.next().and_then(|ip| ip.parse().ok()).map(|ip| SocketAddr::new(ip, 53)))
                 }
-                Some("search" | "domain") => resolver.search = words.map(str::to_owned).collect(),
+                Some("search" | "domain") => resolver.search_domains = words.map(str::to_owned).collect(),
                 _ => {}
             }
         }
@@ -78,11 +79,11 @@ impl Resolver {
 
     /// Returns the `host:port` of each SRV record for `name`, trying the search domains if it has none.
     fn lookup(&self, name: &str) -> io::Result<Vec<String>> {
-        let searched = self.search.iter().filter(|_| !name.ends_with('.')).map(|domain| format!("{name}.{domain}"));
-        for name in std::iter::once(name.to_owned()).chain(searched) {
+        let qualified_names = self.search_domains.iter().filter(|_| !name.ends_with('.')).map(|domain| format!("{name}.{domain}"));
+        for name in std::iter::once(name.to_owned()).chain(qualified_names) {
             let mut targets = Err(io::Error::other("no name server is configured"));
             for &server in &self.servers {
-                targets = targets.or_else(|_| query(server, name.trim_end_matches('.')));
+                targets = targets.or_else(|_| query_srv(server, name.trim_end_matches('.')));
             }
             if !targets.as_ref().is_ok_and(Vec::is_empty) {
                 return targets;
@@ -92,7 +93,7 @@ impl Resolver {
     }
 }
 
-fn query(server: SocketAddr, name: &str) -> io::Result<Vec<String>> {
+fn query_srv(server: SocketAddr, name: &str) -> io::Result<Vec<String>> {
     let id = RandomState::new().hash_one(name) as u16;
     let mut request = Packet::new_query(id);
     request.set_flags(PacketFlag::RECURSION_DESIRED);
@@ -111,10 +112,10 @@ fn query(server: SocketAddr, name: &str) -> io::Result<Vec<String>> {
 }
 
 fn exchange_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let local: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((local, 0))?;
+    let local_ip: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((local_ip, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.set_read_timeout(Some(DNS_TIMEOUT))?;
     socket.send(request)?;
     let mut response = vec![0; 4096];
     let length = socket.recv(&mut response)?;
@@ -123,8 +124,8 @@ fn exchange_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn exchange_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    let mut stream = TcpStream::connect_timeout(&server, DNS_TIMEOUT)?;
+    stream.set_read_timeout(Some(DNS_TIMEOUT))?;
     stream.write_all(&[&u16::try_from(request.len()).map_err(io::Error::other)?.to_be_bytes(), request].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
@@ -140,6 +141,9 @@ mod tests {
     #[test]
     fn resolv_conf_gives_servers_and_search_domains() {
         let resolver = Resolver::parse("# comment\r\nnameserver 192.0.2.1\r\nnameserver bad\nsearch a.test\tb.test\noptions ndots:5\n");
-        assert_eq!(resolver, Resolver { servers: vec!["192.0.2.1:53".parse().unwrap()], search: vec!["a.test".into(), "b.test".into()] });
+        assert_eq!(
+            resolver,
+            Resolver { servers: vec!["192.0.2.1:53".parse().unwrap()], search_domains: vec!["a.test".into(), "b.test".into()] }
+        );
     }
 }

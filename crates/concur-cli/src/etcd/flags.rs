@@ -136,7 +136,7 @@ pub(super) const FLAGS: &[Flag] = &[
     ignored_bool("initial-election-tick-advance"),
     ignored_bool("socket-reuse-port"),
     ignored_bool("socket-reuse-address"),
-    // Spelt with underscores, because only a protocol's own directory and the registry may name it.
+    // Spelt with underscores, because a layering test allows a protocol's name only in its own directory and in the registry.
     ignored("raft_read_timeout"),
     ignored("raft_write_timeout"),
     ignored_bool("strict-reconfig-check"),
@@ -222,13 +222,13 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
 }
 
 /// Returns the help text for all flags.
-pub(super) fn help() -> String {
-    let line = |flag: &Flag| match flag.support {
+pub(super) fn help_text() -> String {
+    let format_flag = |flag: &Flag| match flag.support {
         Support::Supported => format!("  --{} '{}'\n", flag.name, flag.default),
         Support::Ignored => format!("  --{}\n    Accepted for compatibility, but has no effect.\n", flag.name.replace('_', "-")),
         Support::Rejected(_, hint) => format!("  --{}\n    Not supported: {hint}.\n", flag.name),
     };
-    FLAGS.iter().map(line).collect()
+    FLAGS.iter().map(format_flag).collect()
 }
 
 /// A node's settings, from flags, environment variables or the configuration file.
@@ -265,7 +265,7 @@ impl Settings {
             }
             settings.values.extend(strategy.map(|strategy| ("strategy", strategy)));
         }
-        settings.check()?;
+        settings.check_support()?;
         Ok(settings)
     }
 
@@ -297,7 +297,7 @@ impl Settings {
     }
 
     /// Rejects unsupported flags, and records a warning for ignored ones.
-    fn check(&mut self) -> Result<(), String> {
+    fn check_support(&mut self) -> Result<(), String> {
         let mut ignored_flags = Vec::new();
         for (&name, value) in &self.values {
             match find(name).map(|flag| flag.support) {
@@ -352,24 +352,30 @@ impl Settings {
 /// Parses an integer in Go's syntax (`1024`, `1_024`, `0x400`), or in the exponent form that templates emit (`4.294967296e+09`).
 pub(super) fn parse_integer(text: &str) -> Option<i128> {
     let digits = text.replace('_', "");
-    let with_radix = |prefix: &str, base| i128::from_str_radix(digits.to_ascii_lowercase().strip_prefix(prefix)?, base).ok();
+    let parse_with_radix = |prefix: &str, base| i128::from_str_radix(digits.to_ascii_lowercase().strip_prefix(prefix)?, base).ok();
     let is_integer = |number: &f64| number.fract() == 0.0 && number.abs() < 2f64.powi(63);
-    let plain = digits.parse().ok().or_else(|| with_radix("0x", 16)).or_else(|| with_radix("0o", 8)).or_else(|| with_radix("0b", 2));
-    plain.or_else(|| digits.parse().ok().filter(is_integer).map(|number: f64| number as i128))
+    let integer = digits
+        .parse()
+        .ok()
+        .or_else(|| parse_with_radix("0x", 16))
+        .or_else(|| parse_with_radix("0o", 8))
+        .or_else(|| parse_with_radix("0b", 2));
+    integer.or_else(|| digits.parse().ok().filter(is_integer).map(|number: f64| number as i128))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn merged(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<Settings, String> {
-        let owned = |pairs: &[(&str, &str)]| pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect::<Vec<_>>();
-        Settings::merge(owned(flags), owned(variables))
+    fn merge_settings(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<Settings, String> {
+        let to_owned_pairs = |pairs: &[(&str, &str)]| pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect::<Vec<_>>();
+        Settings::merge(to_owned_pairs(flags), to_owned_pairs(variables))
     }
 
     #[test]
     fn flag_overrides_variable() {
-        let settings = merged(&[("name", "a")], &[("ETCD_NAME", "b"), ("ETCD_DATA_DIR", "/d"), ("ETCD_NOPE", "1"), ("HOME", "/")]).unwrap();
+        let settings =
+            merge_settings(&[("name", "a")], &[("ETCD_NAME", "b"), ("ETCD_DATA_DIR", "/d"), ("ETCD_NOPE", "1"), ("HOME", "/")]).unwrap();
         assert_eq!((settings.text("name"), settings.text("data-dir")), ("a", "/d"));
         assert_eq!(settings.text("initial-cluster-token"), "etcd-cluster");
         assert_eq!(settings.warnings(), ["unrecognized environment variable ETCD_NOPE=1"]);
@@ -377,26 +383,27 @@ mod tests {
 
     #[test]
     fn ignored_flags_warn_and_unsupported_flags_fail() {
-        let settings = merged(&[("snapshot-count", "5"), ("max-wals", "1"), ("force-new-cluster", "false")], &[]).unwrap();
+        let settings = merge_settings(&[("snapshot-count", "5"), ("max-wals", "1"), ("force-new-cluster", "false")], &[]).unwrap();
         assert_eq!(settings.warnings(), ["flags that do not apply to Concur are ignored: --max-wals, --snapshot-count"]);
-        assert!(merged(&[("discovery-token", "abc")], &[]).unwrap_err().contains("--initial-cluster"));
-        assert!(merged(&[], &[("ETCD_AUTO_TLS", "maybe")]).unwrap_err().contains("ETCD_AUTO_TLS"));
+        assert!(merge_settings(&[("discovery-token", "abc")], &[]).unwrap_err().contains("--initial-cluster"));
+        assert!(merge_settings(&[], &[("ETCD_AUTO_TLS", "maybe")]).unwrap_err().contains("ETCD_AUTO_TLS"));
     }
 
     #[test]
     fn numbers_accept_go_and_template_syntax() {
         for text in ["1024", "1_024", "0x400", "0b10000000000", "1.024e+03", "1024.0"] {
-            assert_eq!(merged(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops"), Ok(1024), "{text}");
+            assert_eq!(merge_settings(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops"), Ok(1024), "{text}");
         }
         for text in ["", "x", "1.5", "1e99", "NaN", "-1", "0x"] {
-            let number = merged(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops");
+            let number = merge_settings(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops");
             assert_eq!(number.is_err(), !text.is_empty(), "{text}");
         }
     }
 
     #[test]
     fn unrelated_etcd_variables_warn_and_are_ignored() {
-        let settings = merged(&[], &[("ETCD_VERSION", "3.7.0"), ("ETCD_DEBUG", "a bit"), ("ETCD_PORT", "tcp://10.0.0.1:2379")]).unwrap();
+        let settings =
+            merge_settings(&[], &[("ETCD_VERSION", "3.7.0"), ("ETCD_DEBUG", "a bit"), ("ETCD_PORT", "tcp://10.0.0.1:2379")]).unwrap();
         assert_eq!(settings.warnings().len(), 3, "{:?}", settings.warnings());
     }
 

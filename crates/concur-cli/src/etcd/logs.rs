@@ -98,7 +98,7 @@ where
         let mut timestamp = String::new();
         UtcTime::rfc_3339().format_time(&mut Writer::new(&mut timestamp))?;
         let metadata = event.metadata();
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let caller = format!("{}:{}", metadata.file().unwrap_or("?").trim_start_matches("crates/"), metadata.line().unwrap_or(0));
         let mut line = Map::new();
@@ -106,7 +106,7 @@ where
         line.insert("ts".into(), timestamp.into());
         line.insert("caller".into(), caller.into());
         line.insert("msg".into(), fields.message.into());
-        line.extend(fields.rest);
+        line.extend(fields.other_fields);
         writeln!(writer, "{}", Value::Object(line))
     }
 }
@@ -122,17 +122,17 @@ fn level_name(level: Level) -> &'static str {
 
 /// The message and the other fields of an event.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
-    rest: Map<String, Value>,
+    other_fields: Map<String, Value>,
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
             let _ = write!(self.message, "{value:?}");
         } else {
-            self.rest.insert(field.name().into(), format!("{value:?}").into());
+            self.other_fields.insert(field.name().into(), format!("{value:?}").into());
         }
     }
 
@@ -140,19 +140,19 @@ impl Visit for Fields {
         if field.name() == "message" {
             self.message.push_str(value);
         } else {
-            self.rest.insert(field.name().into(), value.into());
+            self.other_fields.insert(field.name().into(), value.into());
         }
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.rest.insert(field.name().into(), value.into());
+        self.other_fields.insert(field.name().into(), value.into());
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.rest.insert(field.name().into(), value.into());
+        self.other_fields.insert(field.name().into(), value.into());
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.rest.insert(field.name().into(), value.into());
+        self.other_fields.insert(field.name().into(), value.into());
     }
 }

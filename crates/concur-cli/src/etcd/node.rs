@@ -19,7 +19,7 @@ const BCRYPT_COST_DEFAULT: u32 = 10;
 /// Builds the node that the settings describe.
 pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
     let name = settings.text("name").to_owned();
-    let listen_client = addresses(settings, "listen-client-urls")?;
+    let listen_client = parse_address_flag(settings, "listen-client-urls")?;
     let data_dir = match settings.text("data-dir") {
         "" => PathBuf::from(format!("{name}.etcd")),
         path => path.into(),
@@ -31,30 +31,30 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         if is_discovered { discovered_members(settings, &data_dir)? } else { (listed_members(settings, &name, has_data)?, name) };
     // Without advertised URLs, explicit listen URLs are more useful than etcd's default.
     let advertise_client = if settings.is_set("advertise-client-urls") || !settings.is_set("listen-client-urls") {
-        addresses(settings, "advertise-client-urls")?
+        parse_address_flag(settings, "advertise-client-urls")?
     } else {
-        listen_client.iter().filter(|address| !serve::is_unix(address)).cloned().collect()
+        listen_client.iter().filter(|address| !serve::is_unix_socket(address)).cloned().collect()
     };
-    let mut system = system(settings, members, &name, &advertise_client)?;
-    system.security = security(settings)?;
+    let mut system = build_system(settings, members, &name, &advertise_client)?;
+    system.security = build_security(settings)?;
     let joins = match settings.text("initial-cluster-state") {
         "new" => false,
         "existing" => true,
-        other => return Err(format!("invalid value \"{other}\" for flag -initial-cluster-state: expected new or existing")),
+        other_value => return Err(format!("invalid value \"{other_value}\" for flag -initial-cluster-state: expected new or existing")),
     };
-    let mut clients = listen_client;
-    clients.extend(addresses(settings, "listen-client-http-urls")?);
-    let revisions = match settings.text("auto-compaction-mode") {
+    let mut client_addresses = listen_client;
+    client_addresses.extend(parse_address_flag(settings, "listen-client-http-urls")?);
+    let is_revision_mode = match settings.text("auto-compaction-mode") {
         "periodic" => false,
         "revision" => true,
-        other => return Err(format!("unknown auto-compaction-mode \"{other}\"")),
+        other_value => return Err(format!("unknown auto-compaction-mode \"{other_value}\"")),
     };
-    let retention = serve::retention(revisions, settings.text("auto-compaction-retention")).map_err(Failure::into_message)?;
+    let retention = serve::parse_retention(is_revision_mode, settings.text("auto-compaction-retention")).map_err(Failure::into_message)?;
     let options = ServeOptions {
         data_dir: Some(data_dir),
-        listen_peer: addresses(settings, "listen-peer-urls")?,
-        listen_client: clients,
-        listen_metrics: addresses(settings, "listen-metrics-urls")?,
+        listen_peer: parse_address_flag(settings, "listen-peer-urls")?,
+        listen_client: client_addresses,
+        listen_metrics: parse_address_flag(settings, "listen-metrics-urls")?,
         advertise_client,
         display_name,
         force_new_cluster: settings.is_enabled("force-new-cluster"),
@@ -73,7 +73,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
             hosts: settings.list("host-whitelist"),
             gateway: settings.is_enabled("enable-grpc-gateway"),
         },
-        serve: limits(settings)?,
+        serve: build_serve_limits(settings)?,
         txn_ops_max: Some(txn_ops_max(settings)?),
         notify_interval: notify_interval(settings)?,
         ..ServeOptions::default()
@@ -83,7 +83,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
 }
 
 fn listed_members(settings: &Settings, name: &str, has_data: bool) -> Result<Vec<Member>, String> {
-    let own_peer = addresses(settings, "initial-advertise-peer-urls")?;
+    let own_peer = parse_address_flag(settings, "initial-advertise-peer-urls")?;
     let mut members = serve::parse_initial_cluster(&settings.list("initial-cluster")).map_err(Failure::into_message)?;
     // Once the node has data, the bootstrap flags may be out of date.
     if members.is_empty() || has_data && members.iter().all(|member| member.name != name) {
@@ -99,18 +99,18 @@ fn discovered_members(settings: &Settings, data_dir: &Path) -> Result<(Vec<Membe
     }
     match concur::offline::member_name(data_dir).map_err(|error| error.to_string())? {
         Some(name) => Ok((listed_members(settings, &name, true)?, name)),
-        None => discovery::members(
+        None => discovery::discover_members(
             settings.text("discovery-srv"),
             settings.text("discovery-srv-name"),
-            &addresses(settings, "initial-advertise-peer-urls")?,
+            &parse_address_flag(settings, "initial-advertise-peer-urls")?,
         ),
     }
 }
 
-fn system(settings: &Settings, mut members: Vec<Member>, name: &str, advertise_client: &[String]) -> Result<System, String> {
-    let known = members.iter_mut().find(|member| member.name == name);
-    let own = known.ok_or_else(|| format!("couldn't find local name \"{name}\" in the initial cluster configuration"))?;
-    own.client = advertise_client.iter().find(|address| !serve::is_unix(address)).cloned().unwrap_or_default();
+fn build_system(settings: &Settings, mut members: Vec<Member>, name: &str, advertise_client: &[String]) -> Result<System, String> {
+    let matching_member = members.iter_mut().find(|member| member.name == name);
+    let own_member = matching_member.ok_or_else(|| format!("couldn't find local name \"{name}\" in the initial cluster configuration"))?;
+    own_member.client = advertise_client.iter().find(|address| !serve::is_unix_socket(address)).cloned().unwrap_or_default();
     let strategy = Some(settings.text("strategy")).filter(|name| !name.is_empty());
     let decision_making = serve::parse_strategy(strategy).map_err(Failure::into_message)?;
     let mut system = System { quorum_size: members.len(), members, decision_making, insecure: true, ..System::default() };
@@ -126,7 +126,7 @@ fn system(settings: &Settings, mut members: Vec<Member>, name: &str, advertise_c
     Ok(system)
 }
 
-fn security(settings: &Settings) -> Result<Security, String> {
+fn build_security(settings: &Settings) -> Result<Security, String> {
     let path = |name| PathBuf::from(settings.text(name));
     let mut security = Security {
         client: TlsOptions {
@@ -164,56 +164,59 @@ fn security(settings: &Settings) -> Result<Security, String> {
     Ok(security)
 }
 
-fn limits(settings: &Settings) -> Result<ServeLimits, String> {
+fn build_serve_limits(settings: &Settings) -> Result<ServeLimits, String> {
     Ok(ServeLimits {
         streams_max: settings.number("max-concurrent-streams")?,
-        ping_interval: duration(settings, "grpc-keepalive-interval")?,
-        ping_time_max: duration(settings, "grpc-keepalive-timeout")?,
-        ping_apart_min: duration(settings, "grpc-keepalive-min-time")?,
+        ping_interval: parse_duration_flag(settings, "grpc-keepalive-interval")?,
+        ping_time_max: parse_duration_flag(settings, "grpc-keepalive-timeout")?,
+        ping_apart_min: parse_duration_flag(settings, "grpc-keepalive-min-time")?,
         ..ServeLimits::default()
     })
 }
 
 fn txn_ops_max(settings: &Settings) -> Result<usize, String> {
-    let requested: usize = settings.number("max-txn-ops")?;
-    if requested > TXN_OPS_MAX {
-        tracing::warn!("--max-txn-ops is {requested}, which exceeds Concur's limit: using {TXN_OPS_MAX}");
+    let requested_value: usize = settings.number("max-txn-ops")?;
+    if requested_value > TXN_OPS_MAX {
+        tracing::warn!("--max-txn-ops is {requested_value}, which exceeds Concur's limit: using {TXN_OPS_MAX}");
     }
-    Ok(requested.min(TXN_OPS_MAX))
+    Ok(requested_value.min(TXN_OPS_MAX))
 }
 
 fn request_bytes_max(settings: &Settings) -> Result<usize, String> {
-    let requested: usize = settings.number("max-request-bytes")?;
-    if requested > REQUEST_BYTES_MAX {
-        tracing::warn!("--max-request-bytes is {requested}, which exceeds Concur's limit: using {REQUEST_BYTES_MAX}");
+    let requested_value: usize = settings.number("max-request-bytes")?;
+    if requested_value > REQUEST_BYTES_MAX {
+        tracing::warn!("--max-request-bytes is {requested_value}, which exceeds Concur's limit: using {REQUEST_BYTES_MAX}");
     }
-    Ok(requested.min(REQUEST_BYTES_MAX))
+    Ok(requested_value.min(REQUEST_BYTES_MAX))
 }
 
 fn bcrypt_cost(settings: &Settings) -> Result<u32, String> {
-    let requested = settings.number("bcrypt-cost")?;
-    if !BCRYPT_COSTS.contains(&requested) {
+    let requested_value = settings.number("bcrypt-cost")?;
+    if !BCRYPT_COSTS.contains(&requested_value) {
         let (min, max) = BCRYPT_COSTS.into_inner();
-        tracing::warn!("--bcrypt-cost is {requested}, which is outside {min} to {max}: using {BCRYPT_COST_DEFAULT}");
+        tracing::warn!("--bcrypt-cost is {requested_value}, which is outside {min} to {max}: using {BCRYPT_COST_DEFAULT}");
         return Ok(BCRYPT_COST_DEFAULT);
     }
-    Ok(requested)
+    Ok(requested_value)
 }
 
 /// Returns the interval of watch progress notifications. Zero gives `None`, which selects the default.
 fn notify_interval(settings: &Settings) -> Result<Option<Duration>, String> {
     let legacy_flag = "experimental-watch-progress-notify-interval";
-    let interval = duration(settings, if settings.is_set(legacy_flag) { legacy_flag } else { "watch-progress-notify-interval" })?;
+    let interval =
+        parse_duration_flag(settings, if settings.is_set(legacy_flag) { legacy_flag } else { "watch-progress-notify-interval" })?;
     Ok(Some(interval).filter(|interval| !interval.is_zero()))
 }
 
 /// Parses a Go duration (`1h30m`, `500ms`), or nanoseconds as in the configuration file. A negative duration becomes zero.
-fn duration(settings: &Settings, name: &'static str) -> Result<Duration, String> {
+fn parse_duration_flag(settings: &Settings, name: &'static str) -> Result<Duration, String> {
     let text = settings.text(name);
-    let (is_negative, size) = text.strip_prefix('-').map_or((false, text.strip_prefix('+').unwrap_or(text)), |size| (true, size));
-    let nanos = flags::parse_integer(size).and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos);
-    let duration =
-        nanos.or_else(|| parse_go_duration(size)).ok_or_else(|| format!("invalid value \"{text}\" for flag -{name}: parse error"))?;
+    let (is_negative, unsigned_text) =
+        text.strip_prefix('-').map_or((false, text.strip_prefix('+').unwrap_or(text)), |unsigned_text| (true, unsigned_text));
+    let nanos = flags::parse_integer(unsigned_text).and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos);
+    let duration = nanos
+        .or_else(|| parse_go_duration(unsigned_text))
+        .ok_or_else(|| format!("invalid value \"{text}\" for flag -{name}: parse error"))?;
     // A bare number below one millisecond is a missing unit rather than nanoseconds.
     if nanos.is_some_and(|nanos| !nanos.is_zero() && nanos < Duration::from_millis(1)) {
         return Err(format!("invalid value \"{text}\" for flag -{name}: time: missing unit in duration \"{text}\""));
@@ -221,13 +224,13 @@ fn duration(settings: &Settings, name: &'static str) -> Result<Duration, String>
     Ok(if is_negative { Duration::ZERO } else { duration })
 }
 
-fn addresses(settings: &Settings, name: &'static str) -> Result<Vec<String>, String> {
-    serve::addresses(&format!("--{name}"), &settings.list(name)).map_err(Failure::into_message)
+fn parse_address_flag(settings: &Settings, name: &'static str) -> Result<Vec<String>, String> {
+    serve::parse_addresses(&format!("--{name}"), &settings.list(name)).map_err(Failure::into_message)
 }
 
 /// Warns about non-loopback listeners without TLS. Like etcd, the node starts anyway.
-fn warn_about_plaintext_listeners(serving: &ServeOptions) {
-    for (kind, addresses) in [("client", &serving.listen_client), ("peer", &serving.listen_peer)] {
+fn warn_about_plaintext_listeners(options: &ServeOptions) {
+    for (kind, addresses) in [("client", &options.listen_client), ("peer", &options.listen_peer)] {
         for address in addresses.iter().filter(|address| !concur_tls::is_tls(address) && !serve::is_loopback(address)) {
             tracing::warn!(address, "serving {kind} traffic insecurely; this is strongly discouraged!");
         }
@@ -246,9 +249,9 @@ mod tests {
         assert_eq!((system.members[0].peer.as_str(), system.members[0].client.as_str()), ("127.0.0.1:2380", "127.0.0.1:2379"));
         assert_eq!((system.cluster_token.as_str(), system.limits.quota_bytes), ("etcd-cluster", 2 << 30));
         assert!(system.validate().is_ok());
-        let mut other = Settings::default();
-        other.set("initial-cluster", "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380".into()).unwrap();
-        assert!(node_spec(&other).unwrap_err().contains("couldn't find local name \"default\""));
+        let mut other_settings = Settings::default();
+        other_settings.set("initial-cluster", "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380".into()).unwrap();
+        assert!(node_spec(&other_settings).unwrap_err().contains("couldn't find local name \"default\""));
     }
 
     #[test]
@@ -264,7 +267,7 @@ mod tests {
         assert_eq!((serving.auth.token_ttl, serving.auth.bcrypt_cost), (Duration::from_secs(300), 10));
         assert_eq!((serving.notify_interval, serving.txn_ops_max), (None, Some(1024)));
         for (text, expected) in [("0", Some(0)), ("-5s", Some(0)), ("20000000000", Some(20)), ("20", None), ("2x", None)] {
-            let seconds = spec_for(&[("grpc-keepalive-interval", text)]).ok().map(|launch| launch.options.serve.ping_interval.as_secs());
+            let seconds = spec_for(&[("grpc-keepalive-interval", text)]).ok().map(|spec| spec.options.serve.ping_interval.as_secs());
             assert_eq!(seconds, expected, "{text}");
         }
         let urls = ("listen-client-urls", "unix:///run/e.sock,unixs://e:1,http://127.0.0.1:1");

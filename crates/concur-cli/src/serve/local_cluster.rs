@@ -1,7 +1,7 @@
 //! Runs all members in one process, to try out a system file whose addresses are all local.
 
 use super::{is_loopback, process, run_failure, shutdown_signal};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use concur::System;
 
 /// Whether the system has several members, none of which is reachable from other machines.
@@ -11,11 +11,11 @@ pub(super) fn can_run(system: &System) -> bool {
 }
 
 /// Runs every member until the process receives a shutdown signal.
-pub(super) fn run(system: &System) -> Outcome {
+pub(super) fn run(system: &System) -> CliResult {
     process::raise_open_file_limit();
     process::configure_allocators();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(async {
         tracing::info!("--name is not set: running all members in this process");
         let cluster = system.concur().await.map_err(run_failure)?;

@@ -38,7 +38,7 @@ pub(super) fn raise_open_file_limit() {
 pub(super) fn configure_allocators() {
     limit_glibc_arenas();
     mi_option_set_default(MI_OPTION_PURGE_DELAY, PURGE_DELAY_MS);
-    let purge = || {
+    let purge_loop = || {
         // mimalloc collects only on a thread that has allocated.
         drop(black_box(Box::new(0u8)));
         loop {
@@ -46,7 +46,7 @@ pub(super) fn configure_allocators() {
             mi_collect(true);
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("memory".into()).stack_size(64 << 10).spawn(purge) {
+    if let Err(error) = std::thread::Builder::new().name("memory".into()).stack_size(64 << 10).spawn(purge_loop) {
         tracing::warn!(%error, "cannot start the purge thread: free memory will not be returned to the system");
     }
 }

@@ -1,6 +1,6 @@
 //! The TLS flags, named as in etcd.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, ValueEnum};
 use concur::{Security, TlsOptions, Version};
 use std::path::PathBuf;
@@ -93,15 +93,15 @@ impl TlsVersion {
 
 impl TlsArgs {
     /// Overrides the file's settings with the flags.
-    pub(crate) fn apply(&self, security: &mut Security) -> Outcome {
+    pub(crate) fn apply(&self, security: &mut Security) -> CliResult {
         self.apply_client_flags(&mut security.client);
         self.apply_peer_flags(&mut security.peer);
         security.self_signed_years = self.self_signed_cert_validity.unwrap_or(security.self_signed_years);
-        let rules = &mut security.rules;
-        override_list(&mut rules.cipher_suites, &self.cipher_suites);
-        rules.version_min = self.tls_min_version.map_or(rules.version_min, TlsVersion::version);
-        rules.version_max = self.tls_max_version.map_or(rules.version_max, TlsVersion::version);
-        rules.check().map_err(|error| Failure::new(Exit::Invalid, error.to_string()))
+        let policy = &mut security.rules;
+        override_list(&mut policy.cipher_suites, &self.cipher_suites);
+        policy.version_min = self.tls_min_version.map_or(policy.version_min, TlsVersion::version);
+        policy.version_max = self.tls_max_version.map_or(policy.version_max, TlsVersion::version);
+        policy.check().map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
     }
 
     fn apply_client_flags(&self, tls: &mut TlsOptions) {

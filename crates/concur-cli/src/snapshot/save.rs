@@ -2,9 +2,9 @@
 //! place.
 
 use super::io_failure;
-use super::summary::{self, details, headline, summary_json};
+use super::summary::{self, concur_details, concur_headline, concur_json};
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
-use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur::offline::{self, EtcdSummary, FileOptions, SnapshotInfo, Summary};
@@ -25,12 +25,12 @@ const BUFFERED_CHUNKS_MAX: usize = 4;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
-pub(crate) struct Save {
+pub(crate) struct SaveArgs {
     /// Output file
     file: PathBuf,
     /// Snapshot format; etcd can restore from the `etcd` format
     #[arg(long = "format", env = "CONCUR_SNAPSHOT_FORMAT", value_enum, default_value = "concur", value_name = "FORMAT")]
-    file_format: Format,
+    file_format: SnapshotFormat,
     /// Namespace to save [default: default]
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
@@ -42,47 +42,51 @@ pub(crate) struct Save {
 
 /// A snapshot file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum SnapshotFormat {
     Concur,
     Etcd,
 }
 
-impl Save {
-    pub(super) fn run(self) -> Outcome {
+impl SaveArgs {
+    pub(super) fn run(self) -> CliResult {
         match self.file_format {
-            Format::Concur => self.run_concur(),
-            Format::Etcd => self.run_etcd(),
+            SnapshotFormat::Concur => self.run_concur(),
+            SnapshotFormat::Etcd => self.run_etcd(),
         }
     }
 
-    fn run_concur(self) -> Outcome {
+    fn run_concur(self) -> CliResult {
         block_on(async move {
             let connection = self.connect_args.connect().await?;
             let mut client = client!(ConcurClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: self.namespace.clone() })).await?;
-            let temporary = temporary_path(&self.file);
-            let written = write_verified(&connection, chunks, &temporary).await;
-            if written.is_err() {
-                drop(std::fs::remove_file(&temporary));
+            let temp_path = temporary_path(&self.file);
+            let write_result = write_concur_snapshot(&connection, chunks, &temp_path).await;
+            if write_result.is_err() {
+                drop(std::fs::remove_file(&temp_path));
             }
-            let (summary, bytes) = written?;
-            rename_durably(&temporary, &self.file)?;
+            let (summary, bytes) = write_result?;
+            rename_durably(&temp_path, &self.file)?;
             let namespace = if self.namespace.is_empty() { "default" } else { &self.namespace };
-            let mut value = summary_json(&summary, &self.file, bytes);
+            let mut value = concur_json(&summary, &self.file, bytes);
             value["namespace"] = namespace.into();
             value["asked"] = connection.endpoint.clone().into();
             self.output.print(&value, |wide| {
                 let file = self.file.display();
-                format!("{file}   {namespace}   {}\n{}", headline(&summary, bytes), if wide { details(&summary) } else { String::new() })
+                format!(
+                    "{file}   {namespace}   {}\n{}",
+                    concur_headline(&summary, bytes),
+                    if wide { concur_details(&summary) } else { String::new() }
+                )
             })
         })
     }
 
     /// Saves an etcd-format snapshot, which always holds the namespace that the etcd API serves.
-    fn run_etcd(self) -> Outcome {
+    fn run_etcd(self) -> CliResult {
         if !self.namespace.is_empty() {
             return Err(Failure::new(
-                Exit::Usage,
+                ExitStatus::UsageError,
                 "an etcd snapshot always contains the namespace that the etcd API serves: remove --namespace",
             ));
         }
@@ -90,13 +94,13 @@ impl Save {
             let connection = self.connect_args.connect().await?;
             let mut client = client!(MaintenanceClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(etcdserverpb::SnapshotRequest {})).await?;
-            let temporary = temporary_path(&self.file);
-            let written = write_etcd(&connection, chunks, &temporary).await;
-            if written.is_err() {
-                drop(std::fs::remove_file(&temporary));
+            let temp_path = temporary_path(&self.file);
+            let write_result = write_etcd_snapshot(&connection, chunks, &temp_path).await;
+            if write_result.is_err() {
+                drop(std::fs::remove_file(&temp_path));
             }
-            let (summary, bytes) = written?;
-            rename_durably(&temporary, &self.file)?;
+            let (summary, bytes) = write_result?;
+            rename_durably(&temp_path, &self.file)?;
             let mut value = summary::etcd_json(&summary, &self.file, bytes);
             value["asked"] = connection.endpoint.clone().into();
             self.output.print(&value, |_| format!("{}   {}\n", self.file.display(), summary::etcd_headline(&summary, bytes)))
@@ -105,12 +109,12 @@ impl Save {
 }
 
 /// Streams an etcd snapshot to a file, and verifies the complete file.
-async fn write_etcd(
+async fn write_etcd_snapshot(
     connection: &Connection,
     mut chunks: Streaming<etcdserverpb::SnapshotResponse>,
     path: &Path,
-) -> Outcome<(EtcdSummary, u64)> {
-    let mut file = create_private(path).map_err(|error| io_failure("write", path, &error))?;
+) -> CliResult<(EtcdSummary, u64)> {
+    let mut file = create_private_file(path).map_err(|error| io_failure("write", path, &error))?;
     let (mut progress, mut bytes) = (Progress::start(), 0);
     loop {
         let chunk = tokio::time::timeout(connection.timeout, chunks.message()).await;
@@ -122,38 +126,40 @@ async fn write_etcd(
                 file.write_all(&chunk.blob).map_err(|error| io_failure("write", path, &error))?;
             }
             Ok(None) => break,
-            Err(status) => return Err(connection.failure(RequestKind::Read, &status).await),
+            Err(status) => return Err(connection.to_failure(RequestKind::Read, &status).await),
         }
     }
     drop(progress);
     file.sync_all().map_err(|error| io_failure("sync", path, &error))?;
     match offline::inspect_file(path, FileOptions::default()) {
         Ok(SnapshotInfo::Etcd(summary)) => Ok((summary, bytes)),
-        Ok(SnapshotInfo::Concur(_)) => Err(Failure::new(Exit::Failure, format!("{} did not send an etcd snapshot", connection.endpoint))),
-        Err(error) => Err(Failure::new(Exit::Failure, format!("cannot save the snapshot from {}: {error}", connection.endpoint))),
+        Ok(SnapshotInfo::Concur(_)) => {
+            Err(Failure::new(ExitStatus::Failure, format!("{} did not send an etcd snapshot", connection.endpoint)))
+        }
+        Err(error) => Err(Failure::new(ExitStatus::Failure, format!("cannot save the snapshot from {}: {error}", connection.endpoint))),
     }
 }
 
 /// Streams a Concur snapshot to a file, verifying it as it arrives.
-async fn write_verified(connection: &Connection, mut chunks: Streaming<SnapshotPart>, path: &Path) -> Outcome<(Summary, u64)> {
-    let file = create_private(path).map_err(|error| io_failure("write", path, &error))?;
+async fn write_concur_snapshot(connection: &Connection, mut chunks: Streaming<SnapshotPart>, path: &Path) -> CliResult<(Summary, u64)> {
+    let file = create_private_file(path).map_err(|error| io_failure("write", path, &error))?;
     let (sender, receiver) = sync_channel(BUFFERED_CHUNKS_MAX);
     let verifier = tokio::task::spawn_blocking(move || {
-        let mut reader = TeeReader { chunks: receiver, chunk: bytes::Bytes::new(), file, bytes: 0 };
+        let mut reader = TeeReader { chunks: receiver, current_chunk: bytes::Bytes::new(), file, written_bytes: 0 };
         let summary = offline::inspect_snapshot(&mut reader);
-        (summary, reader.bytes, reader.file)
+        (summary, reader.written_bytes, reader.file)
     });
-    let received = forward_chunks(connection, &mut chunks, sender).await;
-    let (summary, bytes, file) = verifier.await.map_err(|error| Failure::new(Exit::Failure, error.to_string()))?;
+    let receive_result = forward_chunks(connection, &mut chunks, sender).await;
+    let (summary, bytes, file) = verifier.await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
     // Report a broken stream first, because it is the cause of a truncated file.
-    received?;
-    let summary =
-        summary.map_err(|error| Failure::new(Exit::Failure, format!("cannot save the snapshot from {}: {error}", connection.endpoint)))?;
+    receive_result?;
+    let summary = summary
+        .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot save the snapshot from {}: {error}", connection.endpoint)))?;
     file.sync_all().map_err(|error| io_failure("sync", path, &error))?;
     Ok((summary, bytes))
 }
 
-async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<SnapshotPart>, sender: SyncSender<bytes::Bytes>) -> Outcome {
+async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<SnapshotPart>, sender: SyncSender<bytes::Bytes>) -> CliResult {
     let (mut progress, mut is_stale) = (Progress::start(), false);
     loop {
         let chunk = tokio::time::timeout(connection.timeout, chunks.message()).await;
@@ -179,7 +185,7 @@ async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<Snapshot
                 return Ok(());
             }
             Ok(None) => return Ok(()),
-            Err(status) => return Err(connection.failure(RequestKind::Read, &status).await),
+            Err(status) => return Err(connection.to_failure(RequestKind::Read, &status).await),
         }
     }
 }
@@ -187,21 +193,21 @@ async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<Snapshot
 /// Reads the incoming chunks and copies them to the file.
 struct TeeReader {
     chunks: Receiver<bytes::Bytes>,
-    chunk: bytes::Bytes,
+    current_chunk: bytes::Bytes,
     file: File,
-    bytes: u64,
+    written_bytes: u64,
 }
 
 impl Read for TeeReader {
-    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
-        while self.chunk.is_empty() {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        while self.current_chunk.is_empty() {
             let Ok(chunk) = self.chunks.recv() else { return Ok(0) };
             self.file.write_all(&chunk)?;
-            self.bytes += chunk.len() as u64;
-            self.chunk = chunk;
+            self.written_bytes += chunk.len() as u64;
+            self.current_chunk = chunk;
         }
-        let count = into.len().min(self.chunk.len());
-        into[..count].copy_from_slice(&self.chunk.split_to(count));
+        let count = buffer.len().min(self.current_chunk.len());
+        buffer[..count].copy_from_slice(&self.current_chunk.split_to(count));
         Ok(count)
     }
 }
@@ -209,22 +215,22 @@ impl Read for TeeReader {
 /// The transfer's progress indicator on a terminal.
 struct Progress {
     started_at: Instant,
-    printed_at: Instant,
-    bytes: usize,
+    last_printed_at: Instant,
+    received_bytes: usize,
     has_printed: bool,
 }
 
 impl Progress {
     fn start() -> Self {
-        Self { started_at: Instant::now(), printed_at: Instant::now(), bytes: 0, has_printed: false }
+        Self { started_at: Instant::now(), last_printed_at: Instant::now(), received_bytes: 0, has_printed: false }
     }
 
     fn add(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        if self.printed_at.elapsed() >= PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
-            let mib = self.bytes as f64 / f64::from(1 << 20);
+        self.received_bytes += bytes;
+        if self.last_printed_at.elapsed() >= PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
+            let mib = self.received_bytes as f64 / f64::from(1 << 20);
             eprint!("\r{mib:.1} MiB   {:.1} MiB/s ", mib / self.started_at.elapsed().as_secs_f64());
-            (self.printed_at, self.has_printed) = (Instant::now(), true);
+            (self.last_printed_at, self.has_printed) = (Instant::now(), true);
         }
     }
 }
@@ -237,21 +243,21 @@ impl Drop for Progress {
     }
 }
 
-/// Returns the path that a file has until it is complete.
+/// Returns the temporary path to which a snapshot is written until it is complete.
 fn temporary_path(file: &Path) -> PathBuf {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".part");
     file.with_file_name(name)
 }
 
-fn rename_durably(temporary: &Path, file: &Path) -> Outcome {
-    std::fs::rename(temporary, file).map_err(|error| io_failure("rename the snapshot to", file, &error))?;
+fn rename_durably(temp_path: &Path, file: &Path) -> CliResult {
+    std::fs::rename(temp_path, file).map_err(|error| io_failure("rename the snapshot to", file, &error))?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| io_failure("sync", directory, &error))
 }
 
 /// Creates or truncates a file that only its owner can read.
-fn create_private(path: &Path) -> std::io::Result<File> {
+fn create_private_file(path: &Path) -> std::io::Result<File> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     // An existing file keeps its mode, so set it explicitly. This fails on file systems without modes.
     let _ = file.set_permissions(std::fs::Permissions::from_mode(0o600));

@@ -8,25 +8,25 @@ pub(super) fn namespace_of(summary: &Summary) -> Option<&'static str> {
     (summary.group.0 == 0).then_some("default")
 }
 
-pub(super) fn headline(summary: &Summary, bytes: u64) -> String {
-    format!("revision {}   epoch {}   {} entries   {bytes} bytes", summary.revision, summary.configuration.epoch.0, summary.entries)
+pub(super) fn concur_headline(summary: &Summary, size_bytes: u64) -> String {
+    format!("revision {}   epoch {}   {} entries   {size_bytes} bytes", summary.revision, summary.configuration.epoch.0, summary.entries)
 }
 
 pub(super) fn format_members(configuration: &concur_peers::Configuration) -> String {
     configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn details(summary: &Summary) -> String {
+pub(super) fn concur_details(summary: &Summary) -> String {
     let Summary { cluster, node, group, configuration, order, hash, .. } = summary;
     format!(
-        "of cluster {cluster:x}, made by {node:x}, group {:x}, ordered {order}, hash {hash:016x}\n{}: {}\n",
+        "cluster {cluster:x}, saved by member {node:x}, group {:x}, order {order}, hash {hash:016x}\n{}: {}\n",
         group.0,
         configuration.strategy,
         format_members(configuration)
     )
 }
 
-pub(super) fn summary_json(summary: &Summary, file: &Path, bytes: u64) -> Value {
+pub(super) fn concur_json(summary: &Summary, file: &Path, size_bytes: u64) -> Value {
     json!({
         "file": file.display().to_string(),
         "namespace": namespace_of(summary),
@@ -34,7 +34,7 @@ pub(super) fn summary_json(summary: &Summary, file: &Path, bytes: u64) -> Value 
         "revision": summary.revision,
         "epoch": summary.configuration.epoch.0,
         "entries": summary.entries,
-        "bytes": bytes,
+        "bytes": size_bytes,
         "hash": format!("{:016x}", summary.hash),
         "cluster": format!("{:x}", summary.cluster),
         "node": format!("{:x}", summary.node),
@@ -61,10 +61,10 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
     for RestoredNamespace { namespace, from, after } in restored {
         text += &match from {
             Some(snapshot) => {
-                let before = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
+                let origin = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
                 let (revision, epoch) = (snapshot.revision(), after.epoch.0);
                 format!(
-                    "{namespace}: revision {revision}, {before} → {}{epoch}, {}: {}\n",
+                    "{namespace}: revision {revision}, {origin} → {}{epoch}, {}: {}\n",
                     if snapshot.epoch().is_none() { "epoch " } else { "" },
                     after.strategy,
                     format_members(after)
@@ -76,34 +76,34 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
     text
 }
 
-pub(super) fn forced_json(data_dir: &Path, forced: &RecoveredGroup) -> Value {
+pub(super) fn recovery_json(data_dir: &Path, recovered: &RecoveredGroup) -> Value {
     json!({
-        "namespace": concur::offline::namespace_name(data_dir, forced.group),
-        "group": format!("{:x}", forced.group.0),
-        "epoch_before": forced.before.epoch.0,
-        "epoch": forced.after.epoch.0,
-        "revision_kept": forced.kept_revision,
-        "revision": forced.revision,
-        "strategy": forced.after.strategy,
-        "members_before": forced.before.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
-        "members": forced.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+        "namespace": concur::offline::namespace_name(data_dir, recovered.group),
+        "group": format!("{:x}", recovered.group.0),
+        "epoch_before": recovered.before.epoch.0,
+        "epoch": recovered.after.epoch.0,
+        "revision_kept": recovered.kept_revision,
+        "revision": recovered.revision,
+        "strategy": recovered.after.strategy,
+        "members_before": recovered.before.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+        "members": recovered.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
     })
 }
 
-pub(super) fn forced_text(data_dir: &Path, forced: &[RecoveredGroup]) -> String {
+pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> String {
     let mut text = String::new();
-    for RecoveredGroup { group, before, after, revision, kept_revision } in forced {
+    for RecoveredGroup { group, before, after, revision, kept_revision } in recovered {
         let namespace = concur::offline::namespace_name(data_dir, *group);
         let epochs = format!("epoch {} → {}", before.epoch.0, after.epoch.0);
         text += &format!("{namespace}: {epochs}, {} → {}\n", format_members(before), format_members(after));
-        let from_log = if kept_revision < revision {
+        let checkpoint_note = if kept_revision < revision {
             format!(": {kept_revision} from the last checkpoint, the rest from the log")
         } else {
             String::new()
         };
-        text += &format!("{namespace}: continues at revision {revision}{from_log}\n");
+        text += &format!("{namespace}: continues at revision {revision}{checkpoint_note}\n");
     }
-    let name = forced.first().and_then(|forced| forced.after.members.first()).map_or("NAME", |member| &member.name);
+    let name = recovered.first().and_then(|recovered| recovered.after.members.first()).map_or("NAME", |member| &member.name);
     text + &format!(
         "next: start {name} on {} with `concur serve`, as before; then add members with `concur member add`, each with an empty data directory.\n\
          Never start the other members on their old data directories: delete or archive them\n",
@@ -111,20 +111,22 @@ pub(super) fn forced_text(data_dir: &Path, forced: &[RecoveredGroup]) -> String 
     )
 }
 
-pub(super) fn etcd_headline(summary: &EtcdSummary, bytes: u64) -> String {
+pub(super) fn etcd_headline(summary: &EtcdSummary, size_bytes: u64) -> String {
     let EtcdSummary { revision, keys, versions, leases, .. } = summary;
-    let compacted = if summary.compacted > 0 { format!(", compacted to {}", summary.compacted) } else { String::new() };
-    format!("etcd's format   revision {revision}{compacted}   {keys} keys in {versions} versions   {leases} leases   {bytes} bytes")
+    let compaction_note = if summary.compacted > 0 { format!(", compacted to {}", summary.compacted) } else { String::new() };
+    format!(
+        "etcd's format   revision {revision}{compaction_note}   {keys} keys in {versions} versions   {leases} leases   {size_bytes} bytes"
+    )
 }
 
 pub(super) fn etcd_details(summary: &EtcdSummary) -> String {
-    let checked = if summary.hash_checked { "SHA-256 verified" } else { "SHA-256 not checked" };
+    let hash_status = if summary.hash_checked { "SHA-256 verified" } else { "SHA-256 not checked" };
     let version = Some(&summary.storage_version).filter(|version| !version.is_empty());
-    let storage = version.map(|version| format!("storage {version}, ")).unwrap_or_default();
-    format!("{storage}{checked}, hash {:016x}\n", summary.hash)
+    let storage_note = version.map(|version| format!("storage {version}, ")).unwrap_or_default();
+    format!("{storage_note}{hash_status}, hash {:016x}\n", summary.hash)
 }
 
-pub(super) fn etcd_json(summary: &EtcdSummary, file: &Path, bytes: u64) -> Value {
+pub(super) fn etcd_json(summary: &EtcdSummary, file: &Path, size_bytes: u64) -> Value {
     json!({
         "file": file.display().to_string(),
         "format": "etcd",
@@ -133,7 +135,7 @@ pub(super) fn etcd_json(summary: &EtcdSummary, file: &Path, bytes: u64) -> Value
         "keys": summary.keys,
         "versions": summary.versions,
         "leases": summary.leases,
-        "bytes": bytes,
+        "bytes": size_bytes,
         "storage_version": summary.storage_version,
         "hash_checked": summary.hash_checked,
         "hash": format!("{:016x}", summary.hash),

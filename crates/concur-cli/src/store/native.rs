@@ -1,17 +1,19 @@
 //! Access to a namespace over the native API.
 
-use super::{Stamp, Stamped};
+use super::{Stamp, StampedResponse};
 use crate::connection::{ConnectArgs, RESPONSE_BYTES_MAX};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use bytes::Bytes;
-use concur_client::kv::{Alarm, Answer, Command, DeleteRange, KeyValue as Pair, KvError, LeaseId, Put, Query, RangeQuery, Revision};
+use concur_client::kv::{
+    Alarm, Answer, Command, DeleteRange, KeyValue as NativeKeyValue, KvError, LeaseId, Put, Query, RangeQuery, Revision,
+};
 use concur_client::{Change, ClientError, Options, ReadOptions, Watch, Watcher};
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::event::EventType;
 use concur_proto::mvccpb::{Event, KeyValue};
 
-const UNEXPECTED_RESPONSE: ClientError = ClientError::Malformed("it belongs to another request");
+const UNEXPECTED_RESPONSE: ClientError = ClientError::Malformed("the response type does not match the request");
 
 /// A client of one namespace, which uses any member that responds.
 #[derive(Debug, Clone)]
@@ -21,7 +23,7 @@ pub(crate) struct NativeStore {
 }
 
 impl NativeStore {
-    pub(crate) async fn open(connect_args: &ConnectArgs, namespace: &str) -> Outcome<Self> {
+    pub(crate) async fn open(connect_args: &ConnectArgs, namespace: &str) -> CliResult<Self> {
         let options = Options {
             namespace: namespace.to_owned(),
             token: connect_args.auth_token().await?,
@@ -30,7 +32,7 @@ impl NativeStore {
             dialer: connect_args.dialer()?,
             ..Options::new(connect_args.endpoints())
         };
-        let store = concur_client::Store::open(options).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
+        let store = concur_client::Store::open(options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         Ok(Self { store, namespace: namespace.to_owned() })
     }
 
@@ -39,8 +41,8 @@ impl NativeStore {
         level: Option<Freshness>,
         token: &ReadToken,
         range: pb::RangeRequest,
-    ) -> Outcome<Stamped<pb::RangeResponse>> {
-        self.store.client().merge_token(token).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
+    ) -> CliResult<StampedResponse<pb::RangeResponse>> {
+        self.store.client().merge_token(token).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         let query = RangeQuery {
             key: range.key,
             range_end: range.range_end,
@@ -50,81 +52,81 @@ impl NativeStore {
             count_only: range.count_only,
             ..RangeQuery::default()
         };
-        let (response, level) = self.to_outcome(self.store.range_with(ReadOptions { level, degrade: false }, query).await).await?;
+        let (response, level) = self.map_client_error(self.store.range_with(ReadOptions { level, degrade: false }, query).await).await?;
         let (range, revision) = (response.value.clone(), response.value.revision);
         let kvs = range.kvs.into_iter().map(to_key_value).collect();
         let value = pb::RangeResponse { header: None, kvs, more: range.more, count: range.count as i64 };
-        Ok(Stamped { value, stamp: self.stamp(level, response.stamp, revision) })
+        Ok(StampedResponse { response: value, stamp: self.convert_stamp(level, response.stamp, revision) })
     }
 
-    pub(super) async fn put(&self, put: pb::PutRequest) -> Outcome<Stamped<pb::PutResponse>> {
+    pub(super) async fn put(&self, put: pb::PutRequest) -> CliResult<StampedResponse<pb::PutResponse>> {
         let put = Put { key: put.key, value: put.value, lease: LeaseId(put.lease), prev_kv: put.prev_kv, ..Put::default() };
-        let response = self.to_outcome(self.store.put_with(put).await).await?;
+        let response = self.map_client_error(self.store.put_with(put).await).await?;
         let value = pb::PutResponse { header: None, prev_kv: response.value.prev_kv.map(to_key_value) };
-        Ok(Stamped { value, stamp: self.stamp(Freshness::Strong, response.stamp, response.value.revision) })
+        Ok(StampedResponse { response: value, stamp: self.convert_stamp(Freshness::Strong, response.stamp, response.value.revision) })
     }
 
-    pub(super) async fn delete(&self, delete: pb::DeleteRangeRequest) -> Outcome<Stamped<pb::DeleteRangeResponse>> {
+    pub(super) async fn delete(&self, delete: pb::DeleteRangeRequest) -> CliResult<StampedResponse<pb::DeleteRangeResponse>> {
         let delete = DeleteRange { key: delete.key, range_end: delete.range_end, prev_kv: delete.prev_kv };
-        let response = self.to_outcome(self.store.delete_range(delete).await).await?;
+        let response = self.map_client_error(self.store.delete_range(delete).await).await?;
         let prev_kvs = response.value.prev_kvs.into_iter().map(to_key_value).collect();
         let value = pb::DeleteRangeResponse { header: None, deleted: response.value.deleted as i64, prev_kvs };
-        Ok(Stamped { value, stamp: self.stamp(Freshness::Strong, response.stamp, response.value.revision) })
+        Ok(StampedResponse { response: value, stamp: self.convert_stamp(Freshness::Strong, response.stamp, response.value.revision) })
     }
 
     /// Compacts up to `revision`, or up to the current revision. Returns that revision, or `None` for a per-key namespace.
-    pub(crate) async fn compact(&self, revision: Option<i64>) -> Outcome<Option<i64>> {
-        let target = match revision {
+    pub(crate) async fn compact(&self, revision: Option<i64>) -> CliResult<Option<i64>> {
+        let target_revision = match revision {
             Some(revision) => Revision(revision),
-            None => match self.to_outcome(self.store.query(Freshness::Strong, Query::Alarms).await).await?.value {
+            None => match self.map_client_error(self.store.query(Freshness::Strong, Query::Alarms).await).await?.value {
                 Answer::Alarms { revision, .. } => revision,
-                _ => return self.to_outcome(Err(UNEXPECTED_RESPONSE)).await,
+                _ => return self.map_client_error(Err(UNEXPECTED_RESPONSE)).await,
             },
         };
-        match self.store.execute(Command::Compact { revision: target }).await {
+        match self.store.execute(Command::Compact { revision: target_revision }).await {
             Err(ClientError::Store(KvError::OrderedPerKey)) if revision.is_none() => {
-                self.to_outcome(self.store.execute(Command::Forget).await).await.map(|_| None)
+                self.map_client_error(self.store.execute(Command::Forget).await).await.map(|_| None)
             }
-            Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target.0)),
-            response => self.to_outcome(response).await.map(|_| Some(target.0)),
+            Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target_revision.0)),
+            response => self.map_client_error(response).await.map(|_| Some(target_revision.0)),
         }
     }
 
-    pub(crate) async fn alarms(&self) -> Outcome<Vec<Alarm>> {
-        match self.to_outcome(self.store.query(Freshness::Strong, Query::Alarms).await).await?.value {
+    pub(crate) async fn list_alarms(&self) -> CliResult<Vec<Alarm>> {
+        match self.map_client_error(self.store.query(Freshness::Strong, Query::Alarms).await).await?.value {
             Answer::Alarms { alarms, .. } => Ok(alarms),
-            _ => self.to_outcome(Err(UNEXPECTED_RESPONSE)).await,
+            _ => self.map_client_error(Err(UNEXPECTED_RESPONSE)).await,
         }
     }
 
-    pub(crate) async fn disarm(&self, alarm: Alarm) -> Outcome {
-        self.to_outcome(self.store.execute(Command::AlarmDisarm { alarm }).await).await.map(drop)
+    pub(crate) async fn disarm_alarm(&self, alarm: Alarm) -> CliResult {
+        self.map_client_error(self.store.execute(Command::AlarmDisarm { alarm }).await).await.map(drop)
     }
 
-    pub(crate) async fn watch(self, key: Bytes, range_end: Bytes, revision: u64, previous: bool) -> Outcome<EventStream> {
+    pub(crate) async fn watch(self, key: Bytes, range_end: Bytes, revision: u64, previous: bool) -> CliResult<EventStream> {
         let watch = Watch { key, range_end, revision, previous };
-        let stream = self.to_outcome(self.store.watch(watch).await).await?;
-        Ok(EventStream { native: self, stream })
+        let watcher = self.map_client_error(self.store.watch(watch).await).await?;
+        Ok(EventStream { store: self, watcher })
     }
 
     /// Converts a client error into a failure with the matching exit code.
-    async fn to_outcome<T>(&self, response: Result<T, ClientError>) -> Outcome<T> {
+    async fn map_client_error<T>(&self, response: Result<T, ClientError>) -> CliResult<T> {
         let error = match response {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        let exit = match &error {
-            error if error.was_applied() => Exit::Unreachable,
-            ClientError::Options(_) | ClientError::Refused(_) => Exit::Invalid,
-            ClientError::Store(rejection) if matches!(rejection.grpc_code(), 3 | 11 | 12) => Exit::Invalid,
-            ClientError::Store(_) | ClientError::Compacted { .. } | ClientError::Malformed(_) => Exit::Failure,
-            ClientError::NotDone(_) | ClientError::Unknown(_) if self.is_leaderless().await => Exit::NoQuorum,
-            ClientError::NotDone(_) | ClientError::Unknown(_) => Exit::Unreachable,
+        let exit_status = match &error {
+            error if error.was_applied() => ExitStatus::Unreachable,
+            ClientError::Options(_) | ClientError::Refused(_) => ExitStatus::InvalidInput,
+            ClientError::Store(rejection) if matches!(rejection.grpc_code(), 3 | 11 | 12) => ExitStatus::InvalidInput,
+            ClientError::Store(_) | ClientError::Compacted { .. } | ClientError::Malformed(_) => ExitStatus::Failure,
+            ClientError::NotDone(_) | ClientError::Unknown(_) if self.is_leaderless().await => ExitStatus::NoQuorum,
+            ClientError::NotDone(_) | ClientError::Unknown(_) => ExitStatus::Unreachable,
         };
-        Err(Failure::new(exit, error.to_string()))
+        Err(Failure::new(exit_status, error.to_string()))
     }
 
-    fn stamp(&self, level: Freshness, stamp: concur_client::Stamp, revision: Revision) -> Stamp {
+    fn convert_stamp(&self, level: Freshness, stamp: concur_client::Stamp, revision: Revision) -> Stamp {
         let mut extra_fields =
             vec![("namespace", stamp.namespace.into()), ("epoch", stamp.epoch.into()), ("position", stamp.position.into())];
         let token = self.store.client().token().to_string();
@@ -133,13 +135,13 @@ impl NativeStore {
                 extra_fields.push((name, text.into()));
             }
         }
-        Stamp { level, revision: revision.0, node: stamp.name, extra_fields }
+        Stamp { level, revision: revision.0, member: stamp.name, extra_fields }
     }
 
     /// Whether some members respond, but none of them reports a leader or a quorum.
     async fn is_leaderless(&self) -> bool {
-        let all = self.store.client().status().await;
-        let groups = all.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
+        let member_statuses = self.store.client().status().await;
+        let groups = member_statuses.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
         let mut leaders = groups.filter(|group| group.namespace == self.namespace).map(|group| group.leader).peekable();
         leaders.peek().is_some() && leaders.all(|leader| leader == 0)
     }
@@ -147,25 +149,25 @@ impl NativeStore {
 
 /// The events of a watch.
 pub(crate) struct EventStream {
-    native: NativeStore,
-    stream: Watcher,
+    store: NativeStore,
+    watcher: Watcher,
 }
 
 impl EventStream {
-    pub(crate) async fn next(&mut self) -> Outcome<Vec<Event>> {
-        let changes = self.stream.next().await;
-        Ok(self.native.to_outcome(changes).await?.into_iter().map(to_event).collect())
+    pub(crate) async fn next(&mut self) -> CliResult<Vec<Event>> {
+        let changes = self.watcher.next().await;
+        Ok(self.store.map_client_error(changes).await?.into_iter().map(to_event).collect())
     }
 }
 
-fn to_key_value(pair: Pair) -> KeyValue {
+fn to_key_value(native_kv: NativeKeyValue) -> KeyValue {
     KeyValue {
-        key: pair.key,
-        value: pair.value,
-        create_revision: pair.create_revision.0,
-        mod_revision: pair.mod_revision.0,
-        version: pair.version,
-        lease: pair.lease.0,
+        key: native_kv.key,
+        value: native_kv.value,
+        create_revision: native_kv.create_revision.0,
+        mod_revision: native_kv.mod_revision.0,
+        version: native_kv.version,
+        lease: native_kv.lease.0,
     }
 }
 

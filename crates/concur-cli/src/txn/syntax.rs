@@ -38,12 +38,12 @@ pub(super) fn parse_operation(text: &str) -> Result<pb::RequestOp, String> {
     let words = tokenize(text)?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let request = match words[..] {
-        ["put", key, value] => Request::RequestPut(pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }),
-        ["get", key] => Request::RequestRange(pb::RangeRequest { key: bytes(key), ..Default::default() }),
-        ["get", key, end] => Request::RequestRange(pb::RangeRequest { key: bytes(key), range_end: bytes(end), ..Default::default() }),
-        ["del", key] => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: bytes(key), ..Default::default() }),
+        ["put", key, value] => Request::RequestPut(pb::PutRequest { key: to_bytes(key), value: to_bytes(value), ..Default::default() }),
+        ["get", key] => Request::RequestRange(pb::RangeRequest { key: to_bytes(key), ..Default::default() }),
+        ["get", key, end] => Request::RequestRange(pb::RangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() }),
+        ["del", key] => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), ..Default::default() }),
         ["del", key, end] => {
-            Request::RequestDeleteRange(pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(end), ..Default::default() })
+            Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() })
         }
         _ => return Err("expected `put KEY VALUE`, `get KEY [END]` or `del KEY [END]`".into()),
     };
@@ -63,20 +63,20 @@ pub(super) fn parse_condition(text: &str) -> Result<pb::Compare, String> {
         "<" => CompareResult::Less,
         _ => return Err(format!("`{relation}` is not a comparison: expected =, !=, > or <")),
     };
-    let number = || operand.parse::<i64>().map_err(|_| format!("`{operand}` is not a number"));
-    let (target, union) = match target.as_str() {
-        "value" => (CompareTarget::Value, TargetUnion::Value(bytes(operand))),
-        "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
-        "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+    let parse_number = || operand.parse::<i64>().map_err(|_| format!("`{operand}` is not a number"));
+    let (target, target_union) = match target.as_str() {
+        "value" => (CompareTarget::Value, TargetUnion::Value(to_bytes(operand))),
+        "version" => (CompareTarget::Version, TargetUnion::Version(parse_number()?)),
+        "create" => (CompareTarget::Create, TargetUnion::CreateRevision(parse_number()?)),
+        "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(parse_number()?)),
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(if operand == "0" { 0 } else { parse_lease_id(operand)? })),
         _ => return Err(format!("`{target}` cannot be compared: expected value, version, create, mod or lease")),
     };
     let (result, target) = (result as i32, target as i32);
-    Ok(pb::Compare { result, target, key: bytes(key), target_union: Some(union), ..Default::default() })
+    Ok(pb::Compare { result, target, key: to_bytes(key), target_union: Some(target_union), ..Default::default() })
 }
 
-fn bytes(text: &str) -> Bytes {
+fn to_bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
@@ -97,13 +97,13 @@ mod tests {
     fn invalid_conditions_and_operations_are_explained() {
         let version = parse_condition("version lock = 0").unwrap();
         assert_eq!(version.target_union, Some(TargetUnion::Version(0)));
-        for (text, part) in [
+        for (text, expected_message) in [
             ("version lock", "four words"),
             ("size k = 1", "cannot be compared"),
             ("mod k ~ 1", "not a comparison"),
             ("mod k = x", "not a number"),
         ] {
-            assert!(parse_condition(text).unwrap_err().contains(part), "{text}");
+            assert!(parse_condition(text).unwrap_err().contains(expected_message), "{text}");
         }
         assert!(parse_operation("put k v").is_ok());
         for text in ["", "put k", "get", "del", "move a b"] {

@@ -11,11 +11,11 @@ use std::process::Stdio;
 
 /// Splits a command line at spaces outside double quotes.
 fn split_words(line: &str) -> Vec<String> {
-    let (mut words, mut quoted) = (vec![String::new()], false);
+    let (mut words, mut is_quoted) = (vec![String::new()], false);
     for character in line.chars() {
         match character {
-            '"' => quoted = !quoted,
-            ' ' if !quoted => words.push(String::new()),
+            '"' => is_quoted = !is_quoted,
+            ' ' if !is_quoted => words.push(String::new()),
             other => words.last_mut().unwrap().push(other),
         }
     }
@@ -23,20 +23,20 @@ fn split_words(line: &str) -> Vec<String> {
     words
 }
 
-fn run(line: &str, directory: &Path) -> String {
-    let closed = free_address();
-    let words = split_words(&line.replace("{closed}", &closed));
-    let program = words.iter().position(|word| word == "concur").expect("every command runs concur");
+fn run_transcript(line: &str, directory: &Path) -> String {
+    let closed_address = free_address();
+    let words = split_words(&line.replace("{closed_address}", &closed_address));
+    let binary_index = words.iter().position(|word| word == "concur").expect("every command runs concur");
     let mut command = crate::concur();
-    for variable in &words[..program] {
+    for variable in &words[..binary_index] {
         let (name, value) = variable.split_once('=').expect("only variables precede the command");
         command.env(name, value);
     }
-    let output = command.args(&words[program + 1..]).current_dir(directory).stdin(Stdio::null()).output().unwrap();
+    let output = command.args(&words[binary_index + 1..]).current_dir(directory).stdin(Stdio::null()).output().unwrap();
     let mut transcript = format!("$ {line}\n");
-    for (mark, text) in [('>', output.stdout), ('!', output.stderr)] {
-        for line in String::from_utf8(text).unwrap().replace(&closed, "{closed}").lines() {
-            writeln!(transcript, "{}", format!("{mark} {line}").trim_end()).unwrap();
+    for (prefix, text) in [('>', output.stdout), ('!', output.stderr)] {
+        for line in String::from_utf8(text).unwrap().replace(&closed_address, "{closed_address}").lines() {
+            writeln!(transcript, "{}", format!("{prefix} {line}").trim_end()).unwrap();
         }
     }
     writeln!(transcript, "= {}", output.status.code().unwrap()).unwrap();
@@ -46,7 +46,7 @@ fn run(line: &str, directory: &Path) -> String {
 #[test]
 fn command_output_matches_golden_files() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let (mut seen, mut results) = (0, Vec::new());
+    let (mut command_count, mut results) = (0, Vec::new());
     for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|extension| extension != "txt") {
@@ -54,11 +54,11 @@ fn command_output_matches_golden_files() {
         }
         let expected = std::fs::read_to_string(&path).unwrap();
         let commands: Vec<&str> = expected.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
-        seen += commands.len();
-        let actual = commands.iter().map(|line| run(line, &directory)).collect::<Vec<_>>().join("\n");
+        command_count += commands.len();
+        let actual = commands.iter().map(|line| run_transcript(line, &directory)).collect::<Vec<_>>().join("\n");
         results.push(golden::check(&path, &actual));
     }
-    assert!(seen >= 20, "only {seen} commands");
+    assert!(command_count >= 20, "expected at least 20 commands, found {command_count}");
     golden::assert_all(results);
 }
 
@@ -66,7 +66,7 @@ fn command_output_matches_golden_files() {
 const OUTPUT_MARKER: &str = "<!-- printed by: concur ";
 
 fn command_output(arguments: &str) -> String {
-    let transcript = run(&format!("concur {arguments}"), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let transcript = run_transcript(&format!("concur {arguments}"), Path::new(env!("CARGO_MANIFEST_DIR")));
     let lines: Vec<&str> =
         transcript.lines().filter_map(|line| line.strip_prefix('>')).map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
     lines.join("\n")
@@ -74,30 +74,31 @@ fn command_output(arguments: &str) -> String {
 
 /// Returns the page with every marked block regenerated, and the number of those blocks.
 fn refresh_page(page: &str) -> (String, usize) {
-    let (mut new, mut rest, mut blocks) = (String::new(), page, 0);
-    while let Some(at) = rest.find(OUTPUT_MARKER) {
-        let command = rest[at + OUTPUT_MARKER.len()..].lines().next().unwrap().trim_end_matches(" -->");
-        let begin = at + rest[at..].find("```text\n").expect("a text block follows the marker") + "```text\n".len();
-        let end = begin + rest[begin..].find("\n```").expect("the block is closed");
-        new.push_str(&rest[..begin]);
-        new.push_str(&command_output(command));
-        rest = &rest[end..];
-        blocks += 1;
+    let (mut updated_page, mut rest, mut block_count) = (String::new(), page, 0);
+    while let Some(marker_offset) = rest.find(OUTPUT_MARKER) {
+        let command = rest[marker_offset + OUTPUT_MARKER.len()..].lines().next().unwrap().trim_end_matches(" -->");
+        let block_start =
+            marker_offset + rest[marker_offset..].find("```text\n").expect("a text block follows the marker") + "```text\n".len();
+        let block_end = block_start + rest[block_start..].find("\n```").expect("the block is closed");
+        updated_page.push_str(&rest[..block_start]);
+        updated_page.push_str(&command_output(command));
+        rest = &rest[block_end..];
+        block_count += 1;
     }
-    (new + rest, blocks)
+    (updated_page + rest, block_count)
 }
 
 #[test]
 fn documented_output_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    let (mut blocks, mut results) = (0, Vec::new());
+    let (mut block_count, mut results) = (0, Vec::new());
     for path in docs.chain([root.join("README.md")]) {
         let page = std::fs::read_to_string(&path).unwrap();
-        let (new, found) = refresh_page(&page);
-        blocks += found;
-        results.push(golden::check(&path, &new));
+        let (updated_page, page_block_count) = refresh_page(&page);
+        block_count += page_block_count;
+        results.push(golden::check(&path, &updated_page));
     }
-    assert!(blocks >= 2, "only {blocks} blocks");
+    assert!(block_count >= 2, "expected at least 2 marked output blocks, found {block_count}");
     golden::assert_all(results);
 }

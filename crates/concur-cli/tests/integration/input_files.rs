@@ -20,44 +20,44 @@ fn run(arguments: &[&str], file: &[u8]) -> (bool, String, String) {
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("concur starts");
     child.stdin.take().expect("stdin is piped").write_all(file).expect("concur reads stdin");
     let output = child.wait_with_output().expect("concur exits");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let text = |output_bytes: &[u8]| String::from_utf8_lossy(output_bytes).into_owned();
     (output.status.success(), text(&output.stdout), text(&output.stderr))
 }
 
-fn check_variants(arguments: &[&str], clean: &str, variants: Vec<(&str, Vec<u8>, Expectation)>) {
-    let (success, expected, errors) = run(arguments, clean.as_bytes());
-    assert!(success, "{errors}");
+fn check_variants(arguments: &[&str], clean_file: &str, variants: Vec<(&str, Vec<u8>, Expectation)>) {
+    let (has_succeeded, expected, stderr) = run(arguments, clean_file.as_bytes());
+    assert!(has_succeeded, "{stderr}");
     let mut failures = Vec::new();
     for (variant, file, expectation) in variants {
-        let (success, printed, errors) = run(arguments, &file);
-        let passed = match expectation {
-            SameOutput => success && printed == expected,
-            Error(part) => !success && (printed.contains(part) || errors.contains(part)),
+        let (has_succeeded, stdout, stderr) = run(arguments, &file);
+        let has_passed = match expectation {
+            SameOutput => has_succeeded && stdout == expected,
+            Error(expected_message) => !has_succeeded && (stdout.contains(expected_message) || stderr.contains(expected_message)),
         };
-        if !passed {
-            failures.push(format!("{variant}: {printed}{errors}"));
+        if !has_passed {
+            failures.push(format!("{variant}: {stdout}{stderr}"));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-fn utf16(text: &str, with_bom: bool, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-    with_bom.then_some('\u{feff}').into_iter().chain(text.chars()).collect::<String>().encode_utf16().flat_map(bytes).collect()
+fn utf16(text: &str, with_bom: bool, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    with_bom.then_some('\u{feff}').into_iter().chain(text.chars()).collect::<String>().encode_utf16().flat_map(to_bytes).collect()
 }
 
 /// Returns the variants that apply to any text file.
-fn encoding_variants(clean: &str) -> Vec<(&'static str, Vec<u8>, Expectation)> {
+fn encoding_variants(clean_file: &str) -> Vec<(&'static str, Vec<u8>, Expectation)> {
     vec![
-        ("UTF-8 with a BOM", format!("\u{feff}{clean}").into_bytes(), SameOutput),
-        ("UTF-16 of Windows", utf16(clean, true, u16::to_le_bytes), SameOutput),
-        ("UTF-16BE", utf16(clean, true, u16::to_be_bytes), SameOutput),
-        ("UTF-16LE without a BOM", utf16(clean, false, u16::to_le_bytes), SameOutput),
-        ("UTF-16BE without a BOM", utf16(clean, false, u16::to_be_bytes), SameOutput),
-        ("CRLF line endings", clean.replace('\n', "\r\n").into_bytes(), SameOutput),
-        ("CR line endings", clean.replace('\n', "\r").into_bytes(), SameOutput),
-        ("no final newline", clean.trim_end().into(), SameOutput),
-        ("a Markdown fence", format!("```\n{clean}```\n").into_bytes(), SameOutput),
-        ("Latin-1", [b"# Z\xfcrich\n", clean.as_bytes()].concat(), Error("line 1 is not UTF-8 after `# Z`")),
+        ("UTF-8 with a BOM", format!("\u{feff}{clean_file}").into_bytes(), SameOutput),
+        ("UTF-16 of Windows", utf16(clean_file, true, u16::to_le_bytes), SameOutput),
+        ("UTF-16BE", utf16(clean_file, true, u16::to_be_bytes), SameOutput),
+        ("UTF-16LE without a BOM", utf16(clean_file, false, u16::to_le_bytes), SameOutput),
+        ("UTF-16BE without a BOM", utf16(clean_file, false, u16::to_be_bytes), SameOutput),
+        ("CRLF line endings", clean_file.replace('\n', "\r\n").into_bytes(), SameOutput),
+        ("CR line endings", clean_file.replace('\n', "\r").into_bytes(), SameOutput),
+        ("no final newline", clean_file.trim_end().into(), SameOutput),
+        ("a Markdown fence", format!("```\n{clean_file}```\n").into_bytes(), SameOutput),
+        ("Latin-1", [b"# Z\xfcrich\n", clean_file.as_bytes()].concat(), Error("line 1 is not UTF-8 after `# Z`")),
         ("a workbook", b"PK\x03\x04\x14\0".to_vec(), Error("a workbook")),
         ("an oversized file", vec![b'#'; (1 << 20) + 1], Error("larger than 1 MiB")),
     ]
@@ -67,52 +67,52 @@ const TABLE: &str = "site,eu,us,asia\neu,0,90.5,230\nus,90.5,0,150\nasia,230,150
 
 #[test]
 fn topology_file_variants_are_accepted_or_explained() {
-    let with = |from: &str, to: &str| {
+    let replace = |from: &str, to: &str| {
         assert!(TABLE.contains(from), "{from}");
         TABLE.replace(from, to).into_bytes()
     };
-    let lines = |change: &dyn Fn(&str) -> String| TABLE.lines().map(|line| change(line) + "\n").collect::<String>().into_bytes();
-    let german = TABLE.replace(',', ";").replace('.', ",");
+    let map_lines = |change: &dyn Fn(&str) -> String| TABLE.lines().map(|line| change(line) + "\n").collect::<String>().into_bytes();
+    let semicolon_table = TABLE.replace(',', ";").replace('.', ",");
     let variants = vec![
-        ("semicolons and decimal commas", german.clone().into_bytes(), SameOutput),
-        ("tabs", with(",", "\t"), SameOutput),
-        ("tabs and decimal commas", german.replace(';', "\t").into_bytes(), SameOutput),
-        ("quotes", lines(&|line| format!("\"{}\"", line.replace(',', "\",\""))), SameOutput),
-        ("decimal commas in quotes", with("90.5", "\"90,5\""), SameOutput),
-        ("trailing commas", lines(&|line| format!("{line},,")), SameOutput),
-        ("spaces around cells", with(",", " , "), SameOutput),
-        ("empty rows", with("\n", "\n\n,,,\n"), SameOutput),
+        ("semicolons and decimal commas", semicolon_table.clone().into_bytes(), SameOutput),
+        ("tabs", replace(",", "\t"), SameOutput),
+        ("tabs and decimal commas", semicolon_table.replace(';', "\t").into_bytes(), SameOutput),
+        ("quotes", map_lines(&|line| format!("\"{}\"", line.replace(',', "\",\""))), SameOutput),
+        ("decimal commas in quotes", replace("90.5", "\"90,5\""), SameOutput),
+        ("trailing commas", map_lines(&|line| format!("{line},,")), SameOutput),
+        ("spaces around cells", replace(",", " , "), SameOutput),
+        ("empty rows", replace("\n", "\n\n,,,\n"), SameOutput),
         ("a title above", format!("Round trips,,,\n,,,\n{TABLE}").into_bytes(), SameOutput),
         ("column groups above the header", format!("Place,Values,,\n{TABLE}").into_bytes(), SameOutput),
         ("a comment padded by a spreadsheet", format!("# ms,,,\n{TABLE}").into_bytes(), SameOutput),
-        ("Excel's separator hint", format!("sep=;\n{german}").into_bytes(), SameOutput),
-        ("capitals", with("\neu,", "\nEU,"), SameOutput),
+        ("Excel's separator hint", format!("sep=;\n{semicolon_table}").into_bytes(), SameOutput),
+        ("capitals", replace("\neu,", "\nEU,"), SameOutput),
         ("rows in another order", b"site,eu,us,asia\nasia,230,150,0\nus,90.5,0,150\neu,0,90.5,230\n".to_vec(), SameOutput),
         ("names in the last column", b"eu,us,asia,site\n0,90.5,230,eu\n90.5,0,150,us\n230,150,0,asia\n".to_vec(), SameOutput),
         (
             "a column of comments",
-            lines(&|line| format!("{line},{}", if line.starts_with("site") { "remarks" } else { "good" })),
+            map_lines(&|line| format!("{line},{}", if line.starts_with("site") { "remarks" } else { "good" })),
             SameOutput,
         ),
-        ("units", with("90.5", "90.5 ms"), SameOutput),
-        ("seconds", with("90.5", "0.0905 s"), SameOutput),
-        ("an empty diagonal", with(",0", ",").into_iter().collect(), SameOutput),
-        ("trailing zeros", with("90.5", "90.500"), SameOutput),
+        ("units", replace("90.5", "90.5 ms"), SameOutput),
+        ("seconds", replace("90.5", "0.0905 s"), SameOutput),
+        ("an empty diagonal", replace(",0", ",").into_iter().collect(), SameOutput),
+        ("trailing zeros", replace("90.5", "90.500"), SameOutput),
         ("no names in rows", b"site,eu,us,asia\n,0,90.5,230\n,90.5,0,150\n,230,150,0\n".to_vec(), SameOutput),
         (
             "an ambiguous thousands separator",
-            german.replace("150", "1,234").replace("90,5", "90").into_bytes(),
+            semicolon_table.replace("150", "1,234").replace("90,5", "90").into_bytes(),
             Error("`1,234` may mean 1.234 or 1234"),
         ),
-        ("a duplicate row", with("asia,230,150,0", "us,230,150,0"), Error("line 4: `us` has a row already")),
-        ("a missing row", with("asia,230,150,0\n", ""), Error("`asia` is in the heading and has no row")),
-        ("a row of totals", format!("{TABLE}Total,320,240,380\n").into_bytes(), Error("line 5: `Total` is not in the heading")),
-        ("a misspelt row", with("\neu,", "\nue,"), Error("line 2: `ue` is not in the heading")),
-        ("an empty cell", with("90.5", ""), Error("line 2: the round trip from `eu` to `us` is missing")),
-        ("a word", with("90.5", "n/a"), Error("line 2: `n/a` is not a number")),
-        ("a negative number", with("90.5", "-90.5"), Error("line 2: the round trip `-90.5` is out of range")),
-        ("infinity", with("90.5", "inf"), Error("line 2: the round trip to `us` is inf")),
-        ("no names at all", b"eu,us,asia\n0,90.5,230\n90.5,0,150\n230,150,0\n".to_vec(), Error("line 2: `0` is not in the heading")),
+        ("a duplicate row", replace("asia,230,150,0", "us,230,150,0"), Error("line 4: `us` has a row already")),
+        ("a missing row", replace("asia,230,150,0\n", ""), Error("`asia` is in the header row and has no row")),
+        ("a row of totals", format!("{TABLE}Total,320,240,380\n").into_bytes(), Error("line 5: `Total` is not in the header row")),
+        ("a misspelt row", replace("\neu,", "\nue,"), Error("line 2: `ue` is not in the header row")),
+        ("an empty cell", replace("90.5", ""), Error("line 2: the round trip from `eu` to `us` is missing")),
+        ("a word", replace("90.5", "n/a"), Error("line 2: `n/a` is not a number")),
+        ("a negative number", replace("90.5", "-90.5"), Error("line 2: the round trip `-90.5` is out of range")),
+        ("infinity", replace("90.5", "inf"), Error("line 2: the round trip to `us` is inf")),
+        ("no names at all", b"eu,us,asia\n0,90.5,230\n90.5,0,150\n230,150,0\n".to_vec(), Error("line 2: `0` is not in the header row")),
         ("an empty file", Vec::new(), Error("it is empty")),
     ];
     let arguments = ["check", "--latency", "--strategy", "raft", "-o", "json", "--topology", "-"];
@@ -121,25 +121,25 @@ fn topology_file_variants_are_accepted_or_explained() {
 
 #[test]
 fn system_file_variants_are_accepted_or_explained() {
-    let clean = include_str!("../golden/three_regions.toml");
-    let with = |from: &str, to: &str| {
-        assert!(clean.contains(from), "{from}");
-        clean.replace(from, to).into_bytes()
+    let clean_file = include_str!("../golden/three_regions.toml");
+    let replace = |from: &str, to: &str| {
+        assert!(clean_file.contains(from), "{from}");
+        clean_file.replace(from, to).into_bytes()
     };
     let variants = vec![
-        ("a scheme before addresses", with("\"127.0.0.1:", "\"http://127.0.0.1:"), SameOutput),
-        ("a strategy in capitals", with("[system]", "[system]\ndecision_making = \"RAFT\""), SameOutput),
-        ("a value with a space for its hyphen", with("[system]", "[system]\nexecution = \"On Commit\""), SameOutput),
-        ("units in capitals, without a space", with("80 ms", "80MS"), SameOutput),
-        ("seconds with a decimal comma", with("80 ms", "0,08 s"), SameOutput),
-        ("several units", with("\"2 s\"", "\"1s 1000ms\""), SameOutput),
-        ("a key named after its flag", with("[system]", "[system]\nstrategy = \"raft\""), Error("did you mean `decision_making`?")),
-        ("a special space", with("quorum_size = 3", "quorum_size =\u{a0}3"), Error("this is a special space (U+00A0)")),
-        ("typographic quotation marks", with("\"eu\"\n", "“eu”\n"), Error("this is a typographic quotation mark (U+201C)")),
-        ("a number in quotation marks", with("quorum_size = 3", "quorum_size = \"3\""), Error("without quotation marks")),
-        ("a region in capitals", with("region = \"eu\"", "region = \"EU\""), Error("did you mean `eu`?")),
-        ("a bare number for a duration", with("\"80 ms\"", "80"), Error("80 is not a duration with a unit")),
-        ("a comma that may group thousands", with("80 ms", "1,500 ms"), Error("is not a duration with a unit")),
+        ("a scheme before addresses", replace("\"127.0.0.1:", "\"http://127.0.0.1:"), SameOutput),
+        ("a strategy in capitals", replace("[system]", "[system]\ndecision_making = \"RAFT\""), SameOutput),
+        ("a value with a space for its hyphen", replace("[system]", "[system]\nexecution = \"On Commit\""), SameOutput),
+        ("units in capitals, without a space", replace("80 ms", "80MS"), SameOutput),
+        ("seconds with a decimal comma", replace("80 ms", "0,08 s"), SameOutput),
+        ("several units", replace("\"2 s\"", "\"1s 1000ms\""), SameOutput),
+        ("a key named after its flag", replace("[system]", "[system]\nstrategy = \"raft\""), Error("did you mean `decision_making`?")),
+        ("a special space", replace("quorum_size = 3", "quorum_size =\u{a0}3"), Error("this is a special space (U+00A0)")),
+        ("typographic quotation marks", replace("\"eu\"\n", "“eu”\n"), Error("this is a typographic quotation mark (U+201C)")),
+        ("a number in quotation marks", replace("quorum_size = 3", "quorum_size = \"3\""), Error("without quotation marks")),
+        ("a region in capitals", replace("region = \"eu\"", "region = \"EU\""), Error("did you mean `eu`?")),
+        ("a bare number for a duration", replace("\"80 ms\"", "80"), Error("80 is not a duration with a unit")),
+        ("a comma that may group thousands", replace("80 ms", "1,500 ms"), Error("is not a duration with a unit")),
     ];
-    check_variants(&["validate", "-o", "json", "-"], clean, encoding_variants(clean).into_iter().chain(variants).collect());
+    check_variants(&["validate", "-o", "json", "-"], clean_file, encoding_variants(clean_file).into_iter().chain(variants).collect());
 }

@@ -19,7 +19,7 @@ clients = 3
 ";
 
 fn concur(dir: &Path, args: &[&str]) -> Output {
-    crate::concur().args(args).current_dir(dir).output().expect("concur runs")
+    crate::concur().args(args).current_dir(dir).output().expect("the concur binary starts")
 }
 
 fn code_and_output(output: &Output) -> (Option<i32>, String) {
@@ -27,7 +27,7 @@ fn code_and_output(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&text).into_owned())
 }
 
-fn scenario(name: &str, text: &str) -> TempDir {
+fn write_scenario(name: &str, text: &str) -> TempDir {
     let dir = TempDir::new(name);
     std::fs::write(dir.join("shop.toml"), text).expect("the scenario is written");
     dir
@@ -35,7 +35,7 @@ fn scenario(name: &str, text: &str) -> TempDir {
 
 #[test]
 fn lab_output_is_valid_and_deterministic() {
-    let dir = scenario("found", SCENARIO);
+    let dir = write_scenario("found", SCENARIO);
     let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
@@ -43,20 +43,20 @@ fn lab_output_is_valid_and_deterministic() {
     assert_eq!(code, Some(0), "{text}");
     let report = std::fs::read_to_string(dir.join("lab/report.html")).expect("the report exists");
     assert!(report.starts_with("<!") && report.len() < 1 << 20);
-    let first = std::fs::read(dir.join("lab/results.csv")).expect("the results exist");
+    let first_results = std::fs::read(dir.join("lab/results.csv")).expect("the results exist");
     let (code, json) =
         code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1", "--dir", "again", "--threads", "1", "-o", "json"]));
     assert!(code == Some(0) && json.contains("\"param_strategy\""), "{json}");
     assert_eq!(
         std::fs::read(dir.join("again/results.csv")).expect("the results exist"),
-        first,
+        first_results,
         "results do not depend on the thread count"
     );
 }
 
 #[test]
 fn lab_prints_example_and_reports_invalid_input() {
-    let dir = scenario("wrong", "[clients]\nvirginia = 1\nnowhere = 1\n");
+    let dir = write_scenario("wrong", "[clients]\nvirginia = 1\nnowhere = 1\n");
     let (code, example) = code_and_output(&concur(&dir, &["lab", "--example"]));
     assert!(code == Some(0) && example.contains("[clients]"), "{example}");
     let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml"]));

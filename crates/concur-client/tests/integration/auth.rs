@@ -40,7 +40,7 @@ async fn enable_auth(channels: &[Channel]) {
     wait_for_all_members(channels).await;
 }
 
-/// Waits until every member has applied all acknowledged writes. As in etcd, a lagging member makes its callers retry.
+/// Waits until every member has applied all acknowledged writes. As in etcd, a lagging member makes its clients retry.
 async fn wait_for_all_members(channels: &[Channel]) {
     for channel in channels {
         AuthClient::new(channel.clone()).auth_status(pb::AuthStatusRequest {}).await.unwrap();
@@ -58,11 +58,11 @@ fn with_token<T>(message: T, token: &str) -> Request<T> {
     request
 }
 
-fn put(key: &str) -> pb::PutRequest {
+fn put_request(key: &str) -> pb::PutRequest {
     pb::PutRequest { key: bytes::Bytes::copy_from_slice(key.as_bytes()), ..Default::default() }
 }
 
-fn code<T>(result: Result<T, Status>) -> Code {
+fn status_code<T>(result: Result<T, Status>) -> Code {
     result.err().map_or(Code::Ok, |status| status.code())
 }
 
@@ -70,22 +70,25 @@ async fn check_token_on_every_member(system: System) {
     let (cluster, channels) = start_cluster(system).await;
     enable_auth(&channels).await;
     for issuer in &channels {
-        let alice = authenticate(issuer, "alice").await;
+        let alice_token = authenticate(issuer, "alice").await;
         for channel in &channels {
             let mut kv = KvClient::new(channel.clone());
-            kv.put(with_token(put("a"), &alice)).await.unwrap();
-            assert_eq!(code(kv.put(with_token(put("b"), &alice)).await), Code::PermissionDenied);
+            kv.put(with_token(put_request("a"), &alice_token)).await.unwrap();
+            assert_eq!(status_code(kv.put(with_token(put_request("b"), &alice_token)).await), Code::PermissionDenied);
             let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
-            assert_eq!(kv.range(with_token(range.clone(), &alice)).await.unwrap().into_inner().count, 1);
-            assert_eq!(code(kv.range(range).await), Code::InvalidArgument);
+            assert_eq!(kv.range(with_token(range.clone(), &alice_token)).await.unwrap().into_inner().count, 1);
+            assert_eq!(status_code(kv.range(range).await), Code::InvalidArgument);
         }
     }
-    let (root, alice) = (authenticate(&channels[0], "root").await, authenticate(&channels[1], "alice").await);
+    let (root_token, alice_token) = (authenticate(&channels[0], "root").await, authenticate(&channels[1], "alice").await);
     let mut auth = AuthClient::new(channels[2].clone());
-    auth.role_delete(with_token(pb::AuthRoleDeleteRequest { role: "r".into() }, &root)).await.unwrap();
+    auth.role_delete(with_token(pb::AuthRoleDeleteRequest { role: "r".into() }, &root_token)).await.unwrap();
     wait_for_all_members(&channels).await;
     for channel in &channels {
-        assert_eq!(code(KvClient::new(channel.clone()).put(with_token(put("a"), &alice)).await), Code::PermissionDenied);
+        assert_eq!(
+            status_code(KvClient::new(channel.clone()).put(with_token(put_request("a"), &alice_token)).await),
+            Code::PermissionDenied
+        );
     }
     cluster.stop().await.unwrap();
 }
@@ -104,7 +107,7 @@ async fn token_is_valid_on_every_member_without_a_leader() {
 async fn native_frontend_enforces_auth() {
     let (cluster, channels) = start_cluster(System { decision_making: Leadership::Raft.into(), ..System::default() }).await;
     enable_auth(&channels).await;
-    let (root, alice) = (authenticate(&channels[0], "root").await, authenticate(&channels[0], "alice").await);
+    let (root_token, alice_token) = (authenticate(&channels[0], "root").await, authenticate(&channels[0], "alice").await);
     let mut client = ConcurClient::new(channels[0].clone());
     let execute = |command: Command| native::ExecuteRequest { command: command.to_bytes(), ..Default::default() };
     let read = |query: Query| native::ReadRequest { query: query.to_bytes(), ..Default::default() };
@@ -113,25 +116,28 @@ async fn native_frontend_enforces_auth() {
         |reply: bytes::Bytes| matches!(concur_client::kv::Reply::from_bytes(&reply), Ok(concur_client::kv::Reply::Refused(_)));
     // The store authorises these commands like those of any other frontend.
     assert!(is_rejected(client.execute(execute(put_command("a"))).await.unwrap().into_inner().reply));
-    assert!(is_rejected(client.execute(with_token(execute(put_command("b")), &alice)).await.unwrap().into_inner().reply));
-    assert!(!is_rejected(client.execute(with_token(execute(put_command("a")), &alice)).await.unwrap().into_inner().reply));
-    assert_eq!(code(client.execute(with_token(execute(put_command("a")), "nobodys.1")).await), Code::Unauthenticated);
+    assert!(is_rejected(client.execute(with_token(execute(put_command("b")), &alice_token)).await.unwrap().into_inner().reply));
+    assert!(!is_rejected(client.execute(with_token(execute(put_command("a")), &alice_token)).await.unwrap().into_inner().reply));
+    assert_eq!(status_code(client.execute(with_token(execute(put_command("a")), "nobodys.1")).await), Code::Unauthenticated);
     // An external request cannot assert its own identity.
-    assert_eq!(code(client.execute(execute(put_command("b").by_node())).await), Code::InvalidArgument);
-    assert_eq!(code(client.execute(with_token(execute(put_command("b").by_node()), &alice)).await), Code::InvalidArgument);
-    let forged = Query::As { asker: Account::Node, query: Box::new(Query::Users) };
-    assert_eq!(code(client.read(with_token(read(forged), &alice)).await), Code::InvalidArgument);
+    assert_eq!(status_code(client.execute(execute(put_command("b").by_node())).await), Code::InvalidArgument);
+    assert_eq!(status_code(client.execute(with_token(execute(put_command("b").by_node()), &alice_token)).await), Code::InvalidArgument);
+    let forged_query = Query::As { asker: Account::Node, query: Box::new(Query::Users) };
+    assert_eq!(status_code(client.read(with_token(read(forged_query), &alice_token)).await), Code::InvalidArgument);
     // Requests that the store does not authorise itself.
-    assert_eq!(code(client.status(native::StatusRequest {}).await), Code::InvalidArgument);
-    assert_eq!(code(client.status(with_token(native::StatusRequest {}, &alice)).await), Code::Ok);
-    assert_eq!(code(client.snapshot(native::SnapshotRequest::default()).await), Code::InvalidArgument);
-    assert_eq!(code(client.snapshot(with_token(native::SnapshotRequest::default(), &alice)).await), Code::PermissionDenied);
-    assert_eq!(code(client.snapshot(with_token(native::SnapshotRequest::default(), &root)).await), Code::Ok);
-    assert_eq!(code(client.change(with_token(native::ChangeRequest::default(), &alice)).await), Code::PermissionDenied);
-    assert_eq!(code(client.open_session(native::OpenSessionRequest { session: 5, ..Default::default() }).await), Code::InvalidArgument);
+    assert_eq!(status_code(client.status(native::StatusRequest {}).await), Code::InvalidArgument);
+    assert_eq!(status_code(client.status(with_token(native::StatusRequest {}, &alice_token)).await), Code::Ok);
+    assert_eq!(status_code(client.snapshot(native::SnapshotRequest::default()).await), Code::InvalidArgument);
+    assert_eq!(status_code(client.snapshot(with_token(native::SnapshotRequest::default(), &alice_token)).await), Code::PermissionDenied);
+    assert_eq!(status_code(client.snapshot(with_token(native::SnapshotRequest::default(), &root_token)).await), Code::Ok);
+    assert_eq!(status_code(client.change(with_token(native::ChangeRequest::default(), &alice_token)).await), Code::PermissionDenied);
+    assert_eq!(
+        status_code(client.open_session(native::OpenSessionRequest { session: 5, ..Default::default() }).await),
+        Code::InvalidArgument
+    );
     let create = native::WatchCreate { id: 1, key: "b".into(), ..Default::default() };
     let request = native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) };
-    let mut watcher = client.watch(with_token(tokio_stream::iter([request]), &alice)).await.unwrap().into_inner();
+    let mut watcher = client.watch(with_token(tokio_stream::iter([request]), &alice_token)).await.unwrap().into_inner();
     let reply = watcher.message().await.unwrap().unwrap();
     assert!(reply.ended.contains("permission denied"), "{reply:?}");
     cluster.stop().await.unwrap();

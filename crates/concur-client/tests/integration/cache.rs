@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-const STRICT: CacheOptions = CacheOptions { staleness_max: Duration::from_millis(400), degrade: false, bytes_max: 1 << 20 };
-const LENIENT: CacheOptions = CacheOptions { degrade: true, ..STRICT };
+const STRICT_OPTIONS: CacheOptions = CacheOptions { staleness_max: Duration::from_millis(400), degrade: false, bytes_max: 1 << 20 };
+const LENIENT_OPTIONS: CacheOptions = CacheOptions { degrade: true, ..STRICT_OPTIONS };
 
-async fn start(system: System) -> (Cluster<Kv>, Store) {
+async fn start_cluster(system: System) -> (Cluster<Kv>, Store) {
     let cluster = System { quorum_size: 3, ..system }.concur().await.unwrap();
     cluster.ready().await.unwrap();
     let store = Store::open(options(address(&cluster, 0))).unwrap();
@@ -49,60 +49,64 @@ async fn client_via_proxy(to: SocketAddr) -> (Store, watch::Sender<Option<Socket
 }
 
 async fn wait_until(condition: impl Fn() -> bool) {
-    let (began, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(5)));
+    let (started_at, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(5)));
     while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting for the condition");
+        assert!(started_at.elapsed() < Duration::from_secs(30), "timed out waiting for the condition");
         ticks.tick().await;
     }
 }
 
-fn keys(cache: &Cache) -> Vec<bytes::Bytes> {
+fn cached_keys(cache: &Cache) -> Vec<bytes::Bytes> {
     cache.entries().unwrap().value.into_keys().collect()
 }
 
-fn puts(keys: std::ops::Range<usize>, value: usize) -> Txn {
+fn put_txn(keys: std::ops::Range<usize>, value: usize) -> Txn {
     let put = |key| Op::Put(Put { key: format!("p/{key}").into(), value: value.to_string().into(), ..Put::default() });
     Txn { success: keys.map(put).collect(), ..Txn::default() }
 }
 
 #[tokio::test]
 async fn cache_loads_all_pages_and_follows_its_prefix() {
-    let (cluster, store) = start(System::default()).await;
-    for hundred in 0..11 {
-        store.txn(puts(hundred * 100..(hundred + 1) * 100, 0)).await.unwrap();
+    let (cluster, store) = start_cluster(System::default()).await;
+    for txn_index in 0..11 {
+        store.txn(put_txn(txn_index * 100..(txn_index + 1) * 100, 0)).await.unwrap();
     }
-    let cache = store.cache("p/", LENIENT).await.unwrap();
-    assert_eq!(keys(&cache).len(), 1100);
+    let cache = store.cache("p/", LENIENT_OPTIONS).await.unwrap();
+    assert_eq!(cached_keys(&cache).len(), 1100);
     store.delete("p/7").await.unwrap();
     store.put("p/8", "changed").await.unwrap();
     cache.wait_for(store.put("p0", "outside").await.unwrap().value.revision).await.unwrap();
     assert_eq!((cache.get("p/7").unwrap().value, cache.get("p/8").unwrap().value), (None, Some("changed".into())));
-    assert_eq!(keys(&cache).len(), 1099);
+    assert_eq!(cached_keys(&cache).len(), 1099);
     assert!(matches!(cache.get("p0"), Err(ClientError::Refused(_))));
-    assert_eq!(keys(&store.cache("", LENIENT).await.unwrap()).len(), 1100);
+    assert_eq!(cached_keys(&store.cache("", LENIENT_OPTIONS).await.unwrap()).len(), 1100);
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn cache_is_bounded_and_monotonic_across_members() {
-    let (cluster, writer) = start(System::default()).await;
+    let (cluster, writer) = start_cluster(System::default()).await;
     let (reader, proxy) = client_via_proxy(address(&cluster, 1)).await;
-    let cache = reader.cache("p/", LENIENT).await.unwrap();
-    let (mut acknowledged, mut last) = (Vec::new(), cache.entries().unwrap().revision);
+    let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
+    let (mut acknowledged_writes, mut last_revision) = (Vec::new(), cache.entries().unwrap().revision);
     for round in 0..90 {
-        let written = writer.txn(puts(0..2, round)).await.unwrap().value.revision;
-        acknowledged.push((written, Instant::now()));
+        let write_revision = writer.txn(put_txn(0..2, round)).await.unwrap().value.revision;
+        acknowledged_writes.push((write_revision, Instant::now()));
         if round % 10 == 9 {
-            cache.wait_for(written).await.unwrap();
+            cache.wait_for(write_revision).await.unwrap();
             proxy.send_replace(Some(address(&cluster, round % 3)));
         }
-        let (read_at, seen) = (Instant::now(), cache.entries().unwrap());
-        assert!(seen.revision >= last);
-        last = seen.revision;
-        let value = acknowledged.iter().position(|(revision, _)| *revision == last).map(|round| round.to_string());
-        assert_eq!(seen.value.into_values().collect::<Vec<_>>(), value.map_or(Vec::new(), |value| vec![value; 2]));
-        if let Freshness::Bounded(age) = seen.level {
-            assert!(acknowledged.iter().all(|(revision, at)| *revision <= last || read_at - *at <= age));
+        let (read_at, cached_entries) = (Instant::now(), cache.entries().unwrap());
+        assert!(cached_entries.revision >= last_revision);
+        last_revision = cached_entries.revision;
+        let value = acknowledged_writes.iter().position(|(revision, _)| *revision == last_revision).map(|round| round.to_string());
+        assert_eq!(cached_entries.value.into_values().collect::<Vec<_>>(), value.map_or(Vec::new(), |value| vec![value; 2]));
+        if let Freshness::Bounded(age) = cached_entries.level {
+            assert!(
+                acknowledged_writes
+                    .iter()
+                    .all(|(revision, acknowledged_at)| *revision <= last_revision || read_at - *acknowledged_at <= age)
+            );
         }
     }
     cluster.stop().await.unwrap();
@@ -110,61 +114,62 @@ async fn cache_is_bounded_and_monotonic_across_members() {
 
 #[tokio::test]
 async fn cache_reloads_after_a_compaction() {
-    let (cluster, writer) = start(System::default()).await;
+    let (cluster, writer) = start_cluster(System::default()).await;
     let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
     writer.put("p/old", "1").await.unwrap();
-    let cache = reader.cache("p/", LENIENT).await.unwrap();
+    let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
     proxy.send_replace(None);
     wait_until(|| cache.entries().unwrap().level == Freshness::Monotonic).await;
     writer.delete("p/old").await.unwrap();
     let revision = writer.put("p/new", "2").await.unwrap().value.revision;
     writer.execute(Command::Compact { revision }).await.unwrap();
-    assert_eq!(keys(&cache), ["p/old"]);
+    assert_eq!(cached_keys(&cache), ["p/old"]);
     proxy.send_replace(Some(address(&cluster, 0)));
     wait_until(|| matches!(cache.entries().unwrap().level, Freshness::Bounded(_))).await;
-    assert_eq!(keys(&cache), ["p/new"]);
+    assert_eq!(cached_keys(&cache), ["p/new"]);
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn cache_without_a_quorum_fails_or_degrades() {
-    let (cluster, store) = start(System::default()).await;
+    let (cluster, store) = start_cluster(System::default()).await;
     store.put("p/k", "v").await.unwrap();
-    let (strict, lenient) = (store.cache("p/", STRICT).await.unwrap(), store.cache("p/", LENIENT).await.unwrap());
-    let opened = Instant::now();
-    wait_until(|| opened.elapsed() > STRICT.staleness_max * 2 && strict.get("p/k").is_ok()).await;
+    let (strict_cache, lenient_cache) =
+        (store.cache("p/", STRICT_OPTIONS).await.unwrap(), store.cache("p/", LENIENT_OPTIONS).await.unwrap());
+    let opened_at = Instant::now();
+    wait_until(|| opened_at.elapsed() > STRICT_OPTIONS.staleness_max * 2 && strict_cache.get("p/k").is_ok()).await;
     cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
-    wait_until(|| matches!(strict.get("p/k"), Err(ClientError::NotDone(_)))).await;
-    wait_until(|| lenient.get("p/k").unwrap().level == Freshness::Monotonic).await;
-    assert_eq!(lenient.get("p/k").unwrap().value, Some("v".into()));
+    wait_until(|| matches!(strict_cache.get("p/k"), Err(ClientError::NotDone(_)))).await;
+    wait_until(|| lenient_cache.get("p/k").unwrap().level == Freshness::Monotonic).await;
+    assert_eq!(lenient_cache.get("p/k").unwrap().value, Some("v".into()));
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn cache_rejects_another_history() {
-    let (cluster, _) = start(System::default()).await;
-    let (other, other_store) = start(System { cluster_token: "other".into(), ..System::default() }).await;
+    let (cluster, _) = start_cluster(System::default()).await;
+    let (other_cluster, other_store) = start_cluster(System { cluster_token: "other".into(), ..System::default() }).await;
     other_store.put("p/strange", "v").await.unwrap();
     let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
-    let cache = reader.cache("p/", LENIENT).await.unwrap();
-    proxy.send_replace(Some(address(&other, 0)));
-    wait_until(|| cache.entries().inspect(|seen| assert!(seen.value.is_empty())).is_err()).await;
+    let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
+    proxy.send_replace(Some(address(&other_cluster, 0)));
+    wait_until(|| cache.entries().inspect(|cached_entries| assert!(cached_entries.value.is_empty())).is_err()).await;
     assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.contains("another history")));
 }
 
 #[tokio::test]
 async fn cache_rejects_oversized_prefixes_and_per_key_namespaces() {
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
-    let (cluster, store) = start(System { namespaces: vec![orders], ..System::default() }).await;
-    let small = CacheOptions { bytes_max: 200, ..LENIENT };
-    let cache = store.cache("p/", small.clone()).await.unwrap();
+    let (cluster, store) = start_cluster(System { namespaces: vec![orders], ..System::default() }).await;
+    let small_options = CacheOptions { bytes_max: 200, ..LENIENT_OPTIONS };
+    let cache = store.cache("p/", small_options.clone()).await.unwrap();
     for _ in 0..3 {
         cache.wait_for(store.put("p/1", "v").await.unwrap().value.revision).await.unwrap();
     }
     store.put("p/2", "v").await.unwrap();
     wait_until(|| matches!(cache.get("p/1"), Err(ClientError::Options(_)))).await;
-    assert!(matches!(store.cache("p/", small).await, Err(ClientError::Options(_))));
+    assert!(matches!(store.cache("p/", small_options).await, Err(ClientError::Options(_))));
     let orders = Store::open(Options { namespace: "orders".into(), ..options(address(&cluster, 0)) }).unwrap();
-    assert!(matches!(orders.cache("p/", STRICT).await, Err(ClientError::Refused(_))));
+    assert!(matches!(orders.cache("p/", STRICT_OPTIONS).await, Err(ClientError::Refused(_))));
     cluster.stop().await.unwrap();
 }

@@ -37,18 +37,18 @@ async fn writes_are_readable_and_stamped_with_the_member() {
     assert_eq!((put.value.revision, put.stamp.level, put.stamp.namespace.as_str()), (Revision(2), Level::Strong, "default"));
     assert!(["n1", "n2", "n3"].contains(&put.stamp.name.as_str()));
     store.put("b", "2").await.unwrap();
-    let got = store.get("a", Level::Strong).await.unwrap().value.unwrap();
-    assert_eq!((&got.value[..], got.version), (&b"1"[..], 1));
-    let all = RangeQuery { key: "a".into(), range_end: "z".into(), ..RangeQuery::default() };
-    assert_eq!(store.range(Level::Strong, all.clone()).await.unwrap().value.count, 2);
+    let entry = store.get("a", Level::Strong).await.unwrap().value.unwrap();
+    assert_eq!((&entry.value[..], entry.version), (&b"1"[..], 1));
+    let range_query = RangeQuery { key: "a".into(), range_end: "z".into(), ..RangeQuery::default() };
+    assert_eq!(store.range(Level::Strong, range_query.clone()).await.unwrap().value.count, 2);
     let compare = Compare { key: "a".into(), range_end: Default::default(), relation: Relation::Equal, target: Target::Version(1) };
     let put = Op::Put(Put { key: "c".into(), value: "3".into(), ..Put::default() });
     let txn = Txn { compare: vec![compare], success: vec![put], failure: Vec::new() };
     assert!(store.txn(txn).await.unwrap().value.succeeded);
-    let deleted = store.delete_range(DeleteRange { key: "a".into(), range_end: "z".into(), prev_kv: true }).await.unwrap();
-    assert_eq!(deleted.value.prev_kvs.len(), 3);
-    let eventual = store.range(Level::Eventual, all).await.unwrap();
-    assert_eq!((eventual.stamp.level, eventual.value.kvs.len() <= 3), (Level::Eventual, true));
+    let delete_response = store.delete_range(DeleteRange { key: "a".into(), range_end: "z".into(), prev_kv: true }).await.unwrap();
+    assert_eq!(delete_response.value.prev_kvs.len(), 3);
+    let eventual_response = store.range(Level::Eventual, range_query).await.unwrap();
+    assert_eq!((eventual_response.stamp.level, eventual_response.value.kvs.len() <= 3), (Level::Eventual, true));
     assert_eq!(store.put("", "x").await.unwrap_err(), ClientError::Store(KvError::EmptyKey));
     cluster.stop().await.unwrap();
 }
@@ -64,8 +64,8 @@ async fn per_key_namespace_is_served_at_every_member() {
     }
     let store = Store::open(options_for(0)).unwrap();
     assert_eq!(&store.get("shared", Level::Strong).await.unwrap().value.unwrap().value[..], b"2");
-    let all = RangeQuery { key: "key".into(), range_end: "kez".into(), ..RangeQuery::default() };
-    assert_eq!(store.range(Level::Strong, all).await.unwrap().value.count, 3);
+    let range_query = RangeQuery { key: "key".into(), range_end: "kez".into(), ..RangeQuery::default() };
+    assert_eq!(store.range(Level::Strong, range_query).await.unwrap().value.count, 3);
     let error = store.watch(Watch { key: "shared".into(), ..Watch::default() }).await.unwrap_err();
     assert!(matches!(&error, ClientError::Refused(message) if message.contains("ordered per key")), "{error}");
     let unknown_namespace = Store::open(Options { namespace: "nowhere".into(), ..options_for(0) }).unwrap();
@@ -78,19 +78,19 @@ async fn per_key_namespace_is_served_at_every_member() {
 async fn lease_is_kept_alive_until_the_cluster_stops() {
     let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
-    let held = store.lease(Duration::from_secs(2)).await.unwrap();
-    store.put_with(Put { key: "held".into(), lease: held.id(), ..Put::default() }).await.unwrap();
+    let kept_alive_lease = store.lease(Duration::from_secs(2)).await.unwrap();
+    store.put_with(Put { key: "held".into(), lease: kept_alive_lease.id(), ..Put::default() }).await.unwrap();
     // A lease without keep-alive, which outlasts the first lease's initial TTL.
     let Reply::LeaseGranted { id, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s: 4 }).await.unwrap().value else {
-        panic!("no lease")
+        panic!("the reply to a lease grant must be `LeaseGranted`")
     };
     assert_ne!(id, LeaseId(0));
     store.put_with(Put { key: "left".into(), lease: id, ..Put::default() }).await.unwrap();
     while store.get("left", Level::Strong).await.unwrap().value.is_some() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(held.is_held() && store.get("held", Level::Strong).await.unwrap().value.is_some());
-    held.revoke().await.unwrap();
+    assert!(kept_alive_lease.is_held() && store.get("held", Level::Strong).await.unwrap().value.is_some());
+    kept_alive_lease.revoke().await.unwrap();
     assert!(store.get("held", Level::Strong).await.unwrap().value.is_none());
 
     let lock = store.lock("lock", Duration::from_secs(2)).await.unwrap();
@@ -104,29 +104,29 @@ async fn lease_is_kept_alive_until_the_cluster_stops() {
 async fn lock_is_exclusive_and_fencing_tokens_increase() {
     let cluster = start_cluster().await;
     for namespace in ["default", "orders"] {
-        let tokens = std::sync::Arc::new(std::sync::Mutex::new((false, Vec::new())));
+        let lock_state = std::sync::Arc::new(std::sync::Mutex::new((false, Vec::new())));
         let mut clients = tokio::task::JoinSet::new();
         for _ in 0..4 {
             let store = Store::open(Options { namespace: namespace.into(), ..options(endpoints(&cluster)) }).unwrap();
-            let tokens = tokens.clone();
+            let lock_state = lock_state.clone();
             clients.spawn(async move {
                 let lock = store.lock("lock", Duration::from_secs(20)).await.unwrap();
                 {
-                    let mut seen = tokens.lock().unwrap();
-                    assert!(!std::mem::replace(&mut seen.0, true), "two clients hold the lock");
-                    seen.1.push(lock.token());
+                    let mut recorded_tokens = lock_state.lock().unwrap();
+                    assert!(!std::mem::replace(&mut recorded_tokens.0, true), "two clients hold the lock");
+                    recorded_tokens.1.push(lock.token());
                 }
                 // Give the other clients time to contend for the lock.
                 store.get("lock", Level::Strong).await.unwrap();
-                tokens.lock().unwrap().0 = false;
+                lock_state.lock().unwrap().0 = false;
                 lock.release().await.unwrap();
             });
         }
-        while let Some(ended) = clients.join_next().await {
-            ended.unwrap();
+        while let Some(join_result) = clients.join_next().await {
+            join_result.unwrap();
         }
-        let seen = tokens.lock().unwrap().1.clone();
-        assert!(seen.len() == 4 && seen.windows(2).all(|pair| pair[0] < pair[1]), "{namespace}: {seen:?}");
+        let recorded_tokens = lock_state.lock().unwrap().1.clone();
+        assert!(recorded_tokens.len() == 4 && recorded_tokens.windows(2).all(|pair| pair[0] < pair[1]), "{namespace}: {recorded_tokens:?}");
     }
     cluster.stop().await.unwrap();
 }
@@ -150,8 +150,8 @@ async fn duplicate_command_is_applied_once() {
     }
     assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
     assert_eq!(store.get("k", Level::Strong).await.unwrap().value.unwrap().version, 1);
-    let unknown = ExecuteRequest { session: 78, number: 1, command, ..Default::default() };
-    assert_eq!(members[0].execute(unknown).await.unwrap_err().code(), tonic::Code::Aborted);
+    let unknown_session_request = ExecuteRequest { session: 78, number: 1, command, ..Default::default() };
+    assert_eq!(members[0].execute(unknown_session_request).await.unwrap_err().code(), tonic::Code::Aborted);
     cluster.stop().await.unwrap();
 }
 
@@ -161,18 +161,18 @@ async fn clients_and_watches_fail_over_when_their_member_stops() {
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     store.put("k", "0").await.unwrap();
     let mut watcher = store.watch(Watch { key: "k".into(), revision: 1, previous: true, ..Watch::default() }).await.unwrap();
-    let (mut seen, mut writes) = (watcher.next().await.unwrap(), 1);
+    let (mut changes, mut write_count) = (watcher.next().await.unwrap(), 1);
     cluster.node("n1").unwrap().request_stop();
-    while writes < 30 {
-        store.put("k", writes.to_string()).await.unwrap();
-        writes += 1;
+    while write_count < 30 {
+        store.put("k", write_count.to_string()).await.unwrap();
+        write_count += 1;
     }
-    while seen.len() < writes {
-        seen.extend(watcher.next().await.unwrap());
+    while changes.len() < write_count {
+        changes.extend(watcher.next().await.unwrap());
     }
-    let values: Vec<String> = seen.iter().map(|change| String::from_utf8(change.value.clone().unwrap().to_vec()).unwrap()).collect();
-    assert_eq!(values, (0..writes).map(|i| i.to_string()).collect::<Vec<_>>());
-    assert_eq!(&seen[3].previous[..], b"2");
+    let values: Vec<String> = changes.iter().map(|change| String::from_utf8(change.value.clone().unwrap().to_vec()).unwrap()).collect();
+    assert_eq!(values, (0..write_count).map(|i| i.to_string()).collect::<Vec<_>>());
+    assert_eq!(&changes[3].previous[..], b"2");
     assert_eq!(store.get("k", Level::Strong).await.unwrap().value.unwrap().version, 30);
     cluster.stop().await.unwrap();
 }
@@ -185,7 +185,7 @@ async fn refused_connection_reports_not_applied() {
     let address = socket.local_addr().unwrap().to_string();
     let store = Store::open(Options { timeout: Duration::from_millis(300), ..Options::new([address.clone()]) }).unwrap();
     let error = store.put("k", "v").await.unwrap_err();
-    assert!(matches!(&error, ClientError::NotDone(last) if last.contains(&address)), "{error}");
+    assert!(matches!(&error, ClientError::NotDone(last_error) if last_error.contains(&address)), "{error}");
     assert!(matches!(Store::open(Options::new(["ftp://a:1"])), Err(ClientError::Options(_))));
     assert!(matches!(Store::open(Options::new(Vec::<String>::new())), Err(ClientError::Options(_))));
 }

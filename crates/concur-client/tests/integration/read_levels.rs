@@ -35,18 +35,18 @@ async fn shared_token_makes_writes_visible_at_another_member() {
             writer.put("k", value.clone()).await.unwrap();
             let token: ReadToken = writer.client().token().to_string().parse().unwrap();
             reader.client().merge_token(&token).unwrap();
-            let got = reader.get("k", Freshness::Causal).await.unwrap();
-            assert_eq!((&got.value.unwrap().value[..], got.stamp.level), (value.as_bytes(), Level::Eventual), "{namespace}");
+            let response = reader.get("k", Freshness::Causal).await.unwrap();
+            assert_eq!((&response.value.unwrap().value[..], response.stamp.level), (value.as_bytes(), Level::Eventual), "{namespace}");
         }
         // With the writer's token, its writes are visible at every member.
         let other_client = store_at(&cluster, 1, namespace);
         other_client.client().merge_token(&writer.client().token()).unwrap();
         assert!(other_client.get("k", Freshness::Monotonic).await.unwrap().value.is_some(), "{namespace}");
         writer.put("k", "last").await.unwrap();
-        let own = writer.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap();
-        assert_eq!(&own.value[..], b"last", "{namespace}");
-        let old = reader.get("k", Freshness::Bounded(Duration::from_secs(3600))).await.unwrap();
-        assert!(old.value.is_some(), "{namespace}");
+        let own_write = writer.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap();
+        assert_eq!(&own_write.value[..], b"last", "{namespace}");
+        let bounded_response = reader.get("k", Freshness::Bounded(Duration::from_secs(3600))).await.unwrap();
+        assert!(bounded_response.value.is_some(), "{namespace}");
     }
     cluster.stop().await.unwrap();
 }
@@ -56,12 +56,12 @@ async fn token_of_another_history_is_rejected_until_reset() {
     let cluster = start_cluster().await;
     let store = store_at(&cluster, 0, "default");
     store.put("k", "v").await.unwrap();
-    let mut other = ReadToken::default();
+    let mut foreign_token = ReadToken::default();
     let position = Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) };
-    other.record(position, false);
-    assert!(store.client().merge_token(&other).is_err(), "tokens of two clusters must not merge");
+    foreign_token.record(position, false);
+    assert!(store.client().merge_token(&foreign_token).is_err(), "tokens of two clusters must not merge");
     let fresh_client = store_at(&cluster, 0, "default");
-    fresh_client.client().merge_token(&other).unwrap();
+    fresh_client.client().merge_token(&foreign_token).unwrap();
     let error = fresh_client.get("k", Freshness::Causal).await.unwrap_err();
     assert!(matches!(&error, ClientError::Refused(message) if message.contains("another history")), "{error}");
     fresh_client.put("k", "w").await.expect("a write does not depend on the token");
@@ -79,18 +79,18 @@ async fn degraded_reads_are_opt_in_and_reported() {
     let store = store_at(&cluster, 0, "default");
     store.put("k", "v").await.unwrap();
     // Build a token with a position that no member will ever reach.
-    let text = store.client().token();
-    client.merge_token(&text).unwrap();
-    let mut ahead = text;
+    let current_token = store.client().token();
+    client.merge_token(&current_token).unwrap();
+    let mut unreachable_token = current_token;
     let status = cluster.members()[0].handle("default").unwrap().status().await.unwrap();
     let applied = Frontier::slots(Epoch(status.epoch), 1 << 40);
     let cluster_id = store.client().status().await[0].1.as_ref().unwrap().cluster;
-    ahead.record(Position { cluster: cluster_id, group: status.group, history: Epoch(0), applied }, false);
-    client.merge_token(&ahead).unwrap();
+    unreachable_token.record(Position { cluster: cluster_id, group: status.group, history: Epoch(0), applied }, false);
+    client.merge_token(&unreachable_token).unwrap();
     let query = || concur_core::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
     assert!(client.read(Freshness::Causal, query()).await.is_err());
-    let (_, served) = client.read_or_degrade(Freshness::Causal, query()).await.unwrap();
-    assert_eq!(served, Freshness::Eventual);
+    let (_, served_level) = client.read_or_degrade(Freshness::Causal, query()).await.unwrap();
+    assert_eq!(served_level, Freshness::Eventual);
     cluster.stop().await.unwrap();
 }
 
@@ -102,19 +102,22 @@ async fn etcd_clients_select_levels_by_metadata() {
         KvClient::connect(format!("http://{address}")).await.unwrap()
     };
     let (mut writer, mut reader) = (connect(0).await, connect(2).await);
-    let text = |metadata: &tonic::metadata::MetadataMap, name| metadata.get(name).unwrap().to_str().unwrap().to_owned();
+    let metadata_value = |metadata: &tonic::metadata::MetadataMap, name| metadata.get(name).unwrap().to_str().unwrap().to_owned();
     let mut token = String::new();
     for round in 0..30 {
         let value = Bytes::from(format!("{round}"));
         let mut put = Request::new(PutRequest { key: "k".into(), value: value.clone(), ..Default::default() });
         put.metadata_mut().insert("concur-token", token.parse().unwrap());
-        token = text(writer.put(put).await.unwrap().metadata(), "concur-token");
+        token = metadata_value(writer.put(put).await.unwrap().metadata(), "concur-token");
         let mut get = Request::new(RangeRequest { key: "k".into(), ..Default::default() });
         get.metadata_mut().insert("concur-token", token.parse().unwrap());
         get.metadata_mut().insert("concur-level", "causal".parse().unwrap());
-        let got: Response<_> = reader.range(get).await.unwrap();
-        assert_eq!((got.get_ref().kvs[0].value.clone(), text(got.metadata(), "concur-level")), (value, "causal".into()));
-        token = text(got.metadata(), "concur-token");
+        let response: Response<_> = reader.range(get).await.unwrap();
+        assert_eq!(
+            (response.get_ref().kvs[0].value.clone(), metadata_value(response.metadata(), "concur-level")),
+            (value, "causal".into())
+        );
+        token = metadata_value(response.metadata(), "concur-token");
     }
     for (name, value) in [("concur-token", "cut"), ("concur-level", "weak")] {
         let mut get = Request::new(RangeRequest { key: "k".into(), ..Default::default() });
@@ -127,10 +130,10 @@ async fn etcd_clients_select_levels_by_metadata() {
 #[tokio::test]
 async fn namespace_level_applies_only_to_reads_without_a_level() {
     let table = |level: Freshness| format!("[[namespace]]\nname = \"{}\"\nreads = \"{level}\"\n", level.name());
-    let text = format!("[system]\nquorum_size = 3\n{}", Freshness::ALL.map(table).concat());
-    let system = System { etcd_namespace: "eventual".into(), ..System::from_toml(&text).unwrap() };
+    let config_toml = format!("[system]\nquorum_size = 3\n{}", Freshness::ALL.map(table).concat());
+    let system = System { etcd_namespace: "eventual".into(), ..System::from_toml(&config_toml).unwrap() };
     assert_eq!(System::from_toml(&system.to_toml()).unwrap().namespaces, system.namespaces);
-    assert!(System::from_toml(&text.replace("bounded=", "bounded=x")).unwrap_err().to_string().contains("read-your-writes"));
+    assert!(System::from_toml(&config_toml.replace("bounded=", "bounded=x")).unwrap_err().to_string().contains("read-your-writes"));
     let cluster = system.concur().await.unwrap();
     cluster.ready().await.unwrap();
     for level in Freshness::ALL {
@@ -138,24 +141,24 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
         store.put("k", "v").await.unwrap();
         assert_eq!(store.get_with("k", Default::default()).await.unwrap().1, level);
         assert_eq!(store.get("k", Level::Strong).await.unwrap().stamp.level, Level::Strong);
-        let embedded = cluster.members()[0].store(level.name()).unwrap();
-        let served = embedded.read("k", Default::default(), &mut ReadToken::default()).await;
-        assert_eq!(served, Ok(ReadResponse { value: Some("v".into()), level }));
+        let embedded_store = cluster.members()[0].store(level.name()).unwrap();
+        let response = embedded_store.read("k", Default::default(), &mut ReadToken::default()).await;
+        assert_eq!(response, Ok(ReadResponse { value: Some("v".into()), level }));
     }
 
     cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
-    let embedded = cluster.members()[0].store("eventual").unwrap();
-    let began = std::time::Instant::now();
-    while embedded.get("k").await.is_ok() {
-        assert!(began.elapsed() < Duration::from_secs(60), "`get` needs a quorum");
+    let embedded_store = cluster.members()[0].store("eventual").unwrap();
+    let started_at = std::time::Instant::now();
+    while embedded_store.get("k").await.is_ok() {
+        assert!(started_at.elapsed() < Duration::from_secs(60), "`get` needs a quorum");
     }
     assert!(store_at(&cluster, 0, "eventual").get_with("k", Default::default()).await.unwrap().0.value.is_some());
     let mut etcd = KvClient::connect(format!("http://{}", cluster.members()[0].client_addresses()[0])).await.unwrap();
     let (options, mut token) = (ReadOptions { level: Some(Freshness::Strong), degrade: true }, ReadToken::default());
     let range = RangeRequest { key: "k".into(), ..Default::default() };
-    let (linearizable, degraded) = tokio::join!(etcd.range(range), embedded.read("k", options, &mut token));
-    assert!(linearizable.is_err());
-    assert_eq!(degraded, Ok(ReadResponse { value: Some("v".into()), level: Freshness::Eventual }));
+    let (linearizable_result, degraded_result) = tokio::join!(etcd.range(range), embedded_store.read("k", options, &mut token));
+    assert!(linearizable_result.is_err());
+    assert_eq!(degraded_result, Ok(ReadResponse { value: Some("v".into()), level: Freshness::Eventual }));
     cluster.stop().await.unwrap();
 }
 
@@ -172,9 +175,9 @@ async fn library_reads_at_every_level_with_a_token_from_another_member() {
             if level == Freshness::Monotonic {
                 writer.read("k", options, &mut token).await.unwrap();
             }
-            let served = reader.read("k", options, &mut token).await.unwrap();
-            assert_eq!(served.level, level);
-            assert!(!level.uses_token() || served.value == Some(level.name().into()), "{namespace}: {served:?}");
+            let response = reader.read("k", options, &mut token).await.unwrap();
+            assert_eq!(response.level, level);
+            assert!(!level.uses_token() || response.value == Some(level.name().into()), "{namespace}: {response:?}");
         }
         token.record(Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) }, false);
         let error = reader.read("k", ReadOptions { level: Some(Freshness::Causal), degrade: true }, &mut token).await;

@@ -47,7 +47,7 @@ const RETAINED_MIN: usize = 1024;
 impl EPaxos {
     /// Handles the installation of a snapshot that covers `frontier`.
     pub(super) fn handle_snapshot_installed(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
-        if frontier.epoch != self.discarded.epoch || frontier.lanes.len() > self.lanes.len() {
+        if frontier.epoch != self.discarded_instances.epoch || frontier.lanes.len() > self.lanes.len() {
             return;
         }
         for id in self.mark_applied(frontier) {
@@ -64,57 +64,58 @@ impl EPaxos {
     /// Marks all instances in `frontier` as decided and applied, even those whose decision is unknown locally. Returns the ids of this
     /// replica's own proposals among them.
     pub(super) fn mark_applied(&mut self, frontier: &Frontier) -> Vec<concur_core::BatchId> {
-        let mut covered = Frontier { lanes: vec![concur_core::Lane::default(); self.lanes.len()], ..self.discarded.clone() };
+        let mut newly_discarded =
+            Frontier { lanes: vec![concur_core::Lane::default(); self.lanes.len()], ..self.discarded_instances.clone() };
         for (index, lane) in self.lanes.iter_mut().enumerate() {
-            let Some(applied) = frontier.lanes.get(index) else { continue };
-            let mut missing = RangeSet::new();
-            for run in std::iter::once(0..applied.below).chain(applied.beyond.iter()) {
-                let mut from = run.start;
-                let known = lane.votes.range(run.clone()).filter(|(_, vote)| vote.status == InstanceStatus::Committed);
-                for &held in known.map(|(number, _)| number) {
-                    missing.insert_range(from..held);
-                    from = held + 1;
+            let Some(applied_lane) = frontier.lanes.get(index) else { continue };
+            let mut missing_decisions = RangeSet::new();
+            for range in std::iter::once(0..applied_lane.below).chain(applied_lane.beyond.iter()) {
+                let mut from = range.start;
+                let decided_votes = lane.votes.range(range.clone()).filter(|(_, vote)| vote.status == InstanceStatus::Committed);
+                for &decided_number in decided_votes.map(|(number, _)| number) {
+                    missing_decisions.insert_range(from..decided_number);
+                    from = decided_number + 1;
                 }
-                missing.insert_range(from..run.end);
+                missing_decisions.insert_range(from..range.end);
             }
-            lane.known = lane.known.max(lane_end(applied));
-            covered.lanes[index].beyond = missing;
+            lane.known_below = lane.known_below.max(lane_end(applied_lane));
+            newly_discarded.lanes[index].beyond = missing_decisions;
         }
-        self.discarded.join(&covered);
-        self.driven.retain(|instance, _| !frontier.contains(*instance));
-        self.watches.retain(|instance, _| !frontier.contains(*instance));
+        self.discarded_instances.join(&newly_discarded);
+        self.driven_instances.retain(|instance, _| !frontier.contains(*instance));
+        self.watched_instances.retain(|instance, _| !frontier.contains(*instance));
         // A reconfiguration entry that was not decided as a no-op ended its epoch.
-        self.reconfigs.retain(|instance| !frontier.contains(*instance));
+        self.pending_reconfigs.retain(|instance| !frontier.contains(*instance));
         let Some(lane) = self.lane else { return Vec::new() };
         // A restart may have lost the record of an instance number that this replica had already used and reported in a read response.
         // Peers may then have decided the instance as a no-op.
-        self.next = self.next.max(self.lane(lane).known);
+        self.next_number = self.next_number.max(self.lane(lane).known_below);
         let is_applied = |number: &u64| frontier.contains(Instance { lane, number: *number });
-        let ids: Vec<_> = self.proposed.iter().filter(|(_, number)| is_applied(number)).map(|(&id, _)| id).collect();
-        self.proposed.retain(|_, number| !is_applied(number));
+        let ids: Vec<_> = self.proposal_numbers.iter().filter(|(_, number)| is_applied(number)).map(|(&id, _)| id).collect();
+        self.proposal_numbers.retain(|_, number| !is_applied(number));
         ids
     }
 
     /// Raises the compaction floor: everything below `frontier` is durably applied here and on every other required replica.
     pub(super) fn raise_floor(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
-        if frontier.epoch != self.discarded.epoch {
+        if frontier.epoch != self.discarded_instances.epoch {
             return;
         }
         for index in 0..self.lanes.len() {
             let lane = LaneId(index as u8);
-            let (old, new) = (self.floor[index], frontier.below(lane));
-            if new > old {
-                self.floor[index] = new;
-                self.retain_for_peers(lane, old, new, cx);
+            let (old_floor, new_floor) = (self.floor[index], frontier.below(lane));
+            if new_floor > old_floor {
+                self.floor[index] = new_floor;
+                self.retain_for_peers(lane, old_floor, new_floor, cx);
             }
         }
     }
 
-    /// Moves a lane's instances from `old` to `new`, now below the floor, to the queue retained for lagging peers.
-    pub(super) fn retain_for_peers(&mut self, lane: LaneId, old: u64, new: u64, cx: &Context<Self>) {
+    /// Moves a lane's instances from `old_floor` to `new_floor`, now below the floor, to the queue retained for lagging peers.
+    pub(super) fn retain_for_peers(&mut self, lane: LaneId, old_floor: u64, new_floor: u64, cx: &Context<Self>) {
         let votes = &self.lanes[usize::from(lane.0)].votes;
-        for (&number, vote) in votes.range(old..new) {
-            self.retained.push_back(Instance { lane, number });
+        for (&number, vote) in votes.range(old_floor..new_floor) {
+            self.retained_instances.push_back(Instance { lane, number });
             self.retained_bytes += retained_size_bytes(vote);
         }
         self.compact(cx);
@@ -123,10 +124,11 @@ impl EPaxos {
     /// Evicts from the conflict index the instances that are durably applied here and on every live voter, and pledges to depend on them.
     /// The live voters' own dependencies already cover these instances, so the pledge does not force the slow path.
     pub(super) fn update_pledge(&mut self, cx: &mut Context<Self>) {
-        let over_limit = self.retained.len() > RETAINED_MIN && self.retained_bytes > cx.config.retained_bytes_max.saturating_mul(4);
-        let bounds = if over_limit { self.floor.clone() } else { self.common_floor(|peer| self.is_alive(peer, cx)) };
-        self.conflicts.evict(&bounds);
-        let bounds = self.conflicts.evicted().to_vec();
+        let is_over_limit =
+            self.retained_instances.len() > RETAINED_MIN && self.retained_bytes > cx.config.retained_bytes_max.saturating_mul(4);
+        let bounds = if is_over_limit { self.floor.clone() } else { self.common_floor(|peer| self.is_alive(peer, cx)) };
+        self.conflict_index.evict(&bounds);
+        let bounds = self.conflict_index.eviction_bounds().to_vec();
         if bounds != self.pledge.bounds {
             self.pledge = Pledge { bounds, pre_accepted_below: self.known_below() };
             cx.persist(Record::Pledged { bounds: self.pledge.bounds.clone() });
@@ -140,34 +142,39 @@ impl EPaxos {
     /// Stores a voter's pledge until it can be confirmed.
     pub(super) fn handle_pledge(&mut self, from: ReplicaId, pledge: Pledge) {
         let voter = self.voters.iter().position(|&id| id == from).expect("only voters send pledges");
-        self.pledges[voter].pending.get_or_insert(pledge);
+        self.pledges[voter].pending_pledge.get_or_insert(pledge);
     }
 
     /// Confirms each pending pledge whose earlier pre-accepts are all decided locally.
     pub(super) fn confirm_pledges(&mut self) {
-        let committed = self.committed_below();
-        for VoterPledges { confirmed, pending: message } in &mut self.pledges {
-            let ready =
-                message.take_if(|pledge| pledge.pre_accepted_below.iter().zip(&committed).all(|(noted, committed)| noted <= committed));
-            for (kept, bound) in confirmed.iter_mut().zip(ready.into_iter().flat_map(|pledge| pledge.bounds)) {
-                *kept = (*kept).max(bound);
+        let committed_below = self.committed_below();
+        for VoterPledges { confirmed_bounds, pending_pledge: pending_pledge } in &mut self.pledges {
+            let confirmed_pledge = pending_pledge.take_if(|pledge| {
+                pledge
+                    .pre_accepted_below
+                    .iter()
+                    .zip(&committed_below)
+                    .all(|(pre_accepted_below, committed_below)| pre_accepted_below <= committed_below)
+            });
+            for (confirmed_bound, bound) in confirmed_bounds.iter_mut().zip(confirmed_pledge.into_iter().flat_map(|pledge| pledge.bounds)) {
+                *confirmed_bound = (*confirmed_bound).max(bound);
             }
         }
     }
 
     /// Per lane, the bound that a slow quorum has pledged. Votes below it may be dropped.
     pub(super) fn compaction_bound(&self) -> Vec<u64> {
-        let bound = |lane: usize| {
-            let mut kept: Vec<u64> = self.pledges.iter().map(|pledges| pledges.confirmed[lane]).collect();
-            kept.sort_unstable_by(|a, b| b.cmp(a));
-            kept[self.quorum_sizes.slow - 1]
+        let bound_for_lane = |lane: usize| {
+            let mut confirmed_bounds: Vec<u64> = self.pledges.iter().map(|pledges| pledges.confirmed_bounds[lane]).collect();
+            confirmed_bounds.sort_unstable_by(|a, b| b.cmp(a));
+            confirmed_bounds[self.quorum_sizes.slow_size - 1]
         };
-        (0..self.lanes.len()).map(bound).collect()
+        (0..self.lanes.len()).map(bound_for_lane).collect()
     }
 
     /// Drops the votes of the discarded instances if all of them are below `bound`. Returns false if they are not.
     fn compact_discarded(&mut self, bound: &[u64]) -> bool {
-        let ends: Vec<u64> = (0..self.lanes.len()).map(|index| self.discarded.lanes.get(index).map_or(0, lane_end)).collect();
+        let ends: Vec<u64> = (0..self.lanes.len()).map(|index| self.discarded_instances.lanes.get(index).map_or(0, lane_end)).collect();
         if ends == self.compacted_below {
             return true;
         }
@@ -175,15 +182,15 @@ impl EPaxos {
             return false;
         }
         self.compacted_below = ends;
-        let discarded = &self.discarded;
+        let discarded = &self.discarded_instances;
         for (index, lane) in self.lanes.iter_mut().enumerate() {
             lane.votes.retain(|&number, _| !discarded.contains(Instance { lane: LaneId(index as u8), number }));
         }
-        self.driven.retain(|instance, _| !discarded.contains(*instance));
-        self.watches.retain(|instance, _| !discarded.contains(*instance));
-        let retained = std::mem::take(&mut self.retained);
-        self.retained = retained.into_iter().filter(|&instance| self.vote(instance).is_some()).collect();
-        self.retained_bytes = self.retained.iter().filter_map(|&instance| self.vote(instance)).map(retained_size_bytes).sum();
+        self.driven_instances.retain(|instance, _| !discarded.contains(*instance));
+        self.watched_instances.retain(|instance, _| !discarded.contains(*instance));
+        let retained = std::mem::take(&mut self.retained_instances);
+        self.retained_instances = retained.into_iter().filter(|&instance| self.vote(instance).is_some()).collect();
+        self.retained_bytes = self.retained_instances.iter().filter_map(|&instance| self.vote(instance)).map(retained_size_bytes).sum();
         true
     }
 
@@ -196,28 +203,30 @@ impl EPaxos {
         if !self.compact_discarded(&bound) {
             return;
         }
-        let (all, live) = (self.common_floor(|_| true), self.common_floor(|peer| self.is_alive(peer, cx)));
-        let max = cx.config.retained_bytes_max;
-        while let Some(&instance) = self.retained.front() {
-            let below = |bounds: &[u64]| instance.number < bounds[usize::from(instance.lane.0)];
+        let (floor_of_all, floor_of_live) = (self.common_floor(|_| true), self.common_floor(|peer| self.is_alive(peer, cx)));
+        let retained_bytes_max = cx.config.retained_bytes_max;
+        while let Some(&instance) = self.retained_instances.front() {
+            let is_below = |bounds: &[u64]| instance.number < bounds[usize::from(instance.lane.0)];
             let bytes = self.retained_bytes;
-            let droppable = below(&all) || (bytes > max && below(&live)) || bytes > max.saturating_mul(4);
-            if !(droppable && below(&bound)) {
+            let can_drop = is_below(&floor_of_all)
+                || (bytes > retained_bytes_max && is_below(&floor_of_live))
+                || bytes > retained_bytes_max.saturating_mul(4);
+            if !(can_drop && is_below(&bound)) {
                 return;
             }
-            self.retained.pop_front();
+            self.retained_instances.pop_front();
             let vote = self.lane_mut(instance.lane).votes.remove(&instance.number);
             self.retained_bytes -= vote.as_ref().map_or(0, retained_size_bytes);
-            self.discarded.insert(instance);
-            let forgotten = &mut self.compacted_below[usize::from(instance.lane.0)];
-            *forgotten = (*forgotten).max(instance.number + 1);
+            self.discarded_instances.insert(instance);
+            let compacted_below = &mut self.compacted_below[usize::from(instance.lane.0)];
+            *compacted_below = (*compacted_below).max(instance.number + 1);
         }
     }
 
-    /// Per lane, the minimum of the local floor and the floors of the peers selected by `include`.
-    pub(super) fn common_floor(&self, include: impl Fn(&Peer) -> bool) -> Vec<u64> {
+    /// Per lane, the minimum of the local floor and the floors of the peers selected by `is_included`.
+    pub(super) fn common_floor(&self, is_included: impl Fn(&Peer) -> bool) -> Vec<u64> {
         let mut bounds = self.floor.clone();
-        for peer in self.peers.values().filter(|peer| include(peer)) {
+        for peer in self.peers.values().filter(|peer| is_included(peer)) {
             bounds.iter_mut().zip(&peer.floor).for_each(|(bound, floor)| *bound = (*bound).min(*floor));
         }
         bounds

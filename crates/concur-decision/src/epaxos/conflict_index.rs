@@ -16,17 +16,17 @@ const SCAN_KEYS_MAX: usize = 1024;
 /// The maximum number of distinct ranges tracked; further ranges conflict with every command.
 const RANGES_MAX: usize = 256;
 /// The minimum number of keys that one eviction sweep examines.
-const SWEEP_KEYS: usize = 4096;
+const SWEEP_KEYS_MIN: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ConflictIndex {
-    evicted: Vec<u64>,
-    all_commands: Vec<u64>,
-    wildcard: Vec<u64>,
+    eviction_bounds: Vec<u64>,
+    all_commands_bounds: Vec<u64>,
+    wildcard_bounds: Vec<u64>,
     keys: BTreeMap<Bytes, AccessBounds>,
     ranges: Vec<(Span, AccessBounds)>,
     /// The key after which the next eviction sweep starts.
-    cursor: Option<Bytes>,
+    sweep_cursor: Option<Bytes>,
 }
 
 /// Per lane, one past the last instance number that read or wrote a key or range.
@@ -40,21 +40,21 @@ impl ConflictIndex {
     pub(super) fn new(lanes: usize) -> Self {
         let zeros = vec![0; lanes];
         Self {
-            evicted: zeros.clone(),
-            all_commands: zeros.clone(),
-            wildcard: zeros,
+            eviction_bounds: zeros.clone(),
+            all_commands_bounds: zeros.clone(),
+            wildcard_bounds: zeros,
             keys: BTreeMap::new(),
             ranges: Vec::new(),
-            cursor: None,
+            sweep_cursor: None,
         }
     }
 
     /// Adds an instance.
     pub(super) fn add(&mut self, instance: Instance, footprint: &Footprint) {
         let (lane, bound) = (usize::from(instance.lane.0), instance.number + 1);
-        raise(&mut self.all_commands[lane], bound);
+        raise_bound(&mut self.all_commands_bounds[lane], bound);
         let Footprint::Spans { reads, writes } = footprint else {
-            return raise(&mut self.wildcard[lane], bound);
+            return raise_bound(&mut self.wildcard_bounds[lane], bound);
         };
         for span in reads {
             self.record_access(span, lane, bound, false);
@@ -64,8 +64,8 @@ impl ConflictIndex {
         }
     }
 
-    fn record_access(&mut self, span: &Span, lane: usize, bound: u64, write: bool) {
-        let lanes = self.all_commands.len();
+    fn record_access(&mut self, span: &Span, lane: usize, bound: u64, is_write: bool) {
+        let lanes = self.all_commands_bounds.len();
         let access = if let Span::Key(key) = span {
             // Copies the key: a slice of a batch would keep the whole batch in memory.
             if !self.keys.contains_key(key) {
@@ -73,81 +73,81 @@ impl ConflictIndex {
             }
             self.keys.get_mut(key)
         } else {
-            if self.ranges.len() < RANGES_MAX && self.ranges.iter().all(|(known, _)| known != span) {
+            if self.ranges.len() < RANGES_MAX && self.ranges.iter().all(|(tracked_span, _)| tracked_span != span) {
                 self.ranges.push((span.clone(), AccessBounds::zeroed(lanes)));
             }
-            self.ranges.iter_mut().find(|(known, _)| known == span).map(|(_, access)| access)
+            self.ranges.iter_mut().find(|(tracked_span, _)| tracked_span == span).map(|(_, access)| access)
         };
         match access {
-            Some(access) if write => raise(&mut access.writes[lane], bound),
-            Some(access) => raise(&mut access.reads[lane], bound),
-            None => raise(&mut self.wildcard[lane], bound),
+            Some(access) if is_write => raise_bound(&mut access.writes[lane], bound),
+            Some(access) => raise_bound(&mut access.reads[lane], bound),
+            None => raise_bound(&mut self.wildcard_bounds[lane], bound),
         }
     }
 
     /// Returns, per lane, an exclusive upper bound on the indexed instances that conflict with `footprint`.
     pub(super) fn dependencies_of(&self, footprint: &Footprint) -> Deps {
-        let mut out = Deps(self.evicted.clone());
+        let mut deps = Deps(self.eviction_bounds.clone());
         match footprint {
-            Footprint::Everything => out.join(&self.all_commands),
+            Footprint::Everything => deps.join(&self.all_commands_bounds),
             Footprint::Spans { reads, writes } => {
-                out.join(&self.wildcard);
-                reads.iter().for_each(|span| self.collect(span, false, &mut out));
-                writes.iter().for_each(|span| self.collect(span, true, &mut out));
+                deps.join(&self.wildcard_bounds);
+                reads.iter().for_each(|span| self.collect_conflicts(span, false, &mut deps));
+                writes.iter().for_each(|span| self.collect_conflicts(span, true, &mut deps));
             }
         }
-        out
+        deps
     }
 
-    /// Adds the writers of the keys in `span` to `out`, and also their readers if `write` is set.
-    fn collect(&self, span: &Span, write: bool, out: &mut Deps) {
-        let mut take = |access: &AccessBounds| {
-            out.join(&access.writes);
-            if write {
-                out.join(&access.reads);
+    /// Adds the writers of the keys in `span` to `deps`, and also their readers if `is_write` is set.
+    fn collect_conflicts(&self, span: &Span, is_write: bool, deps: &mut Deps) {
+        let mut join_access = |access: &AccessBounds| {
+            deps.join(&access.writes);
+            if is_write {
+                deps.join(&access.reads);
             }
         };
-        self.ranges.iter().filter(|(range, _)| range.intersects(span)).for_each(|(_, access)| take(access));
+        self.ranges.iter().filter(|(range, _)| range.intersects(span)).for_each(|(_, access)| join_access(access));
         if let Span::Key(key) = span {
-            self.keys.get(key).into_iter().for_each(take);
+            self.keys.get(key).into_iter().for_each(join_access);
             return;
         }
         let from = Bound::Included(span.start().clone());
-        let mut covered = self.keys.range((from, Bound::Unbounded)).take_while(|(key, _)| span.contains(key));
-        covered.by_ref().take(SCAN_KEYS_MAX).for_each(|(_, access)| take(access));
-        if covered.next().is_some() {
-            out.join(&self.all_commands);
+        let mut covered_keys = self.keys.range((from, Bound::Unbounded)).take_while(|(key, _)| span.contains(key));
+        covered_keys.by_ref().take(SCAN_KEYS_MAX).for_each(|(_, access)| join_access(access));
+        if covered_keys.next().is_some() {
+            deps.join(&self.all_commands_bounds);
         }
     }
 
     /// Evicts the entries below `bounds`, which every later lookup includes. Each call sweeps only part of the keys.
     pub(super) fn evict(&mut self, bounds: &[u64]) {
-        for (current, bound) in self.evicted.iter_mut().zip(bounds) {
-            raise(current, *bound);
+        for (current, bound) in self.eviction_bounds.iter_mut().zip(bounds) {
+            raise_bound(current, *bound);
         }
-        let evicted = &self.evicted;
-        self.ranges.retain(|(_, access)| !access.is_below(evicted));
-        let budget = SWEEP_KEYS.max(self.keys.len() / 8);
-        let from = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut scanned = 0;
-        let mut evictable = Vec::new();
+        let eviction_bounds = &self.eviction_bounds;
+        self.ranges.retain(|(_, access)| !access.is_below(eviction_bounds));
+        let budget = SWEEP_KEYS_MIN.max(self.keys.len() / 8);
+        let from = self.sweep_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut scanned_count = 0;
+        let mut evictable_keys = Vec::new();
         for (key, access) in self.keys.range((from, Bound::Unbounded)).take(budget) {
-            scanned += 1;
-            if access.is_below(evicted) {
-                evictable.push(key.clone());
+            scanned_count += 1;
+            if access.is_below(eviction_bounds) {
+                evictable_keys.push(key.clone());
             }
-            if scanned == budget {
-                self.cursor = Some(key.clone());
+            if scanned_count == budget {
+                self.sweep_cursor = Some(key.clone());
             }
         }
-        for key in evictable {
+        for key in evictable_keys {
             self.keys.remove(&key);
         }
     }
 
     /// The eviction bound per lane: every lookup includes all instances below it.
-    pub(super) fn evicted(&self) -> &[u64] {
-        &self.evicted
+    pub(super) fn eviction_bounds(&self) -> &[u64] {
+        &self.eviction_bounds
     }
 
     /// The number of indexed keys and ranges.
@@ -166,7 +166,7 @@ impl AccessBounds {
     }
 }
 
-fn raise(bound: &mut u64, to: u64) {
+fn raise_bound(bound: &mut u64, to: u64) {
     *bound = (*bound).max(to);
 }
 
@@ -196,25 +196,25 @@ mod tests {
     #[test]
     fn reports_exactly_the_conflicts_above_the_eviction_bound() {
         let mut rng = Rng::new(3);
-        let (mut index, mut all) = (ConflictIndex::new(3), Vec::new());
+        let (mut index, mut added_instances) = (ConflictIndex::new(3), Vec::new());
         for number in 0..400 {
             let instance = Instance { lane: LaneId(rng.below(3) as u8), number };
-            let new = footprint(&mut rng);
-            index.add(instance, &new);
-            all.push((instance, new));
+            let new_footprint = footprint(&mut rng);
+            index.add(instance, &new_footprint);
+            added_instances.push((instance, new_footprint));
             if number % 50 == 49 {
                 index.evict(&[number - 40, number - 30, number - 20]);
             }
             let query = footprint(&mut rng);
-            let listed = index.dependencies_of(&query);
-            let mut exact = Deps(index.evicted.clone());
-            for (instance, footprint) in &all {
+            let reported_deps = index.dependencies_of(&query);
+            let mut exact_deps = Deps(index.eviction_bounds.clone());
+            for (instance, footprint) in &added_instances {
                 if footprint.interferes(&query) {
-                    assert!(listed.includes(*instance), "{query:?} misses {instance} {footprint:?}");
-                    raise(&mut exact.0[usize::from(instance.lane.0)], instance.number + 1);
+                    assert!(reported_deps.includes(*instance), "{query:?} misses {instance} {footprint:?}");
+                    raise_bound(&mut exact_deps.0[usize::from(instance.lane.0)], instance.number + 1);
                 }
             }
-            assert_eq!(listed, exact, "{query:?}");
+            assert_eq!(reported_deps, exact_deps, "{query:?}");
         }
         index.evict(&[400, 400, 400]);
         assert_eq!(index.len(), 0);
@@ -223,15 +223,15 @@ mod tests {
     #[test]
     fn overapproximates_large_scans_and_many_ranges() {
         let mut index = ConflictIndex::new(1);
-        let at = |number| Instance { lane: LaneId(0), number };
+        let instance_at = |number| Instance { lane: LaneId(0), number };
         for n in 0..3000u64 {
-            index.add(at(n), &Footprint::write(Bytes::from(n.to_be_bytes().to_vec())));
+            index.add(instance_at(n), &Footprint::write(Bytes::from(n.to_be_bytes().to_vec())));
         }
-        let wide = Span::From(Bytes::new());
-        assert_eq!(index.dependencies_of(&Footprint::Spans { reads: vec![wide], writes: vec![] }), Deps(vec![3000]));
+        let all_keys = Span::From(Bytes::new());
+        assert_eq!(index.dependencies_of(&Footprint::Spans { reads: vec![all_keys], writes: vec![] }), Deps(vec![3000]));
         for n in 0..1000u64 {
             let start = Bytes::from(n.to_be_bytes().to_vec());
-            index.add(at(3000 + n), &Footprint::Spans { reads: vec![], writes: vec![Span::From(start)] });
+            index.add(instance_at(3000 + n), &Footprint::Spans { reads: vec![], writes: vec![Span::From(start)] });
         }
         assert!(index.ranges.len() <= RANGES_MAX);
         assert_eq!(index.dependencies_of(&Footprint::read(Bytes::from_static(b"zzz"))), Deps(vec![4000]));

@@ -1,7 +1,7 @@
 //! The heartbeat tick: retransmission, catch-up, recovery of abandoned instances, and timeouts. The timer runs only while an instance is
 //! undecided, a read is pending or a peer lags.
 
-use super::ZERO;
+use super::BALLOT_ZERO;
 use super::messages::{Message, Payload};
 use super::state::{EPaxos, Peer, Stage, voted_value};
 use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Ticket};
@@ -12,18 +12,18 @@ const RECOVERIES_MAX: usize = 128;
 impl EPaxos {
     /// Starts the heartbeat timer if it is stopped.
     pub(super) fn start_ticking(&mut self, cx: &mut Context<Self>) {
-        if !self.ticking {
-            self.ticking = true;
+        if !self.is_ticking {
+            self.is_ticking = true;
             cx.arm(super::Timer::Tick, cx.config.heartbeat);
         }
     }
 
     pub(super) fn tick(&mut self, cx: &mut Context<Self>) {
-        self.ticking = false;
+        self.is_ticking = false;
         if self.lane.is_none() {
             return;
         }
-        self.peers.values_mut().for_each(|peer| peer.silent_ticks = peer.silent_ticks.saturating_add(1));
+        self.peers.values_mut().for_each(|peer| peer.ticks_since_contact = peer.ticks_since_contact.saturating_add(1));
         self.retransmit(cx);
         self.reevaluate_blocked_recoveries(cx);
         self.watch_holes(cx);
@@ -35,9 +35,12 @@ impl EPaxos {
         self.confirm_pledges();
         self.compact(cx);
         // The heartbeat is only a hint that prompts a lagging peer to request decisions, so it waits for no record.
-        let summary =
-            Message::Heartbeat { committed: self.committed_below(), discarded: self.discarded_below(), floor: self.floor.clone() };
-        cx.send_after(Ticket(0), cx.config.others(), summary);
+        let heartbeat = Message::Heartbeat {
+            committed_below: self.committed_below(),
+            discarded_below: self.discarded_below(),
+            floor: self.floor.clone(),
+        };
+        cx.send_after(Ticket(0), cx.config.others(), heartbeat);
         if self.is_busy() {
             self.start_ticking(cx);
         }
@@ -45,13 +48,17 @@ impl EPaxos {
 
     /// Whether a peer seems to be alive.
     pub(super) fn is_alive(&self, peer: &Peer, cx: &Context<Self>) -> bool {
-        !peer.down && peer.silent_ticks <= self.election_ticks(cx)
+        !peer.is_down && peer.ticks_since_contact <= self.election_ticks(cx)
     }
 
     fn is_busy(&self) -> bool {
-        let committed = self.committed_below();
-        let all_equal = self.peers.values().all(|peer| peer.committed == committed);
-        !(all_equal && self.driven.is_empty() && self.watches.is_empty() && self.reads.is_empty() && self.pending_fetch.is_none())
+        let committed_below = self.committed_below();
+        let are_peers_in_sync = self.peers.values().all(|peer| peer.committed_below == committed_below);
+        !(are_peers_in_sync
+            && self.driven_instances.is_empty()
+            && self.watched_instances.is_empty()
+            && self.read_rounds.is_empty()
+            && self.pending_fetch.is_none())
     }
 
     /// An election timeout, in ticks.
@@ -63,22 +70,27 @@ impl EPaxos {
     /// Retransmits unanswered requests with backoff, and at most one message's worth of values per tick.
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let election_ticks = self.election_ticks(cx);
-        let mut due = Vec::new();
-        let mut abandoned = Vec::new();
-        for (&instance, driver) in &mut self.driven {
-            driver.ticks = driver.ticks.saturating_add(1);
+        let mut due_instances = Vec::new();
+        let mut abandoned_instances = Vec::new();
+        for (&instance, driven_instance) in &mut self.driven_instances {
+            driven_instance.elapsed_ticks = driven_instance.elapsed_ticks.saturating_add(1);
             // An instance that is decided locally and waits only for the disk is never abandoned, however slow the disk is.
-            if driver.preempted && driver.ticks > election_ticks && driver.stage != Stage::AwaitingDurability {
-                abandoned.push(instance);
-            } else if driver.ticks >= 2 && (driver.ticks.is_power_of_two() || driver.ticks.is_multiple_of(16)) {
-                due.push(instance);
+            if driven_instance.is_preempted
+                && driven_instance.elapsed_ticks > election_ticks
+                && driven_instance.stage != Stage::AwaitingDurability
+            {
+                abandoned_instances.push(instance);
+            } else if driven_instance.elapsed_ticks >= 2
+                && (driven_instance.elapsed_ticks.is_power_of_two() || driven_instance.elapsed_ticks.is_multiple_of(16))
+            {
+                due_instances.push(instance);
             }
         }
-        for instance in abandoned {
+        for instance in abandoned_instances {
             self.stop_driving(instance, cx);
         }
         let mut bytes = 0;
-        for instance in due {
+        for instance in due_instances {
             if bytes <= cx.config.message_bytes_max {
                 bytes += self.retransmit_instance(instance, cx);
             }
@@ -87,72 +99,78 @@ impl EPaxos {
 
     /// Resends a request to the voters that have not responded. Returns the size of the values sent, in bytes.
     fn retransmit_instance(&mut self, instance: Instance, cx: &mut Context<Self>) -> usize {
-        let (driver, vote) = (&self.driven[&instance], self.vote(instance).expect("a driven instance has a vote"));
-        let (voters, me, ballot) = (cx.config.voters(), self.me, driver.ballot);
+        let (driven_instance, vote) = (&self.driven_instances[&instance], self.vote(instance).expect("a driven instance has a vote"));
+        let (voters, me, ballot) = (cx.config.voters(), self.me, driven_instance.ballot);
         let bytes = vote.command.as_ref().map_or(1, |command| command.size_bytes());
-        let missing = match &driver.stage {
+        let missing_voters = match &driven_instance.stage {
             Stage::PreAccept { responders, .. } => {
-                let missing = voters.minus(*responders);
+                let missing_voters = voters.minus(*responders);
                 let value = vote.command.clone().expect("a pre-accepted instance holds its command");
-                cx.send(missing, Message::PreAccept { instance, value, deps: vote.initial_deps.clone() });
-                missing
+                cx.send(missing_voters, Message::PreAccept { instance, value, deps: vote.initial_deps.clone() });
+                missing_voters
             }
             Stage::AwaitingDurability => {
                 cx.send(ReplicaSet::one(me), Message::FastCommitDurable { instance });
                 ReplicaSet::EMPTY
             }
             Stage::Recover(recovery) => {
-                let missing = voters.minus(recovery.reports.keys().copied().collect());
-                cx.send(missing.without(me), Message::Recover { instance, ballot });
+                let missing_voters = voters.minus(recovery.reports.keys().copied().collect());
+                cx.send(missing_voters.without(me), Message::Recover { instance, ballot });
                 if let Some((value, initial_deps)) = recovery.unchanged_pre_accept() {
                     cx.send(
-                        recovery.validation_sent.minus(recovery.validated),
+                        recovery.validation_recipients.minus(recovery.validation_responders),
                         Message::Validate { instance, ballot, value, initial_deps },
                     );
                 }
-                if missing.contains(me) {
+                if missing_voters.contains(me) {
                     let report = super::recovery::recovery_report(vote);
                     cx.send(ReplicaSet::one(me), Message::RecoverOk { instance, ballot, report });
                 }
                 ReplicaSet::EMPTY
             }
-            Stage::Accept { oks } => {
-                let missing = voters.minus(*oks);
-                let payload = if vote.noop { Payload::Noop } else { Payload::Command(voted_value(vote)) };
-                cx.send(missing.without(me), Message::Accept { instance, ballot, payload, deps: vote.deps.clone() });
-                if missing.contains(me) {
+            Stage::Accept { accepted_by } => {
+                let missing_voters = voters.minus(*accepted_by);
+                let payload = if vote.is_noop { Payload::Noop } else { Payload::Command(voted_value(vote)) };
+                cx.send(missing_voters.without(me), Message::Accept { instance, ballot, payload, deps: vote.deps.clone() });
+                if missing_voters.contains(me) {
                     cx.send(ReplicaSet::one(me), Message::AcceptOk { instance, ballot });
                 }
-                missing
+                missing_voters
             }
         };
-        bytes * missing.without(me).len()
+        bytes * missing_voters.without(me).len()
     }
 
     /// Ages the watched instances, requests their decisions, and recovers those that have timed out.
     fn recover_stalled(&mut self, cx: &mut Context<Self>) {
         let election_ticks = self.election_ticks(cx);
         // Recoveries that are blocked on other instances do not count, because those instances must be recovered concurrently.
-        let driven = self.driven.values().filter(|driver| driver.ballot > ZERO && !driver.is_blocked()).count();
-        let mut overdue = Vec::new();
+        let active_recovery_count = self
+            .driven_instances
+            .values()
+            .filter(|driven_instance| driven_instance.ballot > BALLOT_ZERO && !driven_instance.is_blocked())
+            .count();
+        let mut overdue_instances = Vec::new();
         let (me, voters, peers) = (self.me, &self.voters, &self.peers);
-        for (&instance, watch) in &mut self.watches {
-            watch.ticks = watch.ticks.saturating_add(1);
+        for (&instance, watch) in &mut self.watched_instances {
+            watch.elapsed_ticks = watch.elapsed_ticks.saturating_add(1);
             let coordinator = usize::from(instance.lane.0);
-            let delay = *watch.delay.get_or_insert_with(|| {
+            let delay_ticks = *watch.extra_delay_ticks.get_or_insert_with(|| {
                 let stagger = u64::from(election_ticks) * recovery_rank(voters, coordinator, me) / (2 * voters.len() as u64);
-                let backoff = u64::from(election_ticks.max(1)) << watch.attempts.min(5);
+                let backoff = u64::from(election_ticks.max(1)) << watch.attempt_count.min(5);
                 (stagger + cx.rng.below(u64::from(election_ticks / 2) + 1) + cx.rng.below(backoff)) as u32
             });
             // Waits while the coordinator is alive, because a recovery would turn its command into a no-op.
-            let is_alive = peers.get(&voters[coordinator]).is_some_and(|peer| !peer.down && peer.silent_ticks <= election_ticks);
-            let wait = if is_alive { election_ticks } else { 0 };
-            if watch.ticks > wait.saturating_add(delay) && driven + overdue.len() < RECOVERIES_MAX {
-                overdue.push(instance);
+            let is_alive = peers.get(&voters[coordinator]).is_some_and(|peer| !peer.is_down && peer.ticks_since_contact <= election_ticks);
+            let wait_ticks = if is_alive { election_ticks } else { 0 };
+            if watch.elapsed_ticks > wait_ticks.saturating_add(delay_ticks)
+                && active_recovery_count + overdue_instances.len() < RECOVERIES_MAX
+            {
+                overdue_instances.push(instance);
             }
         }
         self.request_watched(cx);
-        for instance in overdue {
+        for instance in overdue_instances {
             self.start_recovery(instance, cx);
         }
     }

@@ -26,8 +26,8 @@ impl Deps {
 
     /// Takes the per-lane maximum with `other`.
     pub fn join(&mut self, other: &[u64]) {
-        for (mine, theirs) in self.0.iter_mut().zip(other) {
-            *mine = (*mine).max(*theirs);
+        for (own_bound, other_bound) in self.0.iter_mut().zip(other) {
+            *own_bound = (*own_bound).max(*other_bound);
         }
     }
 }
@@ -45,7 +45,7 @@ pub enum Payload {
     /// A no-op.
     Noop,
     /// The command of this instance, which the receiver already has.
-    Known,
+    KnownCommand,
     /// The command of this instance.
     Command(Value),
 }
@@ -62,7 +62,7 @@ pub enum RecoveryReport {
         /// The coordinator's dependencies.
         initial_deps: Deps,
         /// Whether the voter added no dependencies.
-        unchanged: bool,
+        is_unchanged: bool,
     },
     /// The voter has accepted a value.
     Accepted {
@@ -222,21 +222,21 @@ pub enum Message {
         /// The decided instances.
         decisions: Vec<Decision>,
         /// The instances that did not fit into the message.
-        rest: Option<InstanceRange>,
+        remaining_range: Option<InstanceRange>,
     },
     /// The instance is decided and applied, but the sender has compacted it.
     Compacted {
         /// The instance.
         instance: Instance,
         /// All instances whose decisions the sender no longer holds.
-        discarded: Frontier,
+        discarded_instances: Frontier,
     },
     /// A heartbeat with the sender's progress.
     Heartbeat {
         /// Per lane, the bound below which the sender has decided every instance.
-        committed: Vec<u64>,
+        committed_below: Vec<u64>,
         /// Per lane, the bound below which the sender has discarded every instance.
-        discarded: Vec<u64>,
+        discarded_below: Vec<u64>,
         /// Per lane, the bound below which the sender has durably applied every instance.
         floor: Vec<u64>,
     },
@@ -248,14 +248,14 @@ pub enum Message {
     /// Requests the instances that conflict with a round of reads.
     ReadRequest {
         /// The round of reads.
-        read: ReadId,
+        read_id: ReadId,
         /// The keys that the reads touch.
         footprint: Footprint,
     },
     /// The response to `ReadRequest`.
     ReadResponse {
         /// The round of reads.
-        read: ReadId,
+        read_id: ReadId,
         /// The conflicting instances, as one bound per lane.
         deps: Deps,
     },
@@ -296,7 +296,7 @@ pub enum InstanceStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Vote {
     /// The highest promised ballot.
-    pub promised: Ballot,
+    pub promised_ballot: Ballot,
     /// The ballot of the last accepted value.
     pub accepted_ballot: Ballot,
     /// The instance's status.
@@ -304,7 +304,7 @@ pub struct Vote {
     /// The coordinator's command, if known. It is kept when a no-op is accepted.
     pub command: Option<Value>,
     /// Whether the accepted or decided value is a no-op.
-    pub noop: bool,
+    pub is_noop: bool,
     /// The coordinator's dependencies, if this voter pre-accepted or validated the command.
     pub initial_deps: Deps,
     /// The pre-accepted, accepted or decided dependencies.
@@ -332,7 +332,7 @@ pub enum Record {
         /// The ballot.
         ballot: Ballot,
     },
-    /// The voter validated a command. The payload is `Known` if an earlier record holds the command.
+    /// The voter validated a command. The payload is `KnownCommand` if an earlier record holds the command.
     Validated {
         /// The instance.
         instance: Instance,
@@ -341,7 +341,7 @@ pub enum Record {
         /// The coordinator's dependencies.
         initial_deps: Deps,
     },
-    /// The voter accepted a value. The payload is `Known` if an earlier record holds the command.
+    /// The voter accepted a value. The payload is `KnownCommand` if an earlier record holds the command.
     Accepted {
         /// The instance.
         instance: Instance,
@@ -357,7 +357,7 @@ pub enum Record {
         /// One bound per lane.
         bounds: Vec<u64>,
     },
-    /// An instance is decided. The payload is `Known` if an earlier record holds the command.
+    /// An instance is decided. The payload is `KnownCommand` if an earlier record holds the command.
     Committed {
         /// The instance.
         instance: Instance,
@@ -369,11 +369,11 @@ pub enum Record {
     /// The first record of a checkpoint: the discarded instances, and the next number in the replica's lane.
     Base {
         /// The decided and applied instances of which the replica holds at most its vote.
-        discarded: Frontier,
-        /// Per lane, the bound below which the votes in `discarded` may have been dropped too.
+        discarded_instances: Frontier,
+        /// Per lane, the bound below which the votes in `discarded_instances` may have been dropped too.
         compacted_below: Vec<u64>,
         /// The next number in the replica's lane.
-        next: u64,
+        next_number: u64,
     },
     /// In a checkpoint: the complete state of one instance.
     Instance {
@@ -394,14 +394,14 @@ pub enum Timer {
 }
 
 wire_newtype!(Deps);
-wire_enum!(Payload { 0 => Noop, 1 => Known, 2 => Command(value) });
-wire_enum!(RecoveryReport { 0 => Unknown, 1 => PreAccepted { value, initial_deps, unchanged }, 2 => Accepted { ballot, payload, deps } });
+wire_enum!(Payload { 0 => Noop, 1 => KnownCommand, 2 => Command(value) });
+wire_enum!(RecoveryReport { 0 => Unknown, 1 => PreAccepted { value, initial_deps, is_unchanged }, 2 => Accepted { ballot, payload, deps } });
 wire_enum!(Verdict { 0 => Possible { suspects }, 1 => Impossible });
 wire_struct!(Pledge { bounds, pre_accepted_below });
 wire_struct!(Decision { instance, value, deps });
 wire_struct!(InstanceRange { first, count });
 wire_enum!(InstanceStatus { 0 => Initial, 1 => PreAccepted, 2 => Accepted, 3 => Committed });
-wire_struct!(Vote { promised, accepted_ballot, status, command, noop, initial_deps, deps });
+wire_struct!(Vote { promised_ballot, accepted_ballot, status, command, is_noop, initial_deps, deps });
 wire_enum!(Message {
     0 => PreAccept { instance, value, deps },
     1 => PreAcceptOk { instance, deps },
@@ -413,11 +413,11 @@ wire_enum!(Message {
     7 => RecoverOk { instance, ballot, report },
     8 => Nack { instance, ballot },
     9 => CatchUpRequest { ranges },
-    10 => CatchUpResponse { decisions, rest },
-    11 => Compacted { instance, discarded },
-    12 => Heartbeat { committed, discarded, floor },
-    13 => ReadRequest { read, footprint },
-    14 => ReadResponse { read, deps },
+    10 => CatchUpResponse { decisions, remaining_range },
+    11 => Compacted { instance, discarded_instances },
+    12 => Heartbeat { committed_below, discarded_below, floor },
+    13 => ReadRequest { read_id, footprint },
+    14 => ReadResponse { read_id, deps },
     15 => Validate { instance, ballot, value, initial_deps },
     16 => ValidateOk { instance, ballot, verdict },
     17 => Pledge { pledge },
@@ -427,7 +427,7 @@ wire_enum!(Record {
     1 => Promised { instance, ballot },
     2 => Accepted { instance, ballot, payload, deps },
     3 => Committed { instance, payload, deps },
-    4 => Base { discarded, compacted_below, next },
+    4 => Base { discarded_instances, compacted_below, next_number },
     5 => Instance { instance, vote },
     6 => Validated { instance, payload, initial_deps },
     7 => Pledged { bounds },

@@ -19,9 +19,9 @@
 //!
 //! | in the papers | here |
 //! | --- | --- |
-//! | `bal`, `abal` | [`Vote::promised`], [`Vote::accepted_ballot`] |
+//! | `bal`, `abal` | [`Vote::promised_ballot`], [`Vote::accepted_ballot`] |
 //! | `initCmd`, `initDep` | [`Vote::command`], [`Vote::initial_deps`] |
-//! | `cmd` | [`Vote::command`], or a no-op if [`Vote::noop`] |
+//! | `cmd` | [`Vote::command`], or a no-op if [`Vote::is_noop`] |
 //! | `dep` | [`Vote::deps`] |
 //!
 //! **Why recovery preserves fast-path decisions.** The recovering replica has responses from a slow quorum Q. If any of them reports an
@@ -83,13 +83,13 @@ pub use messages::{
 pub use state::EPaxos;
 
 use concur_core::{
-    Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase, Protocol, QuorumRule,
+    Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase, Protocol, QuorumRule,
     QuorumSystem, ReplicaId, ReplicaSet, Traits, Value,
 };
 use state::{Lane, QuorumSizes};
 
 /// The coordinator's ballot, lower than every other.
-const ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
+const BALLOT_ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
 /// The highest valid instance number (and, below, ballot round). A message with a higher one is dropped.
 const NUMBER_MAX: u64 = 1 << 62;
 const ROUND_MAX: u64 = 1 << 48;
@@ -111,7 +111,7 @@ impl Protocol for EPaxos {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: false,
-        delay: Delay::Fast,
+        delay: CommitPath::Fast,
         delays: "2, or 4 in a conflict: at any replica, plus a third disk write before a fast-path reply",
         quorums: "fast: N−e voters (2 of 3, 3 of 5, 5 of 7); slow and recovery: a majority",
         reads: "quorum read: one round trip to a majority, then conflicting commands are applied; one key at a time",
@@ -134,8 +134,8 @@ impl Protocol for EPaxos {
     };
 
     fn quorums(voters: ReplicaSet) -> QuorumSystem {
-        let QuorumSizes { slow, fast, .. } = QuorumSizes::for_voters(voters.len());
-        QuorumSystem { voters, rule: QuorumRule::Counts { prepare: slow, accept: slow, fast } }
+        let QuorumSizes { slow_size, fast_size, .. } = QuorumSizes::for_voters(voters.len());
+        QuorumSystem { voters, rule: QuorumRule::Counts { prepare: slow_size, accept: slow_size, fast: fast_size } }
     }
 
     fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
@@ -148,39 +148,39 @@ impl Protocol for EPaxos {
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
             Input::Expired(Timer::FastQuorum) => self.handle_fast_quorum_timeout(cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Read { id, footprint } => self.read(id, footprint, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark.frontier, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
             Input::Peer(peer, health) => self.set_peer_health(peer, health),
-            Input::Leave => self.leaving = true,
+            Input::Leave => self.is_leaving = true,
         }
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn inspect(&self) -> Inspection {
         let votes = || self.lanes.iter().flat_map(|lane| lane.votes.values());
-        let rounds = votes().map(|vote| vote.promised.round);
+        let rounds = votes().map(|vote| vote.promised_ballot.round);
         let bytes = votes().filter_map(|vote| vote.command.as_ref()).map(Value::size_bytes).sum::<usize>();
         Inspection {
             role: if self.lane.is_some() { "replica" } else { "observer" },
             ballot: rounds.max().unwrap_or(0),
             leader: None,
-            undecided: (self.driven.len() + self.watches.len()) as u64,
+            undecided: (self.driven_instances.len() + self.watched_instances.len()) as u64,
             retained: votes().count() as u64,
             retained_bytes: bytes as u64,
             details: vec![
-                ("next", self.next.to_string()),
+                ("next", self.next_number.to_string()),
                 ("committed below", format!("{:?}", self.committed_below())),
                 ("durably applied below", format!("{:?}", self.floor)),
                 ("pledged below", format!("{:?}", self.pledge.bounds)),
                 ("compactable below", format!("{:?}", self.compaction_bound())),
-                ("keys indexed", self.conflicts.len().to_string()),
-                ("instances driven", self.driven.len().to_string()),
-                ("pending reconfigurations", self.reconfigs.len().to_string()),
+                ("keys indexed", self.conflict_index.len().to_string()),
+                ("instances driven", self.driven_instances.len().to_string()),
+                ("pending reconfigurations", self.pending_reconfigs.len().to_string()),
             ],
         }
     }
@@ -211,12 +211,14 @@ impl EPaxos {
             Message::ValidateOk { instance, ballot, verdict } => self.handle_validate_ok(from, instance, ballot, verdict, cx),
             Message::Nack { instance, ballot } => self.handle_nack(instance, ballot, cx),
             Message::CatchUpRequest { ranges } => self.handle_catch_up_request(from, &ranges, cx),
-            Message::CatchUpResponse { decisions, rest } => self.handle_catch_up_response(from, decisions, rest, cx),
-            Message::Compacted { instance, discarded } => self.handle_compacted(from, instance, discarded, cx),
-            Message::Heartbeat { committed, discarded, floor } => self.handle_heartbeat(from, [committed, discarded, floor], cx),
+            Message::CatchUpResponse { decisions, remaining_range } => self.handle_catch_up_response(from, decisions, remaining_range, cx),
+            Message::Compacted { instance, discarded_instances } => self.handle_compacted(from, instance, discarded_instances, cx),
+            Message::Heartbeat { committed_below, discarded_below, floor } => {
+                self.handle_heartbeat(from, [committed_below, discarded_below, floor], cx)
+            }
             Message::Pledge { pledge } => self.handle_pledge(from, pledge),
-            Message::ReadRequest { read, footprint } => self.handle_read_request(from, read, &footprint, cx),
-            Message::ReadResponse { read, deps } => self.handle_read_response(from, read, &deps, cx),
+            Message::ReadRequest { read_id, footprint } => self.handle_read_request(from, read_id, &footprint, cx),
+            Message::ReadResponse { read_id, deps } => self.handle_read_response(from, read_id, &deps, cx),
         }
     }
 
@@ -224,44 +226,66 @@ impl EPaxos {
     /// number is within bounds.
     fn is_well_formed(&self, message: &Message) -> bool {
         let lanes = self.lanes.len();
-        let lane = |instance: &Instance| usize::from(instance.lane.0) < lanes && instance.number < NUMBER_MAX;
-        let list = |list: &[u64]| list.len() == lanes && list.iter().all(|&below| below <= NUMBER_MAX);
-        let deps = |deps: &Deps| list(&deps.0);
-        let ballot = |ballot: &Ballot| ballot.round <= ROUND_MAX;
-        let range = |range: &InstanceRange| lane(&range.first) && range.count <= NUMBER_MAX;
+        let is_valid_instance = |instance: &Instance| usize::from(instance.lane.0) < lanes && instance.number < NUMBER_MAX;
+        let are_valid_bounds =
+            |are_valid_bounds: &[u64]| are_valid_bounds.len() == lanes && are_valid_bounds.iter().all(|&below| below <= NUMBER_MAX);
+        let are_valid_deps = |are_valid_deps: &Deps| are_valid_bounds(&are_valid_deps.0);
+        let is_valid_ballot = |is_valid_ballot: &Ballot| is_valid_ballot.round <= ROUND_MAX;
+        let is_valid_range =
+            |is_valid_range: &InstanceRange| is_valid_instance(&is_valid_range.first) && is_valid_range.count <= NUMBER_MAX;
         match message {
-            Message::PreAccept { instance, value, deps: proposed } => {
-                lane(instance) && deps(proposed) && !value.is_noop() && proposed.below(instance.lane) <= instance.number
+            Message::PreAccept { instance, value, deps: proposed_deps } => {
+                is_valid_instance(instance)
+                    && are_valid_deps(proposed_deps)
+                    && !value.is_noop()
+                    && proposed_deps.below(instance.lane) <= instance.number
             }
-            Message::PreAcceptOk { instance, deps: proposed } => lane(instance) && proposed.as_ref().is_none_or(deps),
-            Message::Accept { instance, ballot: at, deps: chosen, .. } => lane(instance) && ballot(at) && deps(chosen),
-            Message::Commit { instance, deps: chosen, .. } => lane(instance) && deps(chosen),
-            Message::AcceptOk { instance, ballot: at } | Message::Nack { instance, ballot: at } => lane(instance) && ballot(at),
-            Message::FastCommitDurable { instance } | Message::Compacted { instance, .. } => lane(instance),
-            Message::Recover { instance, ballot: at } => lane(instance) && at.round > 0 && ballot(at),
+            Message::PreAcceptOk { instance, deps: proposed_deps } => {
+                is_valid_instance(instance) && proposed_deps.as_ref().is_none_or(are_valid_deps)
+            }
+            Message::Accept { instance, ballot: message_ballot, deps: chosen_deps, .. } => {
+                is_valid_instance(instance) && is_valid_ballot(message_ballot) && are_valid_deps(chosen_deps)
+            }
+            Message::Commit { instance, deps: chosen_deps, .. } => is_valid_instance(instance) && are_valid_deps(chosen_deps),
+            Message::AcceptOk { instance, ballot: message_ballot } | Message::Nack { instance, ballot: message_ballot } => {
+                is_valid_instance(instance) && is_valid_ballot(message_ballot)
+            }
+            Message::FastCommitDurable { instance } | Message::Compacted { instance, .. } => is_valid_instance(instance),
+            Message::Recover { instance, ballot: message_ballot } => {
+                is_valid_instance(instance) && message_ballot.round > 0 && is_valid_ballot(message_ballot)
+            }
             Message::RecoverOk { instance, report, .. } => {
                 let report = match report {
                     RecoveryReport::Unknown => true,
-                    RecoveryReport::PreAccepted { value, initial_deps, .. } => deps(initial_deps) && !value.is_noop(),
-                    RecoveryReport::Accepted { payload, deps: voted, .. } => deps(voted) && *payload != Payload::Known,
+                    RecoveryReport::PreAccepted { value, initial_deps, .. } => are_valid_deps(initial_deps) && !value.is_noop(),
+                    RecoveryReport::Accepted { payload, deps: voted_deps, .. } => {
+                        are_valid_deps(voted_deps) && *payload != Payload::KnownCommand
+                    }
                 };
-                lane(instance) && report
+                is_valid_instance(instance) && report
             }
-            Message::Validate { instance, ballot: at, value, initial_deps } => {
-                lane(instance) && at.round > 0 && ballot(at) && deps(initial_deps) && !value.is_noop()
+            Message::Validate { instance, ballot: message_ballot, value, initial_deps } => {
+                is_valid_instance(instance)
+                    && message_ballot.round > 0
+                    && is_valid_ballot(message_ballot)
+                    && are_valid_deps(initial_deps)
+                    && !value.is_noop()
             }
             Message::ValidateOk { instance, verdict, .. } => {
-                let is_valid_suspect = |other: &Instance| lane(other) && other.lane != instance.lane;
-                lane(instance) && !matches!(verdict, Verdict::Possible { suspects } if !suspects.iter().all(is_valid_suspect))
+                let is_valid_suspect = |other: &Instance| is_valid_instance(other) && other.lane != instance.lane;
+                is_valid_instance(instance) && !matches!(verdict, Verdict::Possible { suspects } if !suspects.iter().all(is_valid_suspect))
             }
-            Message::Pledge { pledge } => list(&pledge.bounds) && list(&pledge.pre_accepted_below),
-            Message::CatchUpRequest { ranges } => ranges.iter().all(range),
-            Message::CatchUpResponse { decisions, rest } => {
-                decisions.iter().all(|decided| lane(&decided.instance) && deps(&decided.deps)) && rest.as_ref().is_none_or(range)
+            Message::Pledge { pledge } => are_valid_bounds(&pledge.bounds) && are_valid_bounds(&pledge.pre_accepted_below),
+            Message::CatchUpRequest { ranges } => ranges.iter().all(is_valid_range),
+            Message::CatchUpResponse { decisions, remaining_range } => {
+                decisions.iter().all(|decision| is_valid_instance(&decision.instance) && are_valid_deps(&decision.deps))
+                    && remaining_range.as_ref().is_none_or(is_valid_range)
             }
-            Message::Heartbeat { committed, discarded, floor } => [committed, discarded, floor].into_iter().all(|bounds| list(bounds)),
+            Message::Heartbeat { committed_below, discarded_below, floor } => {
+                [committed_below, discarded_below, floor].into_iter().all(|bounds| are_valid_bounds(bounds))
+            }
             Message::ReadRequest { .. } => true,
-            Message::ReadResponse { deps: bounds, .. } => deps(bounds),
+            Message::ReadResponse { deps: bounds, .. } => are_valid_deps(bounds),
         }
     }
 
@@ -281,10 +305,10 @@ impl EPaxos {
     /// never reused.
     fn vote_mut(&mut self, instance: Instance) -> &mut Vote {
         if self.lane == Some(instance.lane) {
-            self.next = self.next.max(instance.number + 1);
+            self.next_number = self.next_number.max(instance.number + 1);
         }
         let lane = self.lane_mut(instance.lane);
-        lane.known = lane.known.max(instance.number + 1);
+        lane.known_below = lane.known_below.max(instance.number + 1);
         lane.votes.entry(instance.number).or_default()
     }
 
@@ -295,12 +319,14 @@ impl EPaxos {
 
     /// The replica that may use `ballot`.
     fn ballot_owner(&self, instance: Instance, ballot: Ballot) -> ReplicaId {
-        if ballot == ZERO { self.coordinator(instance) } else { ballot.owner }
+        if ballot == BALLOT_ZERO { self.coordinator(instance) } else { ballot.owner }
     }
 
     /// Whether the instance is decided, as far as this replica knows.
     fn is_decided(&self, instance: Instance) -> bool {
-        instance.number < self.lane(instance.lane).committed || self.discarded.contains(instance) || self.has_decision(instance)
+        instance.number < self.lane(instance.lane).committed_below
+            || self.discarded_instances.contains(instance)
+            || self.has_decision(instance)
     }
 
     /// Whether this replica has the instance's decided value.
@@ -310,7 +336,7 @@ impl EPaxos {
 
     /// Whether this replica may have dropped its vote in the instance.
     fn is_compacted(&self, instance: Instance) -> bool {
-        instance.number < self.compacted_below[usize::from(instance.lane.0)] && self.discarded.contains(instance)
+        instance.number < self.compacted_below[usize::from(instance.lane.0)] && self.discarded_instances.contains(instance)
     }
 
     /// The instance that the message refers to, if this replica has compacted it. A pre-accept of a decided instance needs no regular
@@ -321,47 +347,47 @@ impl EPaxos {
             Message::Accept { instance, .. } | Message::Recover { instance, .. } | Message::Validate { instance, .. } => (*instance, false),
             _ => return None,
         };
-        let discarded =
-            self.is_compacted(instance) || (is_pre_accept && self.vote(instance).is_none() && self.discarded.contains(instance));
-        discarded.then_some(instance)
+        let is_discarded =
+            self.is_compacted(instance) || (is_pre_accept && self.vote(instance).is_none() && self.discarded_instances.contains(instance));
+        is_discarded.then_some(instance)
     }
 
     /// Tracks a reconfiguration entry unless it is known to be decided. A decided entry either became a no-op or ends the epoch, after
     /// which nothing more can be proposed.
     fn track_reconfig(&mut self, instance: Instance, value: &Value) {
         if value.is_reconfig() && !self.is_decided(instance) {
-            self.reconfigs.insert(instance);
+            self.pending_reconfigs.insert(instance);
         }
     }
 
     /// Per lane, the bound below which every instance is decided locally.
     fn committed_below(&self) -> Vec<u64> {
-        self.lanes.iter().map(|lane| lane.committed).collect()
+        self.lanes.iter().map(|lane| lane.committed_below).collect()
     }
 
     /// Per lane, one past the highest instance number known to this replica.
     fn known_below(&self) -> Vec<u64> {
-        self.lanes.iter().map(|lane| lane.known).collect()
+        self.lanes.iter().map(|lane| lane.known_below).collect()
     }
 
     /// Per lane, the bound below which every instance is discarded locally.
     fn discarded_below(&self) -> Vec<u64> {
-        (0..self.lanes.len()).map(|lane| self.discarded.below(LaneId(lane as u8))).collect()
+        (0..self.lanes.len()).map(|lane| self.discarded_instances.below(LaneId(lane as u8))).collect()
     }
 
     fn set_peer_health(&mut self, peer: ReplicaId, health: Health) {
         if let Some(peer) = self.peers.get_mut(&peer) {
-            peer.down = health == Health::Down;
+            peer.is_down = health == Health::Down;
         }
     }
 
     fn record_contact(&mut self, from: ReplicaId) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.silent_ticks = 0;
-            peer.down = false;
+            peer.ticks_since_contact = 0;
+            peer.is_down = false;
         }
     }
 }
 
 /// The quorum that a pre-accept is sent to, for [`Context::solicit`].
-const FAST: Phase = Phase::Fast;
+const FAST_PHASE: Phase = Phase::Fast;

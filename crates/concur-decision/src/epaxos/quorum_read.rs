@@ -27,42 +27,42 @@ impl EPaxos {
             return cx.refuse_read(id, Refusal::Redirect(None));
         }
         // A reconfiguration entry starts the next epoch, whose writes are known only to that epoch's voters.
-        if self.reads.len() >= READS_MAX || !self.reconfigs.is_empty() || self.leaving {
+        if self.read_rounds.len() >= READS_MAX || !self.pending_reconfigs.is_empty() || self.is_leaving {
             return cx.refuse_read(id, Refusal::Busy);
         }
-        let union = self.conflicts.dependencies_of(&footprint);
+        let merged_deps = self.conflict_index.dependencies_of(&footprint);
         let responders = ReplicaSet::one(self.me);
-        cx.send_after(Ticket(0), cx.config.others(), Message::ReadRequest { read: id, footprint: footprint.clone() });
-        self.reads.insert(id, ReadRound { footprint, responders, union, ticks: 0 });
+        cx.send_after(Ticket(0), cx.config.others(), Message::ReadRequest { read_id: id, footprint: footprint.clone() });
+        self.read_rounds.insert(id, ReadRound { footprint, responders, merged_deps, elapsed_ticks: 0 });
         self.grant_read(id, cx);
         self.start_ticking(cx);
     }
 
     /// Responds with the bounds of the instances that conflict with a peer's reads.
-    pub(super) fn handle_read_request(&mut self, from: ReplicaId, read: ReadId, footprint: &Footprint, cx: &mut Context<Self>) {
-        let deps = self.conflicts.dependencies_of(footprint);
-        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ReadResponse { read, deps });
+    pub(super) fn handle_read_request(&mut self, from: ReplicaId, read_id: ReadId, footprint: &Footprint, cx: &mut Context<Self>) {
+        let deps = self.conflict_index.dependencies_of(footprint);
+        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ReadResponse { read_id, deps });
     }
 
     /// Merges a peer's bounds into the read round.
     pub(super) fn handle_read_response(&mut self, from: ReplicaId, id: ReadId, deps: &Deps, cx: &mut Context<Self>) {
-        if let Some(round) = self.reads.get_mut(&id) {
+        if let Some(round) = self.read_rounds.get_mut(&id) {
             round.responders.insert(from);
-            round.union.join(&deps.0);
+            round.merged_deps.join(&deps.0);
             self.grant_read(id, cx);
         }
     }
 
     /// Grants the reads once a slow quorum has responded.
     fn grant_read(&mut self, id: ReadId, cx: &mut Context<Self>) {
-        if self.reads[&id].responders.len() < self.quorum_sizes.slow {
+        if self.read_rounds[&id].responders.len() < self.quorum_sizes.slow_size {
             return;
         }
-        let union = self.reads.remove(&id).expect("the round was found above").union;
+        let merged_deps = self.read_rounds.remove(&id).expect("the round was found above").merged_deps;
         let mut frontier = Frontier::start(cx.config.epoch);
-        for (index, &below) in union.0.iter().enumerate() {
+        for (index, &below) in merged_deps.0.iter().enumerate() {
             let lane = self.lane_mut(LaneId(index as u8));
-            lane.known = lane.known.max(below);
+            lane.known_below = lane.known_below.max(below);
             frontier.lanes.push(concur_core::Lane { below, ..Default::default() });
         }
         cx.note("barrier read", None);
@@ -71,17 +71,17 @@ impl EPaxos {
 
     /// Resends read requests to the voters that have not responded, and fails the reads that have timed out.
     pub(super) fn retry_reads(&mut self, cx: &mut Context<Self>) {
-        let limit = 4 * self.election_ticks(cx) + 8;
+        let timeout_ticks = 4 * self.election_ticks(cx) + 8;
         let voters = cx.config.voters();
-        for (&read, round) in &mut self.reads {
-            round.ticks += 1;
-            if round.ticks > limit {
-                cx.refuse_read(read, Refusal::Lost);
-            } else if round.ticks.is_power_of_two() {
+        for (&read_id, round) in &mut self.read_rounds {
+            round.elapsed_ticks += 1;
+            if round.elapsed_ticks > timeout_ticks {
+                cx.refuse_read(read_id, Refusal::Lost);
+            } else if round.elapsed_ticks.is_power_of_two() {
                 let footprint = round.footprint.clone();
-                cx.send_after(Ticket(0), voters.minus(round.responders), Message::ReadRequest { read, footprint });
+                cx.send_after(Ticket(0), voters.minus(round.responders), Message::ReadRequest { read_id, footprint });
             }
         }
-        self.reads.retain(|_, round| round.ticks <= limit);
+        self.read_rounds.retain(|_, round| round.elapsed_ticks <= timeout_ticks);
     }
 }

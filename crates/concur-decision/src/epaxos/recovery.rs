@@ -25,29 +25,32 @@
 
 use super::ROUND_MAX;
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record, RecoveryReport};
-use super::state::{DrivenInstance, EPaxos, RecoveryState, Stage, Watch, voted_value};
+use super::state::{DrivenInstance, EPaxos, RecoveryState, Stage, WatchedInstance, voted_value};
 use concur_core::{Ballot, Context, Instance, ReplicaId, ReplicaSet};
 
 impl EPaxos {
     /// Starts recovering an instance at a ballot that this replica has never used. The ballot is durable before it is sent.
     pub(super) fn start_recovery(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        let joined = self.vote(instance).map_or(0, |vote| vote.promised.round);
-        if joined.max(self.watches.get(&instance).map_or(0, |watch| watch.round)) >= ROUND_MAX {
+        let promised_round = self.vote(instance).map_or(0, |vote| vote.promised_ballot.round);
+        if promised_round.max(self.watched_instances.get(&instance).map_or(0, |watch| watch.highest_round)) >= ROUND_MAX {
             return; // Ballot rounds are exhausted.
         }
-        let watch = self.watches.remove(&instance).unwrap_or_default();
-        let own = self.coordinator(instance) == self.me;
-        cx.note(if own { "recovery of an own instance" } else { "recovery of a peer's instance" }, Some(instance));
+        let watch = self.watched_instances.remove(&instance).unwrap_or_default();
+        let is_own_instance = self.coordinator(instance) == self.me;
+        cx.note(if is_own_instance { "recovery of an own instance" } else { "recovery of a peer's instance" }, Some(instance));
         let me = self.me;
         let vote = self.vote_mut(instance);
         assert!(vote.status != InstanceStatus::Committed, "a decided instance must not be recovered");
-        let ballot = Ballot { round: vote.promised.round.max(watch.round) + 1, owner: me };
-        vote.promised = ballot;
+        let ballot = Ballot { round: vote.promised_ballot.round.max(watch.highest_round) + 1, owner: me };
+        vote.promised_ballot = ballot;
         let report = recovery_report(vote);
         cx.persist(Record::Promised { instance, ballot });
         let stage = Stage::Recover(RecoveryState::default());
-        let attempts = watch.attempts + 1;
-        self.driven.insert(instance, DrivenInstance { ballot, stage, holders: ReplicaSet::EMPTY, ticks: 0, attempts, preempted: false });
+        let attempt_count = watch.attempt_count + 1;
+        self.driven_instances.insert(
+            instance,
+            DrivenInstance { ballot, stage, holders: ReplicaSet::EMPTY, elapsed_ticks: 0, attempt_count, is_preempted: false },
+        );
         cx.send(cx.config.others(), Message::Recover { instance, ballot });
         cx.send(ReplicaSet::one(me), Message::RecoverOk { instance, ballot, report });
     }
@@ -61,12 +64,12 @@ impl EPaxos {
         if vote.status == InstanceStatus::Committed {
             return self.send_commit(from, instance, cx);
         }
-        if ballot < vote.promised {
-            let joined = vote.promised;
-            return cx.send(ReplicaSet::one(from), Message::Nack { instance, ballot: joined });
+        if ballot < vote.promised_ballot {
+            let promised_ballot = vote.promised_ballot;
+            return cx.send(ReplicaSet::one(from), Message::Nack { instance, ballot: promised_ballot });
         }
-        if ballot > vote.promised {
-            vote.promised = ballot;
+        if ballot > vote.promised_ballot {
+            vote.promised_ballot = ballot;
             cx.persist(Record::Promised { instance, ballot });
             // After a promise the replica stops driving the instance at any lower ballot; in particular, the coordinator abandons ballot
             // zero.
@@ -86,9 +89,12 @@ impl EPaxos {
         report: RecoveryReport,
         cx: &mut Context<Self>,
     ) {
-        let Some(driver) = self.driven.get_mut(&instance).filter(|driver| driver.ballot == ballot) else { return };
-        driver.ticks = 0;
-        let Stage::Recover(recovery) = &mut driver.stage else { return };
+        let Some(driven_instance) = self.driven_instances.get_mut(&instance).filter(|driven_instance| driven_instance.ballot == ballot)
+        else {
+            return;
+        };
+        driven_instance.elapsed_ticks = 0;
+        let Stage::Recover(recovery) = &mut driven_instance.stage else { return };
         recovery.reports.insert(from, report);
         self.evaluate_recovery(instance, cx);
     }
@@ -96,9 +102,9 @@ impl EPaxos {
     /// Starts the Accept phase if a slow quorum's reports determine a value; otherwise validates the command or waits. (A voter that knows
     /// the decision sends it instead of a report.)
     pub(super) fn evaluate_recovery(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        let Some(DrivenInstance { stage: Stage::Recover(recovery), .. }) = self.driven.get(&instance) else { return };
+        let Some(DrivenInstance { stage: Stage::Recover(recovery), .. }) = self.driven_instances.get(&instance) else { return };
         let reports = &recovery.reports;
-        if reports.len() < self.quorum_sizes.slow {
+        if reports.len() < self.quorum_sizes.slow_size {
             return;
         }
         let votes = reports.values().filter_map(|report| match report {
@@ -111,59 +117,66 @@ impl EPaxos {
         }
         // No fast quorum contains a voter that promised this ballot without having pre-accepted the command, or that added dependencies.
         // Nor does it contain the coordinators of the suspects, which pre-accepted their own commands and not this one.
-        let agrees = |report: &RecoveryReport| matches!(report, RecoveryReport::PreAccepted { unchanged: true, .. });
-        let mut outside: ReplicaSet = reports.iter().filter(|(_, report)| !agrees(report)).map(|(&id, _)| id).collect();
-        outside = outside.union(recovery.suspects.iter().map(|&other| self.coordinator(other)).collect());
-        let fast_path_impossible = reports.contains_key(&self.coordinator(instance)) || outside.len() > self.quorum_sizes.fast_failures_max;
-        if fast_path_impossible || recovery.fast_decision_impossible {
+        let is_unchanged_pre_accept = |report: &RecoveryReport| matches!(report, RecoveryReport::PreAccepted { is_unchanged: true, .. });
+        let mut outside_fast_quorum: ReplicaSet =
+            reports.iter().filter(|(_, report)| !is_unchanged_pre_accept(report)).map(|(&id, _)| id).collect();
+        outside_fast_quorum = outside_fast_quorum.union(recovery.suspects.iter().map(|&other| self.coordinator(other)).collect());
+        let is_fast_path_impossible =
+            reports.contains_key(&self.coordinator(instance)) || outside_fast_quorum.len() > self.quorum_sizes.fast_failures_max;
+        if is_fast_path_impossible || recovery.is_fast_decision_impossible {
             return self.start_accept(instance, Payload::Noop, Deps::none(self.lanes.len()), cx);
         }
         self.validate_or_wait(instance, cx);
     }
 
     pub(super) fn start_accept(&mut self, instance: Instance, payload: Payload, deps: Deps, cx: &mut Context<Self>) {
-        let driver = self.driven.get_mut(&instance).expect("only the replica that drives an instance starts its Accept phase");
-        let ballot = driver.ballot;
-        driver.stage = Stage::Accept { oks: ReplicaSet::EMPTY };
-        let stored = self.store_command(instance, payload.clone()).expect("reports must carry the command");
+        let driven_instance =
+            self.driven_instances.get_mut(&instance).expect("only the replica that drives an instance starts its Accept phase");
+        let ballot = driven_instance.ballot;
+        driven_instance.stage = Stage::Accept { accepted_by: ReplicaSet::EMPTY };
+        let stored_payload = self.store_command(instance, payload.clone()).expect("reports must carry the command");
         let vote = self.vote_mut(instance);
-        assert_eq!(vote.promised, ballot, "a replica must drive an instance only at its last promised ballot");
+        assert_eq!(vote.promised_ballot, ballot, "a replica must drive an instance only at its last promised ballot");
         vote.accepted_ballot = ballot;
         vote.status = InstanceStatus::Accepted;
-        vote.noop = stored == Payload::Noop;
+        vote.is_noop = stored_payload == Payload::Noop;
         vote.deps.clone_from(&deps);
-        cx.persist(Record::Accepted { instance, ballot, payload: stored, deps: deps.clone() });
+        cx.persist(Record::Accepted { instance, ballot, payload: stored_payload, deps: deps.clone() });
         cx.send(cx.config.others(), Message::Accept { instance, ballot, payload, deps });
         cx.send(ReplicaSet::one(self.me), Message::AcceptOk { instance, ballot });
     }
 
     /// Handles a rejection from a voter that has promised a higher ballot.
     pub(super) fn handle_nack(&mut self, instance: Instance, ballot: Ballot, cx: &mut Context<Self>) {
-        let Some(driver) = self.driven.get_mut(&instance).filter(|driver| driver.ballot < ballot) else { return };
-        if driver.ballot.round == 0 {
+        let Some(driven_instance) = self.driven_instances.get_mut(&instance).filter(|driven_instance| driven_instance.ballot < ballot)
+        else {
+            return;
+        };
+        if driven_instance.ballot.round == 0 {
             // The remaining voters may still form a quorum. If not, the coordinator recovers the instance later.
-            driver.preempted = true;
+            driven_instance.is_preempted = true;
             return;
         }
         cx.note("recovery preempted", Some(instance));
         self.stop_driving(instance, cx);
-        self.watches.entry(instance).and_modify(|watch| watch.round = watch.round.max(ballot.round));
+        self.watched_instances.entry(instance).and_modify(|watch| watch.highest_round = watch.highest_round.max(ballot.round));
     }
 
     /// Stops driving an instance and watches it instead.
     pub(super) fn stop_driving(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        let driver = self.driven.remove(&instance);
-        self.watch(instance, cx);
-        let attempts = driver.map_or(0, |driver| driver.attempts);
-        self.watches.entry(instance).and_modify(|watch| watch.attempts = watch.attempts.max(attempts));
+        let driven_instance = self.driven_instances.remove(&instance);
+        self.watch_instance(instance, cx);
+        let attempts = driven_instance.map_or(0, |driven_instance| driven_instance.attempt_count);
+        self.watched_instances.entry(instance).and_modify(|watch| watch.attempt_count = watch.attempt_count.max(attempts));
     }
 
     /// Restarts an instance's recovery timeout, because another replica is making progress on it.
     pub(super) fn reset_watch(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        self.watch(instance, cx);
-        self.watches
-            .entry(instance)
-            .and_modify(|watch| *watch = Watch { attempts: watch.attempts, round: watch.round, ..Watch::default() });
+        self.watch_instance(instance, cx);
+        self.watched_instances.entry(instance).and_modify(|watch| {
+            *watch =
+                WatchedInstance { attempt_count: watch.attempt_count, highest_round: watch.highest_round, ..WatchedInstance::default() }
+        });
     }
 }
 
@@ -174,10 +187,10 @@ pub(super) fn recovery_report(vote: &super::Vote) -> RecoveryReport {
         InstanceStatus::PreAccepted => RecoveryReport::PreAccepted {
             value: vote.command.clone().expect("a pre-accepted instance holds its command"),
             initial_deps: vote.initial_deps.clone(),
-            unchanged: vote.deps == vote.initial_deps,
+            is_unchanged: vote.deps == vote.initial_deps,
         },
         InstanceStatus::Accepted => {
-            let payload = if vote.noop { Payload::Noop } else { Payload::Command(voted_value(vote)) };
+            let payload = if vote.is_noop { Payload::Noop } else { Payload::Command(voted_value(vote)) };
             RecoveryReport::Accepted { ballot: vote.accepted_ballot, payload, deps: vote.deps.clone() }
         }
     }

@@ -9,95 +9,110 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Rebuilds a voter from its records. It resumes nothing at ballot zero, and instead watches every undecided instance, including its own.
 pub(super) fn restart(boot: Boot<EPaxos>, cx: &mut Context<EPaxos>) -> Result<EPaxos, Corrupt> {
-    let mut this = initial_state(cx);
+    let mut replica = initial_state(cx);
     for record in boot.records {
-        this.replay(record)?;
+        replica.replay(record)?;
     }
-    if boot.mark.frontier.epoch == this.discarded.epoch {
-        this.mark_applied(&boot.mark.frontier);
+    if boot.mark.frontier.epoch == replica.discarded_instances.epoch {
+        replica.mark_applied(&boot.mark.frontier);
     }
     // The peers' progress is not known yet, so nothing is dropped until the floor is raised.
-    this.floor = this.discarded_below();
-    this.rebuild_conflict_index();
-    for (index, lane) in this.lanes.iter_mut().enumerate() {
-        lane.known = lane.known.max(this.discarded.lanes.get(index).map_or(0, lane_end));
+    replica.floor = replica.discarded_below();
+    replica.rebuild_conflict_index();
+    for (index, lane) in replica.lanes.iter_mut().enumerate() {
+        lane.known_below = lane.known_below.max(replica.discarded_instances.lanes.get(index).map_or(0, lane_end));
     }
     // Every instance pre-accepted before the restart is below the known bounds.
-    this.pledge.pre_accepted_below = this.known_below();
-    if let Some(lane) = this.lane {
-        this.next = this.next.max(this.lane(lane).known).max(boot.mark.frontier.lanes.get(usize::from(lane.0)).map_or(0, lane_end));
+    replica.pledge.pre_accepted_below = replica.known_below();
+    if let Some(lane) = replica.lane {
+        replica.next_number = replica
+            .next_number
+            .max(replica.lane(lane).known_below)
+            .max(boot.mark.frontier.lanes.get(usize::from(lane.0)).map_or(0, lane_end));
     }
-    this.redeliver_decisions(&boot.mark.frontier, cx);
-    for index in 0..this.lanes.len() {
-        this.advance_committed(LaneId(index as u8));
+    replica.redeliver_decisions(&boot.mark.frontier, cx);
+    for index in 0..replica.lanes.len() {
+        replica.advance_committed(LaneId(index as u8));
     }
-    this.watch_holes(cx);
-    this.start_ticking(cx);
-    Ok(this)
+    replica.watch_holes(cx);
+    replica.start_ticking(cx);
+    Ok(replica)
 }
 
 fn initial_state(cx: &Context<EPaxos>) -> EPaxos {
     let voters: Vec<ReplicaId> = cx.config.voters().iter().collect();
     let lanes = voters.len();
-    let peer = || Peer { committed: vec![0; lanes], discarded: vec![0; lanes], floor: vec![0; lanes], silent_ticks: 0, down: false };
+    let new_peer = || Peer {
+        committed_below: vec![0; lanes],
+        discarded_below: vec![0; lanes],
+        floor: vec![0; lanes],
+        ticks_since_contact: 0,
+        is_down: false,
+    };
     EPaxos {
         me: cx.config.me,
         lane: cx.config.index().map(|index| LaneId(index as u8)),
         quorum_sizes: QuorumSizes::for_voters(lanes),
-        next: 0,
+        next_number: 0,
         lanes: vec![Lane::default(); lanes],
-        conflicts: ConflictIndex::new(lanes),
+        conflict_index: ConflictIndex::new(lanes),
         floor: vec![0; lanes],
-        discarded: Frontier::start(cx.config.epoch),
+        discarded_instances: Frontier::start(cx.config.epoch),
         compacted_below: vec![0; lanes],
         pledge: Pledge { bounds: vec![0; lanes], pre_accepted_below: vec![0; lanes] },
-        pledges: vec![VoterPledges { confirmed: vec![0; lanes], pending: None }; lanes],
-        retained: VecDeque::new(),
+        pledges: vec![VoterPledges { confirmed_bounds: vec![0; lanes], pending_pledge: None }; lanes],
+        retained_instances: VecDeque::new(),
         retained_bytes: 0,
-        driven: BTreeMap::new(),
-        watches: BTreeMap::new(),
-        proposed: BTreeMap::new(),
+        driven_instances: BTreeMap::new(),
+        watched_instances: BTreeMap::new(),
+        proposal_numbers: BTreeMap::new(),
         awaiting_fast_quorum: Default::default(),
-        reconfigs: BTreeSet::new(),
-        reads: BTreeMap::new(),
-        peers: cx.config.others().iter().map(|id| (id, peer())).collect(),
+        pending_reconfigs: BTreeSet::new(),
+        read_rounds: BTreeMap::new(),
+        peers: cx.config.others().iter().map(|id| (id, new_peer())).collect(),
         pending_fetch: None,
-        ticking: false,
-        leaving: false,
+        is_ticking: false,
+        is_leaving: false,
         voters,
     }
 }
 
 impl EPaxos {
     /// The records of a checkpoint.
-    pub(super) fn records(&self) -> Vec<Record> {
-        let mut out =
-            vec![Record::Base { discarded: self.discarded.clone(), compacted_below: self.compacted_below.clone(), next: self.next }];
-        out.push(Record::Pledged { bounds: self.pledge.bounds.clone() });
+    pub(super) fn checkpoint_records(&self) -> Vec<Record> {
+        let mut records = vec![Record::Base {
+            discarded_instances: self.discarded_instances.clone(),
+            compacted_below: self.compacted_below.clone(),
+            next_number: self.next_number,
+        }];
+        records.push(Record::Pledged { bounds: self.pledge.bounds.clone() });
         for (index, lane) in self.lanes.iter().enumerate() {
             let lane_id = LaneId(index as u8);
             let to_record =
                 |(&number, vote): (&u64, &Vote)| Record::Instance { instance: Instance { lane: lane_id, number }, vote: vote.clone() };
-            out.extend(lane.votes.iter().map(to_record));
+            records.extend(lane.votes.iter().map(to_record));
         }
-        out
+        records
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
         match record {
-            Record::Base { discarded, compacted_below, next } => {
+            Record::Base { discarded_instances, compacted_below, next_number } => {
                 let lanes = self.lanes.len();
-                if discarded.lanes.len() > lanes || discarded.epoch != self.discarded.epoch || compacted_below.len() != lanes {
+                if discarded_instances.lanes.len() > lanes
+                    || discarded_instances.epoch != self.discarded_instances.epoch
+                    || compacted_below.len() != lanes
+                {
                     return Err(Corrupt::new("the checkpoint belongs to another epoch, or has more lanes than there are voters"));
                 }
-                self.discarded.join(&discarded);
+                self.discarded_instances.join(&discarded_instances);
                 self.compacted_below = compacted_below;
-                self.next = self.next.max(next);
+                self.next_number = self.next_number.max(next_number);
             }
             Record::Instance { instance, vote } => {
-                let valid_deps =
+                let has_valid_deps =
                     [&vote.initial_deps, &vote.deps].into_iter().all(|deps| deps.0.is_empty() || deps.0.len() == self.lanes.len());
-                if !valid_deps || (vote.status >= InstanceStatus::Accepted && !vote.noop && vote.command.is_none()) {
+                if !has_valid_deps || (vote.status >= InstanceStatus::Accepted && !vote.is_noop && vote.command.is_none()) {
                     return Err(Corrupt::new(format!("the vote in {instance} is inconsistent")));
                 }
                 *self.vote_for_replay(instance)? = vote;
@@ -130,17 +145,20 @@ impl EPaxos {
             }
             Record::Promised { instance, ballot } => {
                 let vote = self.vote_for_replay(instance)?;
-                if ballot <= vote.promised {
-                    return Err(Corrupt::new(format!("{instance} promised {ballot:?} after {:?}", vote.promised)));
+                if ballot <= vote.promised_ballot {
+                    return Err(Corrupt::new(format!("{instance} promised {ballot:?} after {:?}", vote.promised_ballot)));
                 }
-                vote.promised = ballot;
+                vote.promised_ballot = ballot;
             }
             Record::Accepted { instance, ballot, payload, deps } => {
                 let vote = self.replay_value(instance, payload, deps)?;
-                if ballot < vote.promised || vote.status == InstanceStatus::Committed {
-                    return Err(Corrupt::new(format!("{instance} accepted a value at {ballot:?} after promising {:?}", vote.promised)));
+                if ballot < vote.promised_ballot || vote.status == InstanceStatus::Committed {
+                    return Err(Corrupt::new(format!(
+                        "{instance} accepted a value at {ballot:?} after promising {:?}",
+                        vote.promised_ballot
+                    )));
                 }
-                (vote.promised, vote.accepted_ballot, vote.status) = (ballot, ballot, InstanceStatus::Accepted);
+                (vote.promised_ballot, vote.accepted_ballot, vote.status) = (ballot, ballot, InstanceStatus::Accepted);
             }
             Record::Committed { instance, payload, deps } => {
                 self.replay_value(instance, payload, deps)?.status = InstanceStatus::Committed;
@@ -149,20 +167,20 @@ impl EPaxos {
         Ok(())
     }
 
-    fn replay_value(&mut self, instance: Instance, chosen: Payload, deps: Deps) -> Result<&mut Vote, Corrupt> {
+    fn replay_value(&mut self, instance: Instance, payload: Payload, deps: Deps) -> Result<&mut Vote, Corrupt> {
         self.check_deps(instance, &deps)?;
         let vote = self.vote_for_replay(instance)?;
-        let noop = chosen == Payload::Noop;
-        if vote.status == InstanceStatus::Committed && (vote.noop != noop || vote.deps != deps) {
+        let is_noop = payload == Payload::Noop;
+        if vote.status == InstanceStatus::Committed && (vote.is_noop != is_noop || vote.deps != deps) {
             return Err(Corrupt::new(format!("{instance} is decided twice with different values")));
         }
-        if let Payload::Command(value) = chosen {
+        if let Payload::Command(value) = payload {
             vote.command = Some(value);
         }
-        if !noop && vote.command.is_none() {
+        if !is_noop && vote.command.is_none() {
             return Err(Corrupt::new(format!("the command of {instance} is missing")));
         }
-        (vote.noop, vote.deps) = (noop, deps);
+        (vote.is_noop, vote.deps) = (is_noop, deps);
         Ok(vote)
     }
 
@@ -183,34 +201,34 @@ impl EPaxos {
 
     /// Rebuilds the conflict index from the stored commands. Discarded and pledged instances are below the eviction bound.
     fn rebuild_conflict_index(&mut self) {
-        let mut evicted = self.floor.clone();
-        evicted.iter_mut().zip(&self.pledge.bounds).for_each(|(bound, pledged)| *bound = (*bound).max(*pledged));
-        for (bound, lane) in evicted.iter_mut().zip(&self.discarded.lanes) {
+        let mut eviction_bounds = self.floor.clone();
+        eviction_bounds.iter_mut().zip(&self.pledge.bounds).for_each(|(bound, pledged_bound)| *bound = (*bound).max(*pledged_bound));
+        for (bound, lane) in eviction_bounds.iter_mut().zip(&self.discarded_instances.lanes) {
             *bound = (*bound).max(lane_end(lane));
         }
-        self.conflicts.evict(&evicted);
+        self.conflict_index.evict(&eviction_bounds);
         for (index, lane) in self.lanes.iter().enumerate() {
             for (&number, vote) in &lane.votes {
                 let instance = Instance { lane: LaneId(index as u8), number };
                 let Some(command) = &vote.command else { continue };
                 // Commands decided as no-ops are indexed too: the recovery of a conflicting command relies on its coordinator having
                 // included them in its dependencies.
-                self.conflicts.add(instance, command.footprint());
-                let noop = vote.noop && vote.status == InstanceStatus::Committed;
-                if command.is_reconfig() && !noop && !self.discarded.contains(instance) {
-                    self.reconfigs.insert(instance);
+                self.conflict_index.add(instance, command.footprint());
+                let is_noop = vote.is_noop && vote.status == InstanceStatus::Committed;
+                if command.is_reconfig() && !is_noop && !self.discarded_instances.contains(instance) {
+                    self.pending_reconfigs.insert(instance);
                 }
             }
         }
     }
 
     /// Delivers the recorded but unapplied decisions to execution, and retains the applied ones for lagging replicas.
-    fn redeliver_decisions(&mut self, applied: &Frontier, cx: &mut Context<Self>) {
+    fn redeliver_decisions(&mut self, applied_frontier: &Frontier, cx: &mut Context<Self>) {
         for index in 0..self.lanes.len() {
             let lane = LaneId(index as u8);
             for (&number, vote) in &self.lanes[index].votes {
                 let instance = Instance { lane, number };
-                let is_applied = applied.epoch == self.discarded.epoch && applied.contains(instance);
+                let is_applied = applied_frontier.epoch == self.discarded_instances.epoch && applied_frontier.contains(instance);
                 if vote.status == InstanceStatus::Committed && !is_applied {
                     cx.decide(instance, voted_value(vote), vote.deps.clone());
                 }

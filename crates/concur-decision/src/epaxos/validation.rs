@@ -43,33 +43,33 @@ impl EPaxos {
     /// Sends `Validate` to the voters that have reported and have not received it yet. Starts the Accept phase once a slow quorum has
     /// validated the command and all suspects are cleared.
     pub(super) fn validate_or_wait(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        let Some(DrivenInstance { ballot, stage: Stage::Recover(recovery), .. }) = self.driven.get_mut(&instance) else { return };
+        let Some(DrivenInstance { ballot, stage: Stage::Recover(recovery), .. }) = self.driven_instances.get_mut(&instance) else { return };
         let (value, initial_deps) =
             recovery.unchanged_pre_accept().expect("at most e voters of a slow quorum are outside, so one has pre-accepted the command");
-        let reported: ReplicaSet = recovery.reports.keys().copied().collect();
-        let already_sent = std::mem::replace(&mut recovery.validation_sent, reported);
-        let (ballot, has_quorum) = (*ballot, recovery.validated.len() >= self.quorum_sizes.slow);
-        let to = reported.minus(already_sent);
-        if already_sent.is_empty() {
+        let reporting_voters: ReplicaSet = recovery.reports.keys().copied().collect();
+        let earlier_recipients = std::mem::replace(&mut recovery.validation_recipients, reporting_voters);
+        let (ballot, has_quorum) = (*ballot, recovery.validation_responders.len() >= self.quorum_sizes.slow_size);
+        let to = reporting_voters.minus(earlier_recipients);
+        if earlier_recipients.is_empty() {
             cx.note("command validated", Some(instance));
         }
         cx.send(to, Message::Validate { instance, ballot, value: value.clone(), initial_deps: initial_deps.clone() });
         if !has_quorum {
             return;
         }
-        let Some(DrivenInstance { stage: Stage::Recover(recovery), .. }) = self.driven.get(&instance) else { return };
-        let mut blocked = false;
+        let Some(DrivenInstance { stage: Stage::Recover(recovery), .. }) = self.driven_instances.get(&instance) else { return };
+        let mut is_blocked = false;
         for other in recovery.suspects.clone() {
             match self.suspect_status(other, instance) {
                 SuspectStatus::Cleared => {}
                 SuspectStatus::Invalidating => return self.start_accept(instance, Payload::Noop, Deps::none(self.lanes.len()), cx),
                 SuspectStatus::Undecided => {
-                    blocked = true;
+                    is_blocked = true;
                     self.watch_for_decision(other, cx);
                 }
             }
         }
-        if !blocked {
+        if !is_blocked {
             self.start_accept(instance, Payload::Command(value), initial_deps, cx);
         }
     }
@@ -77,9 +77,9 @@ impl EPaxos {
     /// The status of `other`, which conflicts with `instance` and is not among its dependencies.
     fn suspect_status(&self, other: Instance, instance: Instance) -> SuspectStatus {
         match self.vote(other).filter(|vote| vote.status == InstanceStatus::Committed) {
-            Some(vote) if vote.noop || vote.deps.includes(instance) => SuspectStatus::Cleared,
+            Some(vote) if vote.is_noop || vote.deps.includes(instance) => SuspectStatus::Cleared,
             Some(_) => SuspectStatus::Invalidating,
-            // Compacted locally and not a dependency: see `verdict`.
+            // Compacted locally and not a dependency: see `compute_verdict`.
             None if self.is_compacted(other) => SuspectStatus::Invalidating,
             None => SuspectStatus::Undecided,
         }
@@ -87,8 +87,13 @@ impl EPaxos {
 
     /// Re-evaluates the recoveries that are waiting for other instances.
     pub(super) fn reevaluate_blocked_recoveries(&mut self, cx: &mut Context<Self>) {
-        let blocked: Vec<Instance> = self.driven.iter().filter(|(_, driver)| driver.is_blocked()).map(|(&instance, _)| instance).collect();
-        blocked.into_iter().for_each(|instance| self.evaluate_recovery(instance, cx));
+        let blocked_instances: Vec<Instance> = self
+            .driven_instances
+            .iter()
+            .filter(|(_, driven_instance)| driven_instance.is_blocked())
+            .map(|(&instance, _)| instance)
+            .collect();
+        blocked_instances.into_iter().for_each(|instance| self.evaluate_recovery(instance, cx));
     }
 
     /// Records a command that may have been decided on the fast path, and responds with a verdict. The record is durable first, so every
@@ -106,25 +111,25 @@ impl EPaxos {
             return;
         }
         let Some(vote) = self.vote(instance) else { return };
-        let (progress, joined, recorded) = (vote.status, vote.promised, !vote.initial_deps.0.is_empty());
-        if progress == InstanceStatus::Committed {
+        let (status, promised_ballot, is_recorded) = (vote.status, vote.promised_ballot, !vote.initial_deps.0.is_empty());
+        if status == InstanceStatus::Committed {
             return self.send_commit(from, instance, cx);
         }
-        if ballot < joined {
-            return cx.send(ReplicaSet::one(from), Message::Nack { instance, ballot: joined });
+        if ballot < promised_ballot {
+            return cx.send(ReplicaSet::one(from), Message::Nack { instance, ballot: promised_ballot });
         }
         // The request predates this replica's vote at the ballot, or is malformed.
-        if ballot != joined || progress == InstanceStatus::Accepted || (recorded && vote.initial_deps != initial_deps) {
+        if ballot != promised_ballot || status == InstanceStatus::Accepted || (is_recorded && vote.initial_deps != initial_deps) {
             return;
         }
         let footprint = value.footprint().clone();
-        if !recorded {
+        if !is_recorded {
             let payload = self.store_command(instance, Payload::Command(value)).expect("the message carries the command");
             self.vote_mut(instance).initial_deps.clone_from(&initial_deps);
             cx.persist(Record::Validated { instance, payload, initial_deps: initial_deps.clone() });
         }
         self.reset_watch(instance, cx);
-        if let Some(verdict) = self.verdict(instance, &footprint, &initial_deps) {
+        if let Some(verdict) = self.compute_verdict(instance, &footprint, &initial_deps) {
             cx.send(ReplicaSet::one(from), Message::ValidateOk { instance, ballot, verdict });
         }
     }
@@ -134,8 +139,8 @@ impl EPaxos {
     ///
     /// A compacted instance cannot be examined, but it was dropped only after a slow quorum had pledged to depend on it. So if the command
     /// does not depend on it, all of those voters added dependencies to the command (see `compaction`).
-    fn verdict(&self, instance: Instance, footprint: &Footprint, initial_deps: &Deps) -> Option<Verdict> {
-        let conflicting = self.conflicts.dependencies_of(footprint);
+    fn compute_verdict(&self, instance: Instance, footprint: &Footprint, initial_deps: &Deps) -> Option<Verdict> {
+        let conflict_bounds = self.conflict_index.dependencies_of(footprint);
         let mut suspects = Vec::new();
         for (index, lane) in self.lanes.iter().enumerate() {
             let id = LaneId(index as u8);
@@ -146,11 +151,11 @@ impl EPaxos {
             if from < self.compacted_below[index] {
                 return Some(Verdict::Impossible);
             }
-            for (&number, vote) in lane.votes.range(from..conflicting.below(id).max(from)) {
-                let interferes = vote.command.as_ref().is_some_and(|command| command.footprint().interferes(footprint));
+            for (&number, vote) in lane.votes.range(from..conflict_bounds.below(id).max(from)) {
+                let has_conflict = vote.command.as_ref().is_some_and(|command| command.footprint().interferes(footprint));
                 match vote.status {
-                    _ if !interferes => {}
-                    InstanceStatus::Committed if vote.noop || vote.deps.includes(instance) => {}
+                    _ if !has_conflict => {}
+                    InstanceStatus::Committed if vote.is_noop || vote.deps.includes(instance) => {}
                     InstanceStatus::Committed => return Some(Verdict::Impossible),
                     // Either this replica did not pre-accept the instance, so other voters report it; or it depends on this command
                     // whatever its outcome.
@@ -171,18 +176,21 @@ impl EPaxos {
         verdict: Verdict,
         cx: &mut Context<Self>,
     ) {
-        let Some(driver) = self.driven.get_mut(&instance).filter(|driver| driver.ballot == ballot) else { return };
-        driver.ticks = 0;
-        let Stage::Recover(recovery) = &mut driver.stage else { return };
-        if !recovery.validation_sent.contains(from) || !recovery.validated.insert(from) {
+        let Some(driven_instance) = self.driven_instances.get_mut(&instance).filter(|driven_instance| driven_instance.ballot == ballot)
+        else {
+            return;
+        };
+        driven_instance.elapsed_ticks = 0;
+        let Stage::Recover(recovery) = &mut driven_instance.stage else { return };
+        if !recovery.validation_recipients.contains(from) || !recovery.validation_responders.insert(from) {
             return;
         }
-        let had_no_suspects = !recovery.fast_decision_impossible && recovery.suspects.is_empty();
+        let had_no_suspects = !recovery.is_fast_decision_impossible && recovery.suspects.is_empty();
         match verdict {
-            Verdict::Impossible => recovery.fast_decision_impossible = true,
+            Verdict::Impossible => recovery.is_fast_decision_impossible = true,
             Verdict::Possible { suspects } => recovery.suspects.extend(suspects),
         }
-        if had_no_suspects && (recovery.fast_decision_impossible || !recovery.suspects.is_empty()) {
+        if had_no_suspects && (recovery.is_fast_decision_impossible || !recovery.suspects.is_empty()) {
             cx.note("recovery in doubt", Some(instance));
         }
         self.evaluate_recovery(instance, cx);

@@ -9,7 +9,7 @@ use super::election::election_ticks;
 use super::messages::{Message, Timer};
 use super::state::{FastPaxos, Role, Stage, Tally};
 use super::value_selection::{VoteId, select_value};
-use super::{BACKLOG_MAX, CLASSIC, COLLISION, HOLE_FILLED, RECOVERY, main_ballot, recovery_ballot};
+use super::{BACKLOG_MAX, CLASSIC_DECISION, COLLISION, COORDINATED_RECOVERY, HOLE_FILLED, main_ballot, recovery_ballot};
 use crate::slots::Vote;
 use concur_core::{Ballot, BatchId, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,16 +18,16 @@ use std::sync::Arc;
 impl FastPaxos {
     /// Starts phase 2 for a value, at the coordinator's main ballot or its recovery ballot. Called once per slot and ballot.
     pub(super) fn start_accept(&mut self, slot: u64, ballot: Ballot, value: Arc<Value>, cx: &mut Context<Self>) {
-        let Role::Leading(coordinator) = &mut self.role else { return };
-        let fast = coordinator.fast.is_some_and(|fast| slot >= fast);
-        assert_eq!(fast, ballot != self.promised, "a ballot must be classic or fast for a slot, not both");
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
+        let fast = coordinator.first_fast_slot.is_some_and(|fast| slot >= fast);
+        assert_eq!(fast, ballot != self.promised_ballot, "a ballot must be classic or fast for a slot, not both");
         let tally = coordinator.tallies.entry(slot).or_default();
         assert!(!matches!(tally.stage, Stage::Accept { .. }), "a coordinator must propose one value at a ballot");
         tally.stage = Stage::Accept { ballot, value: Arc::clone(&value), votes: ReplicaSet::EMPTY };
-        tally.ticks = 0;
+        tally.elapsed_ticks = 0;
         self.slots.observe_slots_below(slot + 1);
         // This replica's ballot is durable, so it is never reused after a restart.
-        let (ticket, value) = (coordinator.ticket, Value::clone(&value));
+        let (ticket, value) = (coordinator.promise_ticket, Value::clone(&value));
         cx.send_after(ticket, cx.config.voters(), Message::Accept { ballot, slot, value });
         self.start_ticking(cx);
     }
@@ -35,15 +35,15 @@ impl FastPaxos {
     /// Counts a fast or classic vote, which may decide one of this replica's proposals or a slot that it coordinates.
     pub(super) fn handle_accepted(&mut self, from: ReplicaId, ballot: Ballot, slot: u64, id: Option<BatchId>, cx: &mut Context<Self>) {
         self.count_proposal_vote(from, ballot, slot, id, cx);
-        let (decided, promised) = (self.slots.decided(), self.promised);
+        let (decided_below, promised_ballot) = (self.slots.decided_below(), self.promised_ballot);
         if self.slots.is_decided(slot) {
             return;
         }
-        let Role::Leading(coordinator) = &mut self.role else { return };
-        if slot >= coordinator.first.max(decided).saturating_add(BACKLOG_MAX) || main_ballot(ballot) != promised {
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
+        if slot >= coordinator.first_slot.max(decided_below).saturating_add(BACKLOG_MAX) || main_ballot(ballot) != promised_ballot {
             return;
         }
-        if ballot == promised && coordinator.fast.is_some_and(|fast| slot >= fast) {
+        if ballot == promised_ballot && coordinator.first_fast_slot.is_some_and(|fast| slot >= fast) {
             self.record_report(from, slot, Some((ballot, id)), cx);
             self.evaluate_slot(slot, false, cx);
             if self.is_contended() {
@@ -51,14 +51,16 @@ impl FastPaxos {
             }
             return;
         }
-        let Some(Tally { stage: Stage::Accept { ballot: asked, value, votes }, .. }) = coordinator.tallies.get_mut(&slot) else { return };
-        if *asked != ballot || value.id() != id {
+        let Some(Tally { stage: Stage::Accept { ballot: accept_ballot, value, votes }, .. }) = coordinator.tallies.get_mut(&slot) else {
+            return;
+        };
+        if *accept_ballot != ballot || value.id() != id {
             return;
         }
         votes.insert(from);
         if cx.config.quorums.is_quorum(Phase::Accept, *votes) {
             let (value, votes) = (Arc::clone(value), *votes);
-            cx.note(CLASSIC, Some(Instance::slot(slot)));
+            cx.note(CLASSIC_DECISION, Some(Instance::slot(slot)));
             self.broadcast_decision(slot, &value, votes, cx);
             self.learn_decision(slot, value, cx);
         }
@@ -68,21 +70,22 @@ impl FastPaxos {
     fn record_report(&mut self, from: ReplicaId, slot: u64, report: Option<VoteId>, cx: &mut Context<Self>) {
         self.watch_slot(slot, cx);
         self.slots.observe_slots_below(slot + 1);
-        let Role::Leading(coordinator) = &mut self.role else { return };
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
         let tally = coordinator.tallies.entry(slot).or_default();
         tally.reports.entry(from).or_insert(report);
     }
 
     /// Keeps a proposer's value, in case it is chosen.
     pub(super) fn record_value(&mut self, slot: u64, ballot: Ballot, value: &Value, cx: &mut Context<Self>) {
-        let current = ballot == self.promised && !self.slots.is_decided(slot);
-        let fast = matches!(&self.role, Role::Leading(coordinator) if coordinator.fast.is_some_and(|fast| slot >= fast));
+        let is_current = ballot == self.promised_ballot && !self.slots.is_decided(slot);
+        let fast =
+            matches!(&self.role, Role::CoordinatorState(coordinator) if coordinator.first_fast_slot.is_some_and(|fast| slot >= fast));
         if let Some(id) = value.id()
-            && current
+            && is_current
             && fast
         {
             self.watch_slot(slot, cx);
-            let Role::Leading(coordinator) = &mut self.role else { return };
+            let Role::CoordinatorState(coordinator) = &mut self.role else { return };
             let values = &mut coordinator.tallies.entry(slot).or_default().values;
             if values.len() < concur_core::REPLICAS_MAX {
                 values.entry(id).or_insert_with(|| Arc::new(value.clone()));
@@ -92,7 +95,7 @@ impl FastPaxos {
 
     /// Starts a timed wait for the votes in a new fast-round slot.
     fn watch_slot(&mut self, slot: u64, cx: &mut Context<Self>) {
-        let Role::Leading(coordinator) = &mut self.role else { return };
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
         if coordinator.tallies.contains_key(&slot) {
             return;
         }
@@ -105,20 +108,20 @@ impl FastPaxos {
 
     /// Recovers the slots that have waited one to two timer periods for votes.
     pub(super) fn handle_fast_quorum_timeout(&mut self, cx: &mut Context<Self>) {
-        let Role::Leading(coordinator) = &mut self.role else { return };
-        let newer = std::mem::take(&mut coordinator.awaiting_votes_new);
-        let expired = std::mem::replace(&mut coordinator.awaiting_votes_old, newer);
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
+        let newer_slots = std::mem::take(&mut coordinator.awaiting_votes_new);
+        let expired_slots = std::mem::replace(&mut coordinator.awaiting_votes_old, newer_slots);
         if !coordinator.awaiting_votes_old.is_empty() {
             cx.arm(Timer::FastQuorum, cx.config.heartbeat / 2);
         }
-        for slot in expired {
+        for slot in expired_slots {
             self.evaluate_slot(slot, true, cx);
         }
     }
 
     /// Re-evaluates every slot, because a voter whose votes were expected has failed.
     pub(super) fn evaluate_all_slots(&mut self, cx: &mut Context<Self>) {
-        let Role::Leading(coordinator) = &self.role else { return };
+        let Role::CoordinatorState(coordinator) = &self.role else { return };
         let slots: Vec<u64> = coordinator.tallies.keys().copied().collect();
         for slot in slots {
             self.evaluate_slot(slot, false, cx);
@@ -126,47 +129,47 @@ impl FastPaxos {
     }
 
     /// Decides a fast-round slot, recovers it, or waits for more votes.
-    fn evaluate_slot(&mut self, slot: u64, timed_out: bool, cx: &mut Context<Self>) {
-        let (ballot, live, config) = (self.promised, self.live_voters(cx), cx.config.clone());
-        let Role::Leading(coordinator) = &mut self.role else { return };
+    fn evaluate_slot(&mut self, slot: u64, has_timed_out: bool, cx: &mut Context<Self>) {
+        let (ballot, live_voters, config) = (self.promised_ballot, self.live_voters(cx), cx.config.clone());
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
         let Some(tally) = coordinator.tallies.get_mut(&slot) else { return };
         if matches!(tally.stage, Stage::Accept { .. }) {
             return;
         }
         let responders: ReplicaSet = tally.reports.keys().copied().collect();
         let value_ids: BTreeSet<Option<BatchId>> =
-            tally.reports.values().flatten().filter(|(at, _)| *at == ballot).map(|(_, id)| *id).collect();
-        if value_ids.len() > 1 && !tally.collided {
-            tally.collided = true;
+            tally.reports.values().flatten().filter(|(vote_ballot, _)| *vote_ballot == ballot).map(|(_, id)| *id).collect();
+        if value_ids.len() > 1 && !tally.has_collision {
+            tally.has_collision = true;
             coordinator.contention.record_contended_slot();
             cx.note(COLLISION, Some(Instance::slot(slot)));
         }
-        let voters = |id: &Option<BatchId>| tally.voters((ballot, *id));
-        if let Some(&id) = value_ids.iter().find(|id| config.quorums.is_quorum(Phase::Fast, voters(id))) {
+        let voters_for = |id: &Option<BatchId>| tally.voters_for((ballot, *id));
+        if let Some(&id) = value_ids.iter().find(|id| config.quorums.is_quorum(Phase::Fast, voters_for(id))) {
             return match self.value_of(slot, id) {
                 // The proposer broadcasts the decision.
                 Some(value) => self.learn_decision(slot, value, cx),
-                None if timed_out => self.send_prepare_slot(slot, ReplicaSet::EMPTY, cx),
+                None if has_timed_out => self.send_prepare_slot(slot, ReplicaSet::EMPTY, cx),
                 None => {}
             };
         }
-        let outstanding = live.minus(responders);
-        let fast_quorum_possible =
-            value_ids.is_empty() || value_ids.iter().any(|id| config.quorums.is_quorum(Phase::Fast, voters(id).union(outstanding)));
-        let keep_waiting = fast_quorum_possible && !timed_out && tally.stage == Stage::FastVotes;
+        let outstanding_voters = live_voters.minus(responders);
+        let is_fast_quorum_possible = value_ids.is_empty()
+            || value_ids.iter().any(|id| config.quorums.is_quorum(Phase::Fast, voters_for(id).union(outstanding_voters)));
+        let should_wait = is_fast_quorum_possible && !has_timed_out && tally.stage == Stage::FastVotes;
         if config.quorums.is_quorum(Phase::Prepare, responders) {
-            if !keep_waiting {
+            if !should_wait {
                 self.recover_slot(slot, responders, cx);
             }
-        } else if timed_out {
+        } else if has_timed_out {
             self.send_prepare_slot(slot, responders, cx);
         }
     }
 
     /// Selects a value by rule O4 and starts phase 2 for it.
     fn recover_slot(&mut self, slot: u64, responders: ReplicaSet, cx: &mut Context<Self>) {
-        let ballot = recovery_ballot(self.promised);
-        let Role::Leading(coordinator) = &self.role else { return };
+        let ballot = recovery_ballot(self.promised_ballot);
+        let Role::CoordinatorState(coordinator) = &self.role else { return };
         let reports = &coordinator.tallies[&slot].reports;
         let vote_ids: BTreeMap<ReplicaId, VoteId> = reports.iter().filter_map(|(&voter, report)| Some((voter, (*report)?))).collect();
         let Some(id) = select_value(&cx.config.quorums, responders, &vote_ids) else {
@@ -176,39 +179,39 @@ impl FastPaxos {
         let Some(value) = self.value_of(slot, id) else {
             // The voters that accepted the value have it. If none of them is alive, the others suffice: any phase 1 quorum finds a chosen
             // value.
-            let holders: ReplicaSet = vote_ids.iter().filter(|(_, (_, of))| *of == id).map(|(&voter, _)| voter).collect();
-            let (is_down, rest) = (holders.intersection(self.live_voters(cx)).is_empty(), responders.minus(holders));
-            let asked = coordinator.tallies[&slot].stage == Stage::Prepare;
-            return match asked && is_down && cx.config.quorums.is_quorum(Phase::Prepare, rest) {
-                true => self.recover_slot(slot, rest, cx),
+            let holders: ReplicaSet = vote_ids.iter().filter(|(_, (_, voted_id))| *voted_id == id).map(|(&voter, _)| voter).collect();
+            let (are_holders_down, other_responders) = (holders.intersection(self.live_voters(cx)).is_empty(), responders.minus(holders));
+            let has_sent_prepare = coordinator.tallies[&slot].stage == Stage::Prepare;
+            return match has_sent_prepare && are_holders_down && cx.config.quorums.is_quorum(Phase::Prepare, other_responders) {
+                true => self.recover_slot(slot, other_responders, cx),
                 false => self.send_prepare_slot(slot, ReplicaSet::EMPTY, cx),
             };
         };
-        cx.note(RECOVERY, Some(Instance::slot(slot)));
-        if let Role::Leading(coordinator) = &mut self.role
-            && !coordinator.tallies[&slot].collided
+        cx.note(COORDINATED_RECOVERY, Some(Instance::slot(slot)));
+        if let Role::CoordinatorState(coordinator) = &mut self.role
+            && !coordinator.tallies[&slot].has_collision
         {
             coordinator.contention.record_contended_slot();
         }
         self.start_accept(slot, ballot, value, cx);
     }
 
-    /// Sends phase 1a of the recovery round for one slot to all voters not in `except`.
-    fn send_prepare_slot(&mut self, slot: u64, except: ReplicaSet, cx: &mut Context<Self>) {
-        let ballot = recovery_ballot(self.promised);
-        let Role::Leading(coordinator) = &mut self.role else { return };
+    /// Sends phase 1a of the recovery round for one slot to all voters not in `excluded_voters`.
+    fn send_prepare_slot(&mut self, slot: u64, excluded_voters: ReplicaSet, cx: &mut Context<Self>) {
+        let ballot = recovery_ballot(self.promised_ballot);
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
         // If the request was already sent, the next tick retransmits it.
         let Some(tally) = coordinator.tallies.get_mut(&slot).filter(|tally| tally.stage == Stage::FastVotes) else { return };
         tally.stage = Stage::Prepare;
-        cx.send_after(coordinator.ticket, cx.config.voters().minus(except), Message::PrepareSlot { ballot, slot });
+        cx.send_after(coordinator.promise_ticket, cx.config.voters().minus(excluded_voters), Message::PrepareSlot { ballot, slot });
         self.start_ticking(cx);
     }
 
     /// Records a voter's promise and last vote for one slot.
     pub(super) fn handle_promise_slot(&mut self, from: ReplicaId, ballot: Ballot, slot: u64, vote: Option<Vote>, cx: &mut Context<Self>) {
-        let current = main_ballot(ballot) == self.promised && ballot != self.promised && !self.slots.is_decided(slot);
-        let Role::Leading(coordinator) = &mut self.role else { return };
-        let Some(tally) = coordinator.tallies.get_mut(&slot).filter(|_| current) else { return };
+        let is_current = main_ballot(ballot) == self.promised_ballot && ballot != self.promised_ballot && !self.slots.is_decided(slot);
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
+        let Some(tally) = coordinator.tallies.get_mut(&slot).filter(|_| is_current) else { return };
         let vote_id = vote.as_ref().map(|vote| (vote.ballot, vote.value.id()));
         if let Some(Vote { value, .. }) = vote
             && let Some(id) = value.id()
@@ -223,33 +226,33 @@ impl FastPaxos {
     /// The value with this id that was proposed in a slot, if known locally.
     pub(super) fn value_of(&self, slot: u64, id: Option<BatchId>) -> Option<Arc<Value>> {
         let Some(batch_id) = id else { return Some(Arc::new(Value::Noop)) };
-        let voted = self.slots.vote(slot).map(|(_, value)| value).filter(|value| value.id() == id);
-        let tallied = match &self.role {
-            Role::Leading(coordinator) => coordinator.tallies.get(&slot).and_then(|tally| tally.values.get(&batch_id)),
+        let voted_value = self.slots.vote(slot).map(|(_, value)| value).filter(|value| value.id() == id);
+        let tallied_value = match &self.role {
+            Role::CoordinatorState(coordinator) => coordinator.tallies.get(&slot).and_then(|tally| tally.values.get(&batch_id)),
             _ => None,
         };
-        voted.or(tallied).cloned().or_else(|| self.proposals.get(&batch_id).map(|proposal| Arc::clone(&proposal.value)))
+        voted_value.or(tallied_value).cloned().or_else(|| self.proposals.get(&batch_id).map(|proposal| Arc::clone(&proposal.value)))
     }
 
     /// Whether a reconfiguration entry is in phase 2.
     pub(super) fn is_proposing_reconfig(&self) -> bool {
-        let Role::Leading(coordinator) = &self.role else { return false };
+        let Role::CoordinatorState(coordinator) = &self.role else { return false };
         coordinator.tallies.values().any(|tally| matches!(&tally.stage, Stage::Accept { value, .. } if value.is_reconfig()))
     }
 
     /// The slot in which the value with this id is in phase 2, if any.
     pub(super) fn slot_of(&self, id: BatchId) -> Option<u64> {
-        let Role::Leading(coordinator) = &self.role else { return None };
-        let found =
+        let Role::CoordinatorState(coordinator) = &self.role else { return None };
+        let tally_entry =
             coordinator.tallies.iter().find(|(_, tally)| matches!(&tally.stage, Stage::Accept { value, .. } if value.id() == Some(id)));
-        found.map(|(&slot, _)| slot)
+        tally_entry.map(|(&slot, _)| slot)
     }
 
     /// Watches undecided fast-round slots for which no votes have arrived, so that they are eventually recovered.
-    pub(super) fn watch_fast_holes(&mut self, limit: usize, cx: &mut Context<Self>) {
-        let Role::Leading(coordinator) = &self.role else { return };
-        let Some(fast) = coordinator.fast else { return };
-        let holes: Vec<u64> = self.slots.holes_from(fast).take(limit).collect();
+    pub(super) fn watch_fast_holes(&mut self, count_max: usize, cx: &mut Context<Self>) {
+        let Role::CoordinatorState(coordinator) = &self.role else { return };
+        let Some(fast) = coordinator.first_fast_slot else { return };
+        let holes: Vec<u64> = self.slots.holes_from(fast).take(count_max).collect();
         for slot in holes {
             self.watch_slot(slot, cx);
         }
@@ -257,24 +260,26 @@ impl FastPaxos {
 
     /// Retransmits unanswered requests, with at most one message's worth of values per tick.
     pub(super) fn retransmit_tallies(&mut self, cx: &mut Context<Self>) {
-        let (ballot_for_recovery, timeout_ticks) = (recovery_ballot(self.promised), election_ticks(cx));
-        let Role::Leading(coordinator) = &mut self.role else { return };
+        let (ballot_for_recovery, timeout_ticks) = (recovery_ballot(self.promised_ballot), election_ticks(cx));
+        let Role::CoordinatorState(coordinator) = &mut self.role else { return };
         let mut bytes = 0;
         for (&slot, tally) in &mut coordinator.tallies {
-            tally.ticks = tally.ticks.saturating_add(1);
-            if tally.ticks < 2 || !(tally.ticks.is_power_of_two() || tally.ticks.is_multiple_of(timeout_ticks.max(1))) {
+            tally.elapsed_ticks = tally.elapsed_ticks.saturating_add(1);
+            if tally.elapsed_ticks < 2
+                || !(tally.elapsed_ticks.is_power_of_two() || tally.elapsed_ticks.is_multiple_of(timeout_ticks.max(1)))
+            {
                 continue;
             }
             match &tally.stage {
                 Stage::FastVotes => {}
                 Stage::Prepare => {
-                    let missing = cx.config.voters();
-                    cx.send_after(coordinator.ticket, missing, Message::PrepareSlot { ballot: ballot_for_recovery, slot });
+                    let missing_voters = cx.config.voters();
+                    cx.send_after(coordinator.promise_ticket, missing_voters, Message::PrepareSlot { ballot: ballot_for_recovery, slot });
                 }
                 Stage::Accept { ballot, value, votes } if bytes <= cx.config.message_bytes_max => {
-                    let (missing, value) = (cx.config.voters().minus(*votes), Value::clone(value));
-                    bytes += value.size_bytes() * missing.len();
-                    cx.send_after(coordinator.ticket, missing, Message::Accept { ballot: *ballot, slot, value });
+                    let (missing_voters, value) = (cx.config.voters().minus(*votes), Value::clone(value));
+                    bytes += value.size_bytes() * missing_voters.len();
+                    cx.send_after(coordinator.promise_ticket, missing_voters, Message::Accept { ballot: *ballot, slot, value });
                 }
                 Stage::Accept { .. } => {}
             }

@@ -2,7 +2,7 @@
 
 use super::messages::{Message, Progress};
 use super::state::{FastPaxos, Role};
-use super::{BACKLOG_MAX, CAUGHT_UP, SNAPSHOT_FETCHED, one};
+use super::{BACKLOG_MAX, LEARNED_BY_CATCH_UP, SNAPSHOT_FETCHED, only_replica};
 use crate::slots::{CatchUp, CatchUpOutcome, Slot};
 use concur_core::{BatchId, Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
@@ -23,23 +23,23 @@ impl FastPaxos {
 
     /// Broadcasts a decision: voters that accepted the value get its id, the others the full value. The message waits for no record,
     /// because a quorum has durably accepted the value.
-    pub(super) fn broadcast_decision(&self, slot: u64, value: &Value, voted: ReplicaSet, cx: &mut Context<Self>) {
+    pub(super) fn broadcast_decision(&self, slot: u64, value: &Value, accepted_by: ReplicaSet, cx: &mut Context<Self>) {
         let others = cx.config.others();
-        cx.send_after(Ticket(0), others.intersection(voted), Message::Decided { slot, id: value.id() });
-        let decisions = CatchUp::Decisions { first: slot, values: vec![value.clone()], decided: self.slots.decided() };
-        cx.send_after(Ticket(0), others.minus(voted), Message::CatchUp(decisions));
+        cx.send_after(Ticket(0), others.intersection(accepted_by), Message::Decided { slot, id: value.id() });
+        let decisions = CatchUp::Decisions { first: slot, values: vec![value.clone()], decided_below: self.slots.decided_below() };
+        cx.send_after(Ticket(0), others.minus(accepted_by), Message::CatchUp(decisions));
     }
 
     /// Sends a slot's decision in response to a request about that slot.
     pub(super) fn send_decision(&self, to: ReplicaId, slot: u64, cx: &mut Context<Self>) {
-        let learn = match self.slots.get(slot) {
+        let catch_up = match self.slots.get(slot) {
             Some(Slot::Decided(value)) => {
-                CatchUp::Decisions { first: slot, values: vec![Value::clone(value)], decided: self.slots.decided() }
+                CatchUp::Decisions { first: slot, values: vec![Value::clone(value)], decided_below: self.slots.decided_below() }
             }
             _ => CatchUp::Compacted { below: self.slots.base() },
         };
         // Either a quorum holds the decision durably, or it is compacted and durably applied here.
-        cx.send_after(Ticket(0), one(to), Message::CatchUp(learn));
+        cx.send_after(Ticket(0), only_replica(to), Message::CatchUp(catch_up));
     }
 
     /// Handles the decision of a value that this replica accepted.
@@ -51,55 +51,55 @@ impl FastPaxos {
             Some(value) => self.learn_decision(slot, value, cx),
             None => {
                 self.slots.observe_slots_below(slot + 1);
-                self.request_decisions(one(from), cx);
+                self.request_decisions(only_replica(from), cx);
             }
         }
     }
 
     /// Handles a catch-up message. At most one request is sent per tick, except to follow up a response that contained new decisions.
     pub(super) fn handle_catch_up(&mut self, from: ReplicaId, message: CatchUp, cx: &mut Context<Self>) {
-        let decisions = matches!(message, CatchUp::Decisions { .. });
+        let has_decisions = matches!(message, CatchUp::Decisions { .. });
         if let CatchUp::Decisions { first, .. } = &message
-            && *first >= self.slots.decided().saturating_add(BACKLOG_MAX)
+            && *first >= self.slots.decided_below().saturating_add(BACKLOG_MAX)
         {
             return;
         }
-        let CatchUpOutcome { decided, response, fetch_below } =
+        let CatchUpOutcome { new_decisions, response, fetch_below } =
             self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
-        for (slot, value) in decided {
-            cx.note(CAUGHT_UP, Some(Instance::slot(slot)));
+        for (slot, value) in new_decisions {
+            cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(slot)));
             self.deliver_decision(slot, &value, cx);
         }
         if let Some(below) = fetch_below {
             cx.note(SNAPSHOT_FETCHED, None);
             // A snapshot is being fetched.
-            if let Role::Leading(coordinator) = &mut self.role {
+            if let Role::CoordinatorState(coordinator) = &mut self.role {
                 coordinator.catch_up_stall_ticks = 0;
             }
             cx.fetch(from, Frontier::slots(cx.config.epoch, below));
         }
         match response {
-            Some(CatchUp::Request { .. }) if self.catch_up_requested && !decisions => {}
-            Some(CatchUp::Request { .. }) => self.request_decisions(one(from), cx),
+            Some(CatchUp::Request { .. }) if self.has_requested_catch_up && !has_decisions => {}
+            Some(CatchUp::Request { .. }) => self.request_decisions(only_replica(from), cx),
             // A quorum holds every decision durably.
-            Some(answer) => cx.send_after(Ticket(0), one(from), Message::CatchUp(answer)),
+            Some(answer) => cx.send_after(Ticket(0), only_replica(from), Message::CatchUp(answer)),
             None => {}
         }
     }
 
     /// Records a peer's progress. If this replica is not ticking it responds with its own, which the peer is waiting for. A coordinator
     /// responds with `Lead`, which it sends anyway while it ticks.
-    pub(super) fn handle_heartbeat(&mut self, from: ReplicaId, message: Progress, cx: &mut Context<Self>) {
-        self.record_peer_progress(from, message, cx);
-        if self.ticking || from == self.me {
+    pub(super) fn handle_heartbeat(&mut self, from: ReplicaId, progress: Progress, cx: &mut Context<Self>) {
+        self.record_peer_progress(from, progress, cx);
+        if self.is_ticking || from == self.me {
             return;
         }
-        if matches!(self.role, Role::Leading(_)) {
-            return self.send_lead(one(from), cx);
+        if matches!(self.role, Role::CoordinatorState(_)) {
+            return self.send_lead(only_replica(from), cx);
         }
         // The summary is only a hint that prompts a lagging peer to request decisions, so it waits for no record.
-        let summary = CatchUp::Summary { decided: self.slots.decided(), known: self.slots.known() };
-        cx.send_after(Ticket(0), one(from), Message::CatchUp(summary));
+        let summary = CatchUp::Summary { decided_below: self.slots.decided_below(), known_below: self.slots.known_below() };
+        cx.send_after(Ticket(0), only_replica(from), Message::CatchUp(summary));
     }
 
     /// Broadcasts this replica's progress.
@@ -109,12 +109,12 @@ impl FastPaxos {
     }
 
     pub(super) fn progress(&self) -> Progress {
-        Progress { decided: self.slots.decided(), known: self.slots.known(), floor: self.floor }
+        Progress { decided_below: self.slots.decided_below(), known_below: self.slots.known_below(), floor: self.floor }
     }
 
-    pub(super) fn record_peer_progress(&mut self, from: ReplicaId, message: Progress, cx: &mut Context<Self>) {
+    pub(super) fn record_peer_progress(&mut self, from: ReplicaId, progress: Progress, cx: &mut Context<Self>) {
         let floor = self.peer_floors.entry(from).or_default();
-        *floor = message.floor.max(*floor);
-        self.handle_catch_up(from, CatchUp::Summary { decided: message.decided, known: message.known }, cx);
+        *floor = progress.floor.max(*floor);
+        self.handle_catch_up(from, CatchUp::Summary { decided_below: progress.decided_below, known_below: progress.known_below }, cx);
     }
 }

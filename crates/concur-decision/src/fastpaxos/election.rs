@@ -7,7 +7,7 @@
 
 use super::messages::{Message, Record};
 use super::state::{Candidate, FastPaxos, Role};
-use super::{PRE_VOTE_REJECTED, PREEMPTED, main_ballot, one};
+use super::{COORDINATOR_PREEMPTED, PRE_VOTE_REJECTED, main_ballot, only_replica};
 use concur_core::{Ballot, Context, Phase, ReplicaId, Ticket};
 use std::time::Duration;
 
@@ -16,24 +16,24 @@ impl FastPaxos {
     pub(super) fn check_election_timeout(&mut self, cx: &mut Context<Self>) {
         match &self.role {
             Role::Follower => {}
-            Role::Candidate(candidate) if cx.now.since(candidate.since) < cx.config.election => return self.send_pre_vote(cx),
+            Role::Candidate(candidate) if cx.now.since(candidate.started_at) < cx.config.election => return self.send_pre_vote(cx),
             // The pre-vote failed; the coordinator may be alive.
             Role::Candidate(_) => self.role = Role::Follower,
-            Role::Preparing(_) | Role::Leading(_) => return,
+            Role::PrepareState(_) | Role::CoordinatorState(_) => return,
         }
         if !self.needs_coordinator() {
             self.election_wait = None;
             return;
         }
-        let is_down = self.is_leaderless() || self.peers.is_down(self.promised.owner);
-        let (since, timeout) = match self.election_wait {
-            Some(stalled) => stalled,
+        let is_down = self.is_leaderless() || self.peers.is_down(self.promised_ballot.owner);
+        let (wait_start, timeout) = match self.election_wait {
+            Some(wait) => wait,
             None => *self.election_wait.insert((cx.now, random_election_timeout(is_down, cx))),
         };
-        let since = if is_down { since } else { since.max(self.last_contact) };
+        let wait_start = if is_down { wait_start } else { wait_start.max(self.last_contact) };
         // If the connection has since gone down, wait at most one election timeout.
         let timeout = if is_down { timeout.min(cx.config.election) } else { timeout };
-        if cx.now.since(since) >= timeout {
+        if cx.now.since(wait_start) >= timeout {
             self.start_pre_vote(cx);
         }
     }
@@ -45,12 +45,12 @@ impl FastPaxos {
 
     /// Whether the connection to the coordinator is known to be down. If so, another replica takes over before any request stalls.
     fn is_coordinator_down(&self) -> bool {
-        matches!(self.role, Role::Follower | Role::Candidate(_)) && self.peers.is_down(self.promised.owner)
+        matches!(self.role, Role::Follower | Role::Candidate(_)) && self.peers.is_down(self.promised_ballot.owner)
     }
 
     fn start_pre_vote(&mut self, cx: &mut Context<Self>) {
         let ballot = Ballot { round: self.next_round(), owner: self.me };
-        self.role = Role::Candidate(Candidate { ballot, granted: one(self.me), since: cx.now });
+        self.role = Role::Candidate(Candidate { ballot, granted_by: only_replica(self.me), started_at: cx.now });
         self.election_wait = None;
         self.send_pre_vote(cx);
         self.check_pre_vote_quorum(cx);
@@ -58,26 +58,26 @@ impl FastPaxos {
 
     /// The next even round above every known one.
     pub(super) fn next_round(&self) -> u64 {
-        (self.highest_round.max(self.promised.round) | 1) + 1
+        (self.highest_round.max(self.promised_ballot.round) | 1) + 1
     }
 
     /// A pre-vote makes no promise, so it waits for no record.
     fn send_pre_vote(&mut self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
-        let (ballot, missing) = (candidate.ballot, cx.config.others().minus(candidate.granted));
-        cx.send_after(Ticket(0), missing, Message::PreVote { ballot });
+        let (ballot, missing_voters) = (candidate.ballot, cx.config.others().minus(candidate.granted_by));
+        cx.send_after(Ticket(0), missing_voters, Message::PreVote { ballot });
     }
 
     pub(super) fn handle_pre_vote(&mut self, from: ReplicaId, ballot: Ballot, cx: &mut Context<Self>) {
-        let granted = ballot > self.promised && !self.has_live_coordinator(from, cx);
-        if !granted {
+        let is_granted = ballot > self.promised_ballot && !self.has_live_coordinator(from, cx);
+        if !is_granted {
             cx.note(PRE_VOTE_REJECTED, None);
         }
-        let round = self.highest_round.max(self.promised.round);
+        let round = self.highest_round.max(self.promised_ballot.round);
         // The response makes no promise.
-        cx.send_after(Ticket(0), one(from), Message::PreVoteResponse { ballot, granted, round });
-        if matches!(self.role, Role::Leading(_)) {
-            self.send_lead(one(from), cx);
+        cx.send_after(Ticket(0), only_replica(from), Message::PreVoteResponse { ballot, is_granted, round });
+        if matches!(self.role, Role::CoordinatorState(_)) {
+            self.send_lead(only_replica(from), cx);
         }
     }
 
@@ -85,26 +85,33 @@ impl FastPaxos {
     /// within an election timeout.
     fn has_live_coordinator(&self, from: ReplicaId, cx: &Context<Self>) -> bool {
         match &self.role {
-            Role::Leading(_) | Role::Preparing(_) => true,
+            Role::CoordinatorState(_) | Role::PrepareState(_) => true,
             Role::Candidate(_) => false,
             Role::Follower => self.coordinator().is_some_and(|id| id != from) && cx.now.since(self.last_contact) < cx.config.election,
         }
     }
 
-    pub(super) fn handle_pre_vote_response(&mut self, from: ReplicaId, ballot: Ballot, granted: bool, round: u64, cx: &mut Context<Self>) {
+    pub(super) fn handle_pre_vote_response(
+        &mut self,
+        from: ReplicaId,
+        ballot: Ballot,
+        is_granted: bool,
+        round: u64,
+        cx: &mut Context<Self>,
+    ) {
         self.highest_round = self.highest_round.max(round);
         if let Role::Candidate(candidate) = &mut self.role
             && candidate.ballot == ballot
-            && granted
+            && is_granted
         {
-            candidate.granted.insert(from);
+            candidate.granted_by.insert(from);
             self.check_pre_vote_quorum(cx);
         }
     }
 
     fn check_pre_vote_quorum(&mut self, cx: &mut Context<Self>) {
         if let Role::Candidate(candidate) = &self.role
-            && cx.config.quorums.is_quorum(Phase::Prepare, candidate.granted)
+            && cx.config.quorums.is_quorum(Phase::Prepare, candidate.granted_by)
         {
             self.start_prepare(None, cx);
         }
@@ -112,32 +119,32 @@ impl FastPaxos {
 
     /// Starts phase 1 immediately, because the coordinator is stopping and has picked this replica as its successor.
     pub(super) fn handle_timeout_now(&mut self, from: ReplicaId, ballot: Ballot, cx: &mut Context<Self>) {
-        if ballot == self.promised && from == ballot.owner && matches!(self.role, Role::Follower | Role::Candidate(_)) {
+        if ballot == self.promised_ballot && from == ballot.owner && matches!(self.role, Role::Follower | Role::Candidate(_)) {
             self.start_prepare(None, cx);
         }
     }
 
     /// Promises a ballot for every slot, or records that it is fast. The record is persisted immediately, so every later message waits for
     /// it.
-    pub(super) fn promise(&mut self, ballot: Ballot, fast: Option<u64>, cx: &mut Context<Self>) -> Ticket {
-        assert!(ballot >= self.promised, "the promised ballot must not fall");
-        let higher = ballot > self.promised;
-        (self.promised, self.fast) = (ballot, fast);
+    pub(super) fn promise_ballot(&mut self, ballot: Ballot, first_fast_slot: Option<u64>, cx: &mut Context<Self>) -> Ticket {
+        assert!(ballot >= self.promised_ballot, "the promised ballot must not fall");
+        let is_higher = ballot > self.promised_ballot;
+        (self.promised_ballot, self.first_fast_slot) = (ballot, first_fast_slot);
         self.highest_round = self.highest_round.max(ballot.round);
-        if higher {
+        if is_higher {
             (self.election_wait, self.last_contact) = (None, cx.now);
         }
-        cx.persist(Record::Promised { ballot, fast })
+        cx.persist(Record::Promised { ballot, first_fast_slot })
     }
 
     /// Follows the owner of this ballot as coordinator.
-    pub(super) fn follow(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
-        let main = main_ballot(ballot);
-        if main > self.promised {
-            self.promise(main, None, cx);
+    pub(super) fn follow_coordinator(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
+        let new_main_ballot = main_ballot(ballot);
+        if new_main_ballot > self.promised_ballot {
+            self.promise_ballot(new_main_ballot, None, cx);
             self.step_down_if_leading(cx);
         }
-        if main == self.promised {
+        if new_main_ballot == self.promised_ballot {
             self.last_contact = cx.now;
             self.wants_coordinator = false;
             if matches!(self.role, Role::Candidate(_)) {
@@ -149,14 +156,14 @@ impl FastPaxos {
     /// Steps down if another voter has promised a higher ballot and so will reject this replica's.
     pub(super) fn handle_nack(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
         self.highest_round = self.highest_round.max(ballot.round);
-        if ballot > self.promised && main_ballot(ballot) != self.promised {
+        if ballot > self.promised_ballot && main_ballot(ballot) != self.promised_ballot {
             self.step_down_if_leading(cx);
         }
     }
 
     fn step_down_if_leading(&mut self, cx: &mut Context<Self>) {
-        if matches!(self.role, Role::Leading(_) | Role::Preparing(_)) {
-            cx.note(PREEMPTED, None);
+        if matches!(self.role, Role::CoordinatorState(_) | Role::PrepareState(_)) {
+            cx.note(COORDINATOR_PREEMPTED, None);
             self.step_down(cx);
         }
     }
@@ -172,7 +179,7 @@ impl FastPaxos {
     /// Handles a lost connection. If the peer is the coordinator, another replica takes over soon.
     pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         self.peers.set_down(id, true);
-        if id == self.promised.owner && self.voter_index.is_some() {
+        if id == self.promised_ballot.owner && self.voter_index.is_some() {
             self.election_wait = None;
             self.start_ticking(cx);
         }
@@ -181,21 +188,21 @@ impl FastPaxos {
 
     pub(super) fn handle_peer_up(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         self.peers.set_down(id, false);
-        if matches!(self.role, Role::Leading(_)) {
-            self.send_lead(one(id).intersection(cx.config.others()), cx);
+        if matches!(self.role, Role::CoordinatorState(_)) {
+            self.send_lead(only_replica(id).intersection(cx.config.others()), cx);
         }
         self.start_ticking(cx);
     }
 
     /// Prepares for shutdown: a coordinator transfers its role to the replica with the most decisions.
     pub(super) fn handle_leave(&mut self, cx: &mut Context<Self>) {
-        self.leaving = true;
-        if matches!(self.role, Role::Leading(_)) {
+        self.is_leaving = true;
+        if matches!(self.role, Role::CoordinatorState(_)) {
             let is_alive = |id: &ReplicaId| self.peers.is_alive(*id, election_ticks(cx));
-            let most_advanced = self.peers.most_advanced(0).filter(is_alive);
-            if let Some(next) = most_advanced.or_else(|| cx.config.others().iter().find(is_alive)) {
+            let most_advanced = self.peers.most_advanced_peer(0).filter(is_alive);
+            if let Some(successor) = most_advanced.or_else(|| cx.config.others().iter().find(is_alive)) {
                 // The message makes no promise.
-                cx.send_after(Ticket(0), one(next), Message::TimeoutNow { ballot: self.promised });
+                cx.send_after(Ticket(0), only_replica(successor), Message::TimeoutNow { ballot: self.promised_ballot });
             }
         }
     }

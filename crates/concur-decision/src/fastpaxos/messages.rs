@@ -16,9 +16,9 @@ pub struct SlotReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Progress {
     /// The replica knows every decision below this slot.
-    pub decided: u64,
+    pub decided_below: u64,
     /// One past the highest slot known to the replica.
-    pub known: u64,
+    pub known_below: u64,
     /// The replica has durably applied every slot below this one.
     pub floor: u64,
 }
@@ -36,7 +36,7 @@ pub enum Message {
         /// The ballot of the request.
         ballot: Ballot,
         /// Whether the sender would promise the ballot and has no live coordinator.
-        granted: bool,
+        is_granted: bool,
         /// The highest round that the sender knows.
         round: u64,
     },
@@ -54,7 +54,7 @@ pub enum Message {
         /// The first slot that this response covers.
         from: u64,
         /// Every slot below this one is decided. `slots` omits those that are compacted.
-        below: u64,
+        decided_below: u64,
         /// The first slot of the next response, or `u64::MAX` if this is the last.
         to: u64,
         /// The votes and decisions in the range.
@@ -65,12 +65,12 @@ pub enum Message {
         /// The promised ballot.
         ballot: Ballot,
     },
-    /// The coordinator's heartbeat, which also serves as phase 2a with "any" for every slot from `fast` on.
+    /// The coordinator's heartbeat, which also serves as phase 2a with "any" for every slot from `first_fast_slot` on.
     Lead {
         /// The coordinator's ballot.
         ballot: Ballot,
         /// The round is fast from this slot on. `None` means that proposers send their values to the coordinator.
-        fast: Option<u64>,
+        first_fast_slot: Option<u64>,
         /// The coordinator's progress.
         progress: Progress,
     },
@@ -79,7 +79,7 @@ pub enum Message {
         /// The ballot.
         ballot: Ballot,
         /// The first fast slot of the ballot, if known to the sender.
-        fast: Option<u64>,
+        first_fast_slot: Option<u64>,
         /// The sender's progress.
         progress: Progress,
     },
@@ -88,7 +88,7 @@ pub enum Message {
         /// The round.
         ballot: Ballot,
         /// The first fast slot of the ballot.
-        fast: u64,
+        first_fast_slot: u64,
         /// The slot that the proposer believes to be the next free one.
         slot: u64,
         /// The value.
@@ -152,7 +152,7 @@ pub enum Message {
         /// The read.
         id: ReadId,
         /// One past the highest slot known to the sender.
-        known: u64,
+        known_below: u64,
     },
     /// The coordinator is stopping; the receiver must take over immediately.
     TimeoutNow {
@@ -167,24 +167,24 @@ pub enum Message {
 }
 
 wire_struct!(SlotReport { slot, state });
-wire_struct!(Progress { decided, known, floor });
+wire_struct!(Progress { decided_below, known_below, floor });
 wire_enum!(Message {
     0 => PreVote { ballot },
-    1 => PreVoteResponse { ballot, granted, round },
+    1 => PreVoteResponse { ballot, is_granted, round },
     2 => Prepare { ballot, from },
-    3 => Promise { ballot, from, below, to, slots },
+    3 => Promise { ballot, from, decided_below, to, slots },
     4 => Nack { ballot },
-    5 => Lead { ballot, fast, progress },
-    6 => LeadResponse { ballot, fast, progress },
-    7 => Propose { ballot, fast, slot, value },
+    5 => Lead { ballot, first_fast_slot, progress },
+    6 => LeadResponse { ballot, first_fast_slot, progress },
+    7 => Propose { ballot, first_fast_slot, slot, value },
     8 => Accept { ballot, slot, value },
     9 => Accepted { ballot, slot, id },
     10 => PrepareSlot { ballot, slot },
     11 => PromiseSlot { ballot, slot, vote },
     12 => Decided { slot, id },
-    13 => CatchUp(learn),
+    13 => CatchUp(catch_up),
     14 => ReadRequest { id },
-    15 => ReadResponse { id, known },
+    15 => ReadResponse { id, known_below },
     16 => TimeoutNow { ballot },
     17 => DiskProbe { ballot },
     18 => Heartbeat { progress },
@@ -215,7 +215,7 @@ pub enum Record {
         /// The ballot.
         ballot: Ballot,
         /// The first fast slot of the ballot, if known.
-        fast: Option<u64>,
+        first_fast_slot: Option<u64>,
     },
     /// The replica accepted a value.
     Accepted {
@@ -224,7 +224,7 @@ pub enum Record {
         /// The ballot.
         ballot: Ballot,
         /// Whether the round was fast, in which case the vote also promises the recovery round.
-        fast: bool,
+        is_fast: bool,
         /// The value.
         value: Value,
     },
@@ -250,8 +250,8 @@ pub enum Record {
 }
 
 wire_enum!(Record {
-    0 => Promised { ballot, fast },
-    1 => Accepted { slot, ballot, fast, value },
+    0 => Promised { ballot, first_fast_slot },
+    1 => Accepted { slot, ballot, is_fast, value },
     2 => SlotPromised { slot, ballot },
     3 => Base { below },
     4 => Slot { slot, state },

@@ -81,7 +81,7 @@ pub use messages::{Message, Progress, Record, SlotReport, Timer};
 pub use state::FastPaxos;
 
 use concur_core::{
-    Ballot, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, QuorumSystem, ReplicaId,
+    Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, QuorumSystem, ReplicaId,
     ReplicaSet, Traits,
 };
 use state::Role;
@@ -101,7 +101,7 @@ impl Protocol for FastPaxos {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: true,
-        delay: Delay::Fast,
+        delay: CommitPath::Fast,
         delays: "2, or 4 in a collision: at any replica, more after repeated collisions; 2 at the coordinator and 4 elsewhere after \
                 falling back to classic rounds",
         quorums: "fast: three quarters of the voters, rounded up; classic and recovery: a majority. Classic rounds only with weights, or \
@@ -110,21 +110,21 @@ impl Protocol for FastPaxos {
         choose: "writes arrive one at a time, from anywhere, and the trip to a leader would cost more than the larger quorum",
         avoid: "several replicas write concurrently: they collide in every slot, and it performs like Multi-Paxos or worse",
         transitions: &[
-            FAST,
-            CLASSIC,
+            FAST_DECISION,
+            CLASSIC_DECISION,
             COLLISION,
-            RECOVERY,
+            COORDINATED_RECOVERY,
             HOLE_FILLED,
-            REPROPOSED,
-            ELECTED,
-            FELL_BACK,
+            VALUE_REPROPOSED,
+            COORDINATOR_ELECTED,
+            FELL_BACK_TO_CLASSIC,
             RETURNED_TO_FAST,
             CLOSED_FOR_RECONFIG,
             PRE_VOTE_REJECTED,
-            PREEMPTED,
-            RESIGNED,
-            RESTARTED,
-            CAUGHT_UP,
+            COORDINATOR_PREEMPTED,
+            COORDINATOR_RESIGNED,
+            COORDINATOR_RESTARTED,
+            LEARNED_BY_CATCH_UP,
             SNAPSHOT_FETCHED,
             BARRIER_READ,
         ],
@@ -140,7 +140,7 @@ impl Protocol for FastPaxos {
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
             Input::Expired(Timer::FastQuorum) => self.handle_fast_quorum_timeout(cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
@@ -152,23 +152,27 @@ impl Protocol for FastPaxos {
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn inspect(&self) -> Inspection {
-        let (retained, retained_bytes) = self.slots.retained();
-        let classic = matches!(&self.role, Role::Leading(coordinator) if coordinator.fast.is_none());
+        let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
+        let is_classic = matches!(&self.role, Role::CoordinatorState(coordinator) if coordinator.first_fast_slot.is_none());
         Inspection {
             role: self.role.name(self.voter_index.is_some()),
-            ballot: self.promised.round,
-            leader: if classic { Some(self.promised.owner) } else { self.coordinator().filter(|_| self.fast.is_none()) },
-            undecided: self.slots.known() - self.slots.decided(),
+            ballot: self.promised_ballot.round,
+            leader: if is_classic {
+                Some(self.promised_ballot.owner)
+            } else {
+                self.coordinator().filter(|_| self.first_fast_slot.is_none())
+            },
+            undecided: self.slots.known_below() - self.slots.decided_below(),
             retained,
             retained_bytes,
             details: vec![
-                ("coordinator", format!("{} at {}", self.promised.owner, self.promised.round)),
-                ("fast from", self.fast.map_or("-".into(), |slot| slot.to_string())),
-                ("decided", self.slots.decided().to_string()),
+                ("coordinator", format!("{} at {}", self.promised_ballot.owner, self.promised_ballot.round)),
+                ("fast from", self.first_fast_slot.map_or("-".into(), |slot| slot.to_string())),
+                ("decided", self.slots.decided_below().to_string()),
                 ("base", self.slots.base().to_string()),
                 ("own proposals", self.proposals.len().to_string()),
             ],
@@ -176,26 +180,26 @@ impl Protocol for FastPaxos {
     }
 }
 
-const FAST: &str = "fast decision";
-const CLASSIC: &str = "classic decision";
+const FAST_DECISION: &str = "fast decision";
+const CLASSIC_DECISION: &str = "classic decision";
 const COLLISION: &str = "collision";
-const RECOVERY: &str = "coordinated recovery";
+const COORDINATED_RECOVERY: &str = "coordinated recovery";
 const HOLE_FILLED: &str = "hole filled";
-const REPROPOSED: &str = "value proposed again after losing its slot";
-const ELECTED: &str = "coordinator elected";
-const FELL_BACK: &str = "fell back to classic";
+const VALUE_REPROPOSED: &str = "value proposed again after losing its slot";
+const COORDINATOR_ELECTED: &str = "coordinator elected";
+const FELL_BACK_TO_CLASSIC: &str = "fell back to classic";
 const RETURNED_TO_FAST: &str = "returned to fast";
 const CLOSED_FOR_RECONFIG: &str = "fast round closed for reconfiguration";
 const PRE_VOTE_REJECTED: &str = "coordinator pre-vote rejected";
-const PREEMPTED: &str = "coordinator preempted";
-const RESIGNED: &str = "coordinator resigned";
-const RESTARTED: &str = "restarted coordinator";
-const CAUGHT_UP: &str = "learned by catch-up";
+const COORDINATOR_PREEMPTED: &str = "coordinator preempted";
+const COORDINATOR_RESIGNED: &str = "coordinator resigned";
+const COORDINATOR_RESTARTED: &str = "restarted coordinator";
+const LEARNED_BY_CATCH_UP: &str = "learned by catch-up";
 const SNAPSHOT_FETCHED: &str = "snapshot fetched for compacted slots";
 const BARRIER_READ: &str = "barrier read";
 
 /// The upper bound on slots and rounds. A message with a higher number is dropped, so that increments never overflow.
-const NUMBERS_MAX: u64 = 1 << 62;
+const NUMBER_MAX: u64 = 1 << 62;
 /// How far beyond the decided slots a replica votes and proposes.
 const BACKLOG_MAX: u64 = 1 << 16;
 
@@ -208,22 +212,28 @@ impl FastPaxos {
         self.peers.record_contact(from);
         match message {
             Message::PreVote { ballot } => self.handle_pre_vote(from, ballot, cx),
-            Message::PreVoteResponse { ballot, granted, round } => self.handle_pre_vote_response(from, ballot, granted, round, cx),
+            Message::PreVoteResponse { ballot, is_granted, round } => self.handle_pre_vote_response(from, ballot, is_granted, round, cx),
             Message::Prepare { ballot, from: slot } => self.handle_prepare(from, ballot, slot, cx),
-            Message::Promise { ballot, from: slot, below, to, slots } => self.handle_promise(from, ballot, [slot, below, to], slots, cx),
+            Message::Promise { ballot, from: slot, decided_below, to, slots } => {
+                self.handle_promise(from, ballot, [slot, decided_below, to], slots, cx)
+            }
             Message::Nack { ballot } => self.handle_nack(ballot, cx),
-            Message::Lead { ballot, fast, progress } => self.handle_lead(from, ballot, fast, progress, cx),
-            Message::LeadResponse { ballot, fast, progress } => self.handle_lead_response(from, ballot, fast, progress, cx),
-            Message::Propose { ballot, fast, slot, value } => self.handle_propose(from, ballot, fast, slot, value, cx),
+            Message::Lead { ballot, first_fast_slot, progress } => self.handle_lead(from, ballot, first_fast_slot, progress, cx),
+            Message::LeadResponse { ballot, first_fast_slot, progress } => {
+                self.handle_lead_response(from, ballot, first_fast_slot, progress, cx)
+            }
+            Message::Propose { ballot, first_fast_slot, slot, value } => {
+                self.handle_propose(from, ballot, first_fast_slot, slot, value, cx)
+            }
             Message::Accept { ballot, slot, value } => self.handle_accept(from, ballot, slot, value, cx),
             Message::Accepted { ballot, slot, id } => self.handle_accepted(from, ballot, slot, id, cx),
             Message::PrepareSlot { ballot, slot } => self.handle_prepare_slot(from, ballot, slot, cx),
             Message::PromiseSlot { ballot, slot, vote } => self.handle_promise_slot(from, ballot, slot, vote, cx),
             Message::Decided { slot, id } => self.handle_decided(from, slot, id, cx),
             Message::Heartbeat { progress } => self.handle_heartbeat(from, progress, cx),
-            Message::CatchUp(learn) => self.handle_catch_up(from, learn, cx),
+            Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
             Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
-            Message::ReadResponse { id, known } => self.handle_read_response(from, id, known, cx),
+            Message::ReadResponse { id, known_below } => self.handle_read_response(from, id, known_below, cx),
             Message::TimeoutNow { ballot } => self.handle_timeout_now(from, ballot, cx),
             Message::DiskProbe { ballot } => self.handle_disk_probe(from, ballot),
         }
@@ -231,61 +241,65 @@ impl FastPaxos {
 
     /// Whether the message's ballot has the right owner and kind, its slot is within range, and its value is allowed in that kind of round.
     fn is_well_formed(&self, from: ReplicaId, message: &Message, cx: &Context<Self>) -> bool {
-        let slot_ok = |slot: u64| slot < self.slots.decided().saturating_add(BACKLOG_MAX).min(NUMBERS_MAX);
-        let own = |ballot: &Ballot| is_main_ballot(*ballot) && ballot.owner == from;
-        let known = |ballot: &Ballot| ballot.round < NUMBERS_MAX && cx.config.voters().contains(ballot.owner);
-        let proposal = |ballot: &Ballot| ballot.owner == cx.config.me;
+        let is_valid_slot = |slot: u64| slot < self.slots.decided_below().saturating_add(BACKLOG_MAX).min(NUMBER_MAX);
+        let is_senders_main_ballot = |ballot: &Ballot| is_main_ballot(*ballot) && ballot.owner == from;
+        let is_valid_ballot = |ballot: &Ballot| ballot.round < NUMBER_MAX && cx.config.voters().contains(ballot.owner);
+        let is_own_ballot = |ballot: &Ballot| ballot.owner == cx.config.me;
         match message {
-            Message::PreVote { ballot } | Message::Lead { ballot, .. } | Message::TimeoutNow { ballot } => own(ballot),
-            Message::Prepare { ballot, from } => own(ballot) && *from < NUMBERS_MAX,
-            Message::PreVoteResponse { ballot, round, .. } => proposal(ballot) && *round < NUMBERS_MAX,
-            Message::Promise { ballot, from, below, to, slots } => {
-                let inside = |reported: &SlotReport| (*from..*to).contains(&reported.slot) && reported.slot < NUMBERS_MAX;
-                proposal(ballot)
-                    && *below < NUMBERS_MAX
+            Message::PreVote { ballot } | Message::Lead { ballot, .. } | Message::TimeoutNow { ballot } => is_senders_main_ballot(ballot),
+            Message::Prepare { ballot, from } => is_senders_main_ballot(ballot) && *from < NUMBER_MAX,
+            Message::PreVoteResponse { ballot, round, .. } => is_own_ballot(ballot) && *round < NUMBER_MAX,
+            Message::Promise { ballot, from, decided_below, to, slots } => {
+                let is_in_range = |report: &SlotReport| (*from..*to).contains(&report.slot) && report.slot < NUMBER_MAX;
+                is_own_ballot(ballot)
+                    && *decided_below < NUMBER_MAX
                     && from < to
                     && slots.is_sorted_by(|a, b| a.slot < b.slot)
-                    && slots.iter().all(inside)
+                    && slots.iter().all(is_in_range)
             }
-            Message::LeadResponse { ballot, .. } | Message::DiskProbe { ballot } => proposal(ballot),
-            Message::Nack { ballot } | Message::Accepted { ballot, .. } => known(ballot),
-            Message::Propose { ballot, fast, slot, value } => {
+            Message::LeadResponse { ballot, .. } | Message::DiskProbe { ballot } => is_own_ballot(ballot),
+            Message::Nack { ballot } | Message::Accepted { ballot, .. } => is_valid_ballot(ballot),
+            Message::Propose { ballot, first_fast_slot, slot, value } => {
                 is_main_ballot(*ballot)
-                    && known(ballot)
-                    && self.fast_rounds_enabled
-                    && fast <= slot
-                    && slot_ok(*slot)
+                    && is_valid_ballot(ballot)
+                    && self.allows_fast_rounds
+                    && first_fast_slot <= slot
+                    && is_valid_slot(*slot)
                     && value.id().is_some()
                     && !value.is_reconfig()
             }
-            Message::Accept { ballot, slot, .. } => known(ballot) && ballot.round > 1 && ballot.owner == from && slot_ok(*slot),
-            Message::PrepareSlot { ballot, slot } => known(ballot) && is_recovery_ballot(*ballot) && ballot.owner == from && slot_ok(*slot),
-            Message::PromiseSlot { ballot, vote, .. } => proposal(ballot) && vote.as_ref().is_none_or(|vote| vote.ballot <= *ballot),
-            Message::Decided { slot, .. } => slot_ok(*slot),
+            Message::Accept { ballot, slot, .. } => {
+                is_valid_ballot(ballot) && ballot.round > 1 && ballot.owner == from && is_valid_slot(*slot)
+            }
+            Message::PrepareSlot { ballot, slot } => {
+                is_valid_ballot(ballot) && is_recovery_ballot(*ballot) && ballot.owner == from && is_valid_slot(*slot)
+            }
+            Message::PromiseSlot { ballot, vote, .. } => is_own_ballot(ballot) && vote.as_ref().is_none_or(|vote| vote.ballot <= *ballot),
+            Message::Decided { slot, .. } => is_valid_slot(*slot),
             Message::Heartbeat { .. } | Message::CatchUp(_) | Message::ReadRequest { .. } | Message::ReadResponse { .. } => true,
         }
     }
 
     /// The coordinator, if this replica has promised a peer that may be alive.
     fn coordinator(&self) -> Option<ReplicaId> {
-        let owner = Some(self.promised.owner).filter(|&owner| owner != self.me && !self.peers.is_down(owner));
+        let owner = Some(self.promised_ballot.owner).filter(|&owner| owner != self.me && !self.peers.is_down(owner));
         owner.filter(|_| matches!(self.role, Role::Follower))
     }
 
     /// Whether there is no known coordinator, because this replica owns the promised ballot but has stepped down.
     fn is_leaderless(&self) -> bool {
-        matches!(self.role, Role::Follower) && self.promised.owner == self.me
+        matches!(self.role, Role::Follower) && self.promised_ballot.owner == self.me
     }
 }
 
 /// Whether a ballot is a coordinator's main (even) ballot, which covers all slots.
 fn is_main_ballot(ballot: Ballot) -> bool {
-    ballot.round > 0 && ballot.round.is_multiple_of(2) && ballot.round < NUMBERS_MAX
+    ballot.round > 0 && ballot.round.is_multiple_of(2) && ballot.round < NUMBER_MAX
 }
 
 /// Whether a ballot is a recovery (odd) ballot, which decides individual slots of the main ballot below it.
 fn is_recovery_ballot(ballot: Ballot) -> bool {
-    ballot.round > 1 && !ballot.round.is_multiple_of(2) && ballot.round < NUMBERS_MAX
+    ballot.round > 1 && !ballot.round.is_multiple_of(2) && ballot.round < NUMBER_MAX
 }
 
 /// The recovery ballot of `main`.
@@ -308,6 +322,6 @@ fn supports_fast_rounds(quorums: &QuorumSystem) -> bool {
     !matches!(quorums.rule, QuorumRule::Weighted { .. }) && fast <= voters && prepare.saturating_add(fast.saturating_mul(2)) > 2 * voters
 }
 
-fn one(id: ReplicaId) -> ReplicaSet {
+fn only_replica(id: ReplicaId) -> ReplicaSet {
     ReplicaSet::one(id)
 }

@@ -18,14 +18,14 @@ pub struct FastPaxos {
     /// This replica's position among the voters; `None` for an observer.
     pub(super) voter_index: Option<usize>,
     /// Whether rounds may be fast, which requires that two fast quorums and a phase 1 quorum always share a voter.
-    pub(super) fast_rounds_enabled: bool,
+    pub(super) allows_fast_rounds: bool,
     /// The ballot promised for every slot; its round is even.
-    pub(super) promised: Ballot,
+    pub(super) promised_ballot: Ballot,
     /// The first fast slot of that ballot, if known.
-    pub(super) fast: Option<u64>,
+    pub(super) first_fast_slot: Option<u64>,
     /// The highest round seen in any message.
     pub(super) highest_round: u64,
-    /// The votes and decisions. A promise for a single slot is above `promised`.
+    /// The votes and decisions. A promise for a single slot is above `promised_ballot`.
     pub(super) slots: Slots,
     pub(super) peers: PeerTracker,
     /// Every slot below is durably applied locally. `peer_floors` holds the same for each peer, as last reported.
@@ -37,18 +37,18 @@ pub struct FastPaxos {
     /// The ids of those values, by slot.
     pub(super) proposal_slots: BTreeMap<u64, BatchId>,
     pub(super) reads: QuorumReads,
-    /// The time of the last message from the owner of `promised`.
+    /// The time of the last message from the owner of `promised_ballot`.
     pub(super) last_contact: Time,
     /// When the wait for a coordinator began, and its timeout.
     pub(super) election_wait: Option<(Time, Duration)>,
     /// Whether a value was rejected for lack of a coordinator.
     pub(super) wants_coordinator: bool,
     /// The number of recent fallbacks caused by collisions.
-    pub(super) fallbacks: u32,
+    pub(super) fallback_count: u32,
     /// Whether a catch-up request was sent since the last tick.
-    pub(super) catch_up_requested: bool,
-    pub(super) ticking: bool,
-    pub(super) leaving: bool,
+    pub(super) has_requested_catch_up: bool,
+    pub(super) is_ticking: bool,
+    pub(super) is_leaving: bool,
 }
 
 /// A replica's role besides voting.
@@ -56,17 +56,17 @@ pub struct FastPaxos {
 pub(super) enum Role {
     Follower,
     Candidate(Candidate),
-    Preparing(Box<Preparing>),
-    Leading(Box<Leading>),
+    PrepareState(Box<PrepareState>),
+    CoordinatorState(Box<CoordinatorState>),
 }
 
 impl Role {
-    pub(super) fn name(&self, is_voter: bool) -> &'static str {
+    pub(super) fn name(&self, slot_votes: bool) -> &'static str {
         match self {
-            _ if !is_voter => "observer",
+            _ if !slot_votes => "observer",
             Self::Follower => "replica",
-            Self::Candidate(_) | Self::Preparing(_) => "candidate",
-            Self::Leading(_) => "coordinator",
+            Self::Candidate(_) | Self::PrepareState(_) => "candidate",
+            Self::CoordinatorState(_) => "coordinator",
         }
     }
 }
@@ -76,32 +76,32 @@ impl Role {
 pub(super) struct Candidate {
     pub(super) ballot: Ballot,
     /// The voters that granted the pre-vote.
-    pub(super) granted: ReplicaSet,
-    pub(super) since: Time,
+    pub(super) granted_by: ReplicaSet,
+    pub(super) started_at: Time,
 }
 
 /// The state of a replica that coordinates a ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Leading {
+pub(super) struct CoordinatorState {
     /// The ticket of the coordinator's own promise. Messages at its ballot may be sent once that record is durable, because after a restart
     /// the replica uses a higher ballot.
-    pub(super) ticket: Ticket,
+    pub(super) promise_ticket: Ticket,
     /// Every slot below was decided before the election, even if the coordinator does not know the decisions.
-    pub(super) first: u64,
+    pub(super) first_slot: u64,
     /// The first slot not yet used at this ballot, while the ballot is classic.
-    pub(super) next: u64,
+    pub(super) next_slot: u64,
     /// The first fast slot of the ballot.
-    pub(super) fast: Option<u64>,
+    pub(super) first_fast_slot: Option<u64>,
     /// The undecided slots being coordinated.
     pub(super) tallies: BTreeMap<u64, Tally>,
     /// Fast slots waiting for votes that were added since the last `Timer::FastQuorum`; the next field holds the older ones.
     pub(super) awaiting_votes_new: Vec<u64>,
     pub(super) awaiting_votes_old: Vec<u64>,
     /// The voters that have durably recorded the ballot and its first fast slot.
-    pub(super) acknowledged: ReplicaSet,
+    pub(super) acknowledged_by: ReplicaSet,
     /// Ticks since the last disk probe completed.
     pub(super) disk_stall_ticks: u32,
-    /// Ticks without progress on the missing decisions below `first`.
+    /// Ticks without progress on the missing decisions below `first_slot`.
     pub(super) catch_up_stall_ticks: u32,
     pub(super) decided_at_last_tick: u64,
     pub(super) contention: Contention,
@@ -109,18 +109,18 @@ pub(super) struct Leading {
     pub(super) hold_down_ticks: u32,
 }
 
-impl Leading {
+impl CoordinatorState {
     /// The state at the start of a ballot.
-    pub(super) fn new(ticket: Ticket, first: u64, next: u64, hold_down_ticks: u32) -> Self {
+    pub(super) fn new(promise_ticket: Ticket, first_slot: u64, next_slot: u64, hold_down_ticks: u32) -> Self {
         Self {
-            ticket,
-            first,
-            next,
-            fast: None,
+            promise_ticket,
+            first_slot,
+            next_slot,
+            first_fast_slot: None,
             tallies: BTreeMap::new(),
             awaiting_votes_new: Vec::new(),
             awaiting_votes_old: Vec::new(),
-            acknowledged: ReplicaSet::EMPTY,
+            acknowledged_by: ReplicaSet::EMPTY,
             disk_stall_ticks: 0,
             catch_up_stall_ticks: 0,
             decided_at_last_tick: 0,
@@ -151,36 +151,36 @@ impl Contention {
 
 /// The state of a replica in phase 1.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Preparing {
+pub(super) struct PrepareState {
     /// The ticket of this replica's own promise.
-    pub(super) ticket: Ticket,
+    pub(super) promise_ticket: Ticket,
     /// How long rounds will stay classic, if the replica is closing its own fast round.
     pub(super) hold_down_ticks: Option<u32>,
     /// For each voter that responded, the next slot to request.
     pub(super) next_slot: BTreeMap<ReplicaId, u64>,
     /// The first requested slot.
-    pub(super) from: u64,
+    pub(super) first_slot: u64,
     /// The voters whose reports are complete.
-    pub(super) complete: ReplicaSet,
+    pub(super) complete_voters: ReplicaSet,
     /// For each voter that responded, the end of its decided prefix, for which it reports nothing.
-    pub(super) below: BTreeMap<ReplicaId, u64>,
-    /// The last votes by slot and voter. `end` is one past the last slot with a vote or a decision.
+    pub(super) decided_below: BTreeMap<ReplicaId, u64>,
+    /// The last votes by slot and voter. `reported_end` is one past the last slot with a vote or a decision.
     pub(super) votes: BTreeMap<u64, BTreeMap<ReplicaId, (Ballot, Arc<Value>)>>,
-    pub(super) end: u64,
+    pub(super) reported_end: u64,
     /// When phase 1 began or the last new report arrived.
     pub(super) last_progress: Time,
 }
 
-impl Preparing {
+impl PrepareState {
     /// The longest decided prefix omitted by a voter whose report is complete.
-    pub(super) fn below(&self) -> u64 {
-        self.complete.iter().filter_map(|id| self.below.get(&id)).copied().max().unwrap_or(0)
+    pub(super) fn decided_below(&self) -> u64 {
+        self.complete_voters.iter().filter_map(|id| self.decided_below.get(&id)).copied().max().unwrap_or(0)
     }
 
     /// The votes in a slot, with the ids of their values.
     pub(super) fn vote_ids(&self, slot: u64) -> BTreeMap<ReplicaId, VoteId> {
-        let is_voter = self.votes.get(&slot).into_iter().flatten();
-        is_voter.map(|(&voter, (ballot, value))| (voter, (*ballot, value.id()))).collect()
+        let slot_votes = self.votes.get(&slot).into_iter().flatten();
+        slot_votes.map(|(&voter, (ballot, value))| (voter, (*ballot, value.id()))).collect()
     }
 }
 
@@ -193,8 +193,8 @@ pub(super) struct LocalProposal {
     /// The fast ballot at which it is proposed; `None` if this replica assigned the slot as coordinator.
     pub(super) ballot: Option<Ballot>,
     /// The voters that accepted it in that slot.
-    pub(super) voted: ReplicaSet,
-    pub(super) ticks: u32,
+    pub(super) accepted_by: ReplicaSet,
+    pub(super) elapsed_ticks: u32,
 }
 
 /// The coordinator's tally for one undecided slot.
@@ -205,9 +205,9 @@ pub(super) struct Tally {
     /// The values proposed for the slot.
     pub(super) values: BTreeMap<BatchId, Arc<Value>>,
     pub(super) stage: Stage,
-    pub(super) ticks: u32,
+    pub(super) elapsed_ticks: u32,
     /// Whether more than one value has votes.
-    pub(super) collided: bool,
+    pub(super) has_collision: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -223,7 +223,7 @@ pub(super) enum Stage {
 
 impl Tally {
     /// The voters with this vote.
-    pub(super) fn voters(&self, vote_id: VoteId) -> ReplicaSet {
+    pub(super) fn voters_for(&self, vote_id: VoteId) -> ReplicaSet {
         self.reports.iter().filter(|(_, report)| **report == Some(vote_id)).map(|(&voter, _)| voter).collect()
     }
 }

@@ -14,22 +14,22 @@ pub(super) type VoteId = (Ballot, Option<BatchId>);
 /// qualifies, because two fast quorums and the responding quorum share a voter. If none qualifies, the value with the most votes is
 /// selected.
 pub(super) fn select_value(quorums: &QuorumSystem, responders: ReplicaSet, votes: &BTreeMap<ReplicaId, VoteId>) -> Option<Option<BatchId>> {
-    let reported = || votes.iter().filter(|(id, _)| responders.contains(**id));
-    let highest = reported().map(|(_, (ballot, _))| *ballot).max()?;
-    let voters = |value_id: Option<BatchId>| -> ReplicaSet {
-        reported().filter(|(_, vote_id)| **vote_id == (highest, value_id)).map(|(&id, _)| id).collect()
+    let reported_votes = || votes.iter().filter(|(id, _)| responders.contains(**id));
+    let highest_ballot = reported_votes().map(|(_, (ballot, _))| *ballot).max()?;
+    let voters_for = |value_id: Option<BatchId>| -> ReplicaSet {
+        reported_votes().filter(|(_, vote_id)| **vote_id == (highest_ballot, value_id)).map(|(&id, _)| id).collect()
     };
     let values: BTreeSet<Option<BatchId>> =
-        reported().filter(|(_, (ballot, _))| *ballot == highest).map(|(_, (_, value))| *value).collect();
+        reported_votes().filter(|(_, (ballot, _))| *ballot == highest_ballot).map(|(_, (_, value))| *value).collect();
     if values.len() > 1 {
-        let mut chosen = values.iter().filter(|&&value| quorums.may_be_chosen(responders, voters(value)));
-        let first = chosen.next();
-        assert!(chosen.next().is_none(), "two values may have been chosen, so the quorums do not intersect as required");
+        let mut possibly_chosen = values.iter().filter(|&&value| quorums.may_be_chosen(responders, voters_for(value)));
+        let first = possibly_chosen.next();
+        assert!(possibly_chosen.next().is_none(), "two values may have been chosen, so the quorums do not intersect as required");
         if let Some(&value) = first {
             return Some(value);
         }
     }
-    values.iter().copied().max_by_key(|&value| (voters(value).len(), std::cmp::Reverse(value)))
+    values.iter().copied().max_by_key(|&value| (voters_for(value).len(), std::cmp::Reverse(value)))
 }
 
 #[cfg(test)]
@@ -41,10 +41,10 @@ mod tests {
         Some(BatchId { origin: ReplicaId(0), boot: BootCount(1), number })
     }
 
-    fn select(n: usize, responders: &[u8], votes: &[(u8, u64, u64)]) -> Option<Option<BatchId>> {
+    fn select(voter_count: usize, responders: &[u8], votes: &[(u8, u64, u64)]) -> Option<Option<BatchId>> {
         let vote_id = |&(voter, round, value): &(u8, u64, u64)| (ReplicaId(voter), (Ballot { round, owner: ReplicaId(0) }, id(value)));
-        let quorums = QuorumSystem::majority(ReplicaSet::first(n));
-        select_value(&quorums, responders.iter().map(|&n| ReplicaId(n)).collect(), &votes.iter().map(vote_id).collect())
+        let quorums = QuorumSystem::majority(ReplicaSet::first(voter_count));
+        select_value(&quorums, responders.iter().map(|&voter_count| ReplicaId(voter_count)).collect(), &votes.iter().map(vote_id).collect())
     }
 
     #[test]
@@ -70,18 +70,18 @@ mod tests {
     /// A value chosen by a fast quorum is found from any phase 1 quorum, however the other voters voted.
     #[test]
     fn always_selects_the_value_chosen_by_a_fast_quorum() {
-        for n in 1..=7_usize {
-            let quorums = QuorumSystem::majority(ReplicaSet::first(n));
-            let sets = || (0..1_u64 << n).map(ReplicaSet);
-            for fast in sets().filter(|&set| quorums.is_quorum(Phase::Fast, set)) {
+        for voter_count in 1..=7_usize {
+            let quorums = QuorumSystem::majority(ReplicaSet::first(voter_count));
+            let sets = || (0..1_u64 << voter_count).map(ReplicaSet);
+            for fast_quorum in sets().filter(|&set| quorums.is_quorum(Phase::Fast, set)) {
                 for responders in sets().filter(|&set| quorums.is_quorum(Phase::Prepare, set)) {
                     let ballot = Ballot { round: 2, owner: ReplicaId(0) };
-                    let others = |voter: ReplicaId| if fast.contains(voter) { 9 } else { 1 };
-                    let votes = ReplicaSet::first(n).iter().map(|voter| (voter, (ballot, id(others(voter))))).collect();
+                    let vote_of = |voter: ReplicaId| if fast_quorum.contains(voter) { 9 } else { 1 };
+                    let votes = ReplicaSet::first(voter_count).iter().map(|voter| (voter, (ballot, id(vote_of(voter))))).collect();
                     assert_eq!(
                         select_value(&quorums, responders, &votes),
                         Some(id(9)),
-                        "{n} voters, {fast:?} chose, {responders:?} responded"
+                        "{voter_count} voters, {fast_quorum:?} chose, {responders:?} responded"
                     );
                 }
             }

@@ -44,14 +44,14 @@ pub enum Message {
         /// The value.
         value: Value,
         /// Slots that the sender has skipped and not yet broadcast.
-        skipped: Vec<SlotRange>,
+        skipped_ranges: Vec<SlotRange>,
     },
     /// The sender has accepted the value and skipped all its free slots below it (ACCEPT).
     Accepted {
         /// The slot.
         slot: u64,
         /// Slots that the sender has skipped and not yet broadcast.
-        skipped: Vec<SlotRange>,
+        skipped_ranges: Vec<SlotRange>,
     },
     /// The owner's proposal in its slot is decided (LEARN).
     Commit {
@@ -124,19 +124,19 @@ pub enum Message {
         /// The round of reads.
         id: ReadId,
     },
-    /// The response to `ReadRequest`: the sender knows of no value from slot `known` on.
+    /// The response to `ReadRequest`: the sender knows of no value from slot `used_below` on.
     ReadResponse {
         /// The round of reads.
         id: ReadId,
         /// One past the last slot that may hold a value.
-        known: u64,
+        used_below: u64,
     },
     /// A progress summary, or a request or response for missed decisions.
     CatchUp {
-        /// The message.
+        /// The catch-up request, response or summary.
         catch_up: CatchUp,
         /// The sender's next free slot.
-        next: u64,
+        next_free_slot: u64,
         /// The sender has durably applied everything below this slot.
         floor: u64,
     },
@@ -211,8 +211,8 @@ wire_struct!(SlotRange { from, end });
 wire_struct!(SlotValues { owner, noops, values });
 wire_struct!(SlotReport { span, ballot, value });
 wire_enum!(Message {
-    0 => Accept { slot, value, skipped },
-    1 => Accepted { slot, skipped },
+    0 => Accept { slot, value, skipped_ranges },
+    1 => Accepted { slot, skipped_ranges },
     2 => Commit { slot },
     3 => Decisions { slot_values },
     4 => Prepare { owner, span, ballot },
@@ -222,8 +222,8 @@ wire_enum!(Message {
     8 => Nack { owner, span, ballot },
     9 => SlotRequest { owner, span },
     10 => ReadRequest { id },
-    11 => ReadResponse { id, known },
-    12 => CatchUp { catch_up, next, floor },
+    11 => ReadResponse { id, used_below },
+    12 => CatchUp { catch_up, next_free_slot, floor },
 });
 wire_enum!(Record {
     0 => Accepted { slot, value },

@@ -19,19 +19,19 @@
 //! through a message to self. A slot in which the owner has voted or promised a ballot is no longer *free*: the owner neither proposes in
 //! it nor skips it.
 //!
-//! **Revocation** (Rule 2, Optimization 3). A voter's slots are revoked if it is silent for an election timeout, if its connection is down,
-//! or if one of its slots is needed and stalls. A single phase 1 covers all its undecided slots up to `REVOCATION_LOOKAHEAD` (the paper's
-//! 2β) beyond the last used slot, and a single phase 2 decides them. When half of these slots are consumed, the first live voter renews the
-//! revocation immediately. So the other voters keep their normal latency, and an idle group revokes nothing.
+//! **Revocation** (Rule 2, Optimization 3). A voter's slots are revoked if it is unresponsive for an election timeout, if its connection is
+//! down, or if one of its slots is needed and stalls. A single phase 1 covers all its undecided slots up to `REVOCATION_LOOKAHEAD` (the
+//! paper's 2β) beyond the last used slot, and a single phase 2 decides them. When half of these slots are consumed, the first live voter
+//! renews the revocation immediately. So the other voters keep their normal latency, and an idle group revokes nothing.
 //!
 //! Promises are per slot, and a revoker's ballot is durable in each of its slots before it is sent, so it is never reused after a restart.
 //! Reports are limited to one message: the revoker decides the slots that a whole quorum reported, then continues with the rest. A falsely
 //! suspected owner promises like any voter and resumes after the revoked slots. Its proposals in those slots are either still decided, or
 //! lost once it learns of the no-op. Competing revokers are staggered, and back off randomly when they collide.
 //!
-//! **Used slots** are those that may hold a value: `used` is one past the last slot in which a value was proposed or accepted. Later slots
-//! are irrelevant even if some are revoked: they are not applied, read, requested or skipped. So a revocation far ahead does not make the
-//! other owners skip to its end.
+//! **Used slots** are those that may hold a value: `used_below` is one past the last slot in which a value was proposed or accepted. Later
+//! slots are irrelevant even if some are revoked: they are not applied, read, requested or skipped. So a revocation far ahead does not make
+//! the other owners skip to its end.
 //!
 //! **Restarts.** A restarted replica resumes nothing at ballot zero: it recovers its own undecided slots through phase 1, like any other
 //! owner's. Decisions are not persisted, so it knows only its own skips and learns the rest from its peers.
@@ -69,7 +69,7 @@ pub use messages::{Message, Record, SlotRange, SlotReport, SlotValues, Timer};
 
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
 use concur_core::{
-    Ballot, BatchId, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol, ReplicaId,
+    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol, ReplicaId,
     ReplicaSet, Traits, Value,
 };
 use revocation::Revocation;
@@ -77,7 +77,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The owners' ballot, lower than every other.
-const ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
+const BALLOT_ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
 /// How many slots beyond the last used one a revocation also covers.
 const REVOCATION_LOOKAHEAD: u64 = 512;
 /// How far beyond the decided prefix a replica participates, in slots.
@@ -101,34 +101,34 @@ pub struct Mencius {
     /// For each owner, its first slot that is not known to be decided.
     first_undecided: Vec<u64>,
     /// This replica's first free slot: not proposed in, skipped, promised to a revoker, or decided.
-    next: u64,
+    next_free_slot: u64,
     /// One past the last slot that may hold a value. Decisions below it have been delivered to execution.
-    used: u64,
+    used_below: u64,
     /// Own skips that have not been broadcast yet.
     unsent_skips: Vec<SlotRange>,
     /// The undecided proposals made since the last restart.
     proposals: BTreeMap<u64, Proposal>,
     /// The slots of those proposals, by value id.
-    proposed: BTreeMap<BatchId, u64>,
+    proposal_slots: BTreeMap<BatchId, u64>,
     /// The revocations that this replica drives, by owner index.
     revocations: BTreeMap<u64, Revocation>,
     /// For each owner, the progress of its first undecided slot.
-    watches: Vec<Watch>,
+    owner_progress: Vec<OwnerProgress>,
     reads: QuorumReads,
     peers: PeerTracker,
-    /// Every slot below is durably applied locally.
+    /// Every slot below this one is durably applied locally.
     floor: u64,
-    /// The same for each peer, as last reported.
+    /// For each peer, the slot below which it has durably applied everything, as last reported.
     peer_floors: BTreeMap<ReplicaId, u64>,
     /// The peers that have sent nothing since this replica restarted.
-    silent_since_restart: ReplicaSet,
+    unresponsive_since_restart: ReplicaSet,
     /// The peer to fetch a snapshot from at the next tick, if the slots that it covers are still undecided locally.
     pending_fetch: Option<(ReplicaId, u64)>,
     /// The decided prefix at the last tick.
     decided_at_last_tick: u64,
-    ticking: bool,
-    flushing: bool,
-    leaving: bool,
+    is_ticking: bool,
+    is_flush_scheduled: bool,
+    is_leaving: bool,
 }
 
 /// One of this replica's proposals at ballot zero.
@@ -136,28 +136,28 @@ pub struct Mencius {
 struct Proposal {
     value: Arc<Value>,
     /// The voters that have accepted it.
-    oks: ReplicaSet,
+    accepted_by: ReplicaSet,
     /// The voters that have promised a higher ballot.
     rejected_by: ReplicaSet,
     /// Ticks since the last response.
-    pub(super) ticks: u32,
+    pub(super) elapsed_ticks: u32,
 }
 
 /// Tracks the progress of an owner's first undecided slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-struct Watch {
+struct OwnerProgress {
     /// The slot.
     slot: u64,
     /// Ticks for which the slot has been needed without progress.
-    ticks: u32,
-    /// Additional ticks to wait before revoking the slot, drawn at random at the first tick.
-    delay: Option<u32>,
+    elapsed_ticks: u32,
+    /// Additional ticks to wait before revoking the slot, chosen at random at the first tick.
+    extra_delay_ticks: Option<u32>,
     /// The number of revocations preempted since the last progress.
-    attempts: u32,
+    attempt_count: u32,
     /// The highest round that another replica has promised.
-    round: u64,
+    highest_round: u64,
     /// Whether the owner is alive but its slot has stalled. It counts as failed until it makes progress.
-    slow: bool,
+    is_slow: bool,
 }
 
 impl Protocol for Mencius {
@@ -175,23 +175,23 @@ impl Protocol for Mencius {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: false,
-        delay: Delay::Turns,
+        delay: CommitPath::Turns,
         delays: "2, or the preceding turns: at worst the longest round trip, until the owners of the preceding slots have used or skipped them",
         quorums: "a majority accepts; a majority promises before a peer's slots are revoked; other sizes if the two always intersect",
         reads: "quorum read: one round trip to a majority, then every slot up to the last used one is applied",
         choose: "clients in several regions write at similar rates, a total order is needed, and no replica may be a bottleneck",
         avoid: "one region writes and the others are distant or slow: every write waits for the farthest, or for a timeout if it has failed",
         transitions: &[
-            SKIPPED,
-            REVOKED,
-            RENEWED,
-            PREEMPTED,
+            OWN_SLOTS_SKIPPED,
+            SLOTS_REVOKED,
+            REVOCATION_RENEWED,
+            REVOCATION_PREEMPTED,
             REVOKED_WITH_VALUE,
             REVOKED_WITH_NOOPS,
-            OWN_RECOVERED,
-            OWN_REVOKED,
-            OWN_LOST,
-            LEARNED,
+            OWN_SLOTS_RECOVERED,
+            OWN_SLOTS_REVOKED,
+            OWN_VALUE_LOST,
+            LEARNED_BY_CATCH_UP,
             QUORUM_READ,
         ],
     };
@@ -201,13 +201,13 @@ impl Protocol for Mencius {
     }
 
     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
-        let used = self.used;
+        let used_before_step = self.used_below;
         match input {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
             Input::Expired(Timer::FlushSkips) => self.flush_skips(cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark.frontier, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
@@ -215,32 +215,32 @@ impl Protocol for Mencius {
             Input::Peer(id, Health::Down) => self.peers.set_down(id, true),
             Input::Leave => self.handle_leave(cx),
         }
-        if self.used > used {
+        if self.used_below > used_before_step {
             self.renew_revocations(cx);
         }
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn inspect(&self) -> Inspection {
-        let (retained, retained_bytes) = self.slots.retained();
-        let rounds = self.slots.iter_from(self.slots.decided()).map(|(_, slot)| match slot {
-            Slot::Open { promised, .. } => promised.round,
+        let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
+        let rounds = self.slots.iter_from(self.slots.decided_below()).map(|(_, slot)| match slot {
+            Slot::Open { promised_ballot, .. } => promised_ballot.round,
             Slot::Decided(_) => 0,
         });
         Inspection {
             role: if self.voter_index.is_some() { "replica" } else { "observer" },
             ballot: rounds.max().unwrap_or(0),
             leader: None,
-            undecided: self.used.saturating_sub(self.slots.decided()),
+            undecided: self.used_below.saturating_sub(self.slots.decided_below()),
             retained,
             retained_bytes,
             details: vec![
-                ("next own slot", self.next.to_string()),
-                ("decided below", self.slots.decided().to_string()),
-                ("used below", self.used.to_string()),
+                ("next own slot", self.next_free_slot.to_string()),
+                ("decided below", self.slots.decided_below().to_string()),
+                ("used below", self.used_below.to_string()),
                 ("decided below, per owner", format!("{:?}", self.first_undecided)),
                 ("active revocations", self.revocations.len().to_string()),
             ],
@@ -248,16 +248,16 @@ impl Protocol for Mencius {
     }
 }
 
-const SKIPPED: &str = "own slots skipped";
-const REVOKED: &str = "another's slots revoked";
-const RENEWED: &str = "revocation renewed";
-const PREEMPTED: &str = "revocation preempted";
+const OWN_SLOTS_SKIPPED: &str = "own slots skipped";
+const SLOTS_REVOKED: &str = "another's slots revoked";
+const REVOCATION_RENEWED: &str = "revocation renewed";
+const REVOCATION_PREEMPTED: &str = "revocation preempted";
 const REVOKED_WITH_VALUE: &str = "revocation finished with a value";
 const REVOKED_WITH_NOOPS: &str = "revocation finished with no-ops";
-const OWN_RECOVERED: &str = "own slots finished by phase 1";
-const OWN_REVOKED: &str = "own free slots promised to a revoker";
-const OWN_LOST: &str = "own value lost to a no-op";
-const LEARNED: &str = "learned by catch-up";
+const OWN_SLOTS_RECOVERED: &str = "own slots finished by phase 1";
+const OWN_SLOTS_REVOKED: &str = "own free slots promised to a revoker";
+const OWN_VALUE_LOST: &str = "own value lost to a no-op";
+const LEARNED_BY_CATCH_UP: &str = "learned by catch-up";
 const QUORUM_READ: &str = "quorum read";
 
 impl Mencius {
@@ -267,10 +267,10 @@ impl Mencius {
             return;
         }
         self.peers.record_contact(from);
-        self.silent_since_restart.remove(from);
+        self.unresponsive_since_restart.remove(from);
         match message {
-            Message::Accept { slot, value, skipped } => self.handle_accept(from, slot, value, &skipped, cx),
-            Message::Accepted { slot, skipped } => self.handle_accepted(from, slot, &skipped, cx),
+            Message::Accept { slot, value, skipped_ranges } => self.handle_accept(from, slot, value, &skipped_ranges, cx),
+            Message::Accepted { slot, skipped_ranges } => self.handle_accepted(from, slot, &skipped_ranges, cx),
             Message::Commit { slot } => self.handle_commit(from, slot, cx),
             Message::Decisions { slot_values } => self.handle_decisions(from, &slot_values, cx),
             Message::Prepare { owner, span, ballot } => self.handle_prepare(from, owner, span, ballot, cx),
@@ -280,45 +280,52 @@ impl Mencius {
             Message::Nack { owner, span, ballot } => self.handle_nack(from, owner, span, ballot, cx),
             Message::SlotRequest { owner, span } => self.handle_slot_request(from, owner, span, cx),
             Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
-            Message::ReadResponse { id, known } => self.handle_read_response(from, id, known, cx),
-            Message::CatchUp { catch_up, next, floor } => self.handle_catch_up(from, catch_up, [next, floor], cx),
+            Message::ReadResponse { id, used_below } => self.handle_read_response(from, id, used_below, cx),
+            Message::CatchUp { catch_up, next_free_slot, floor } => self.handle_catch_up(from, catch_up, [next_free_slot, floor], cx),
         }
     }
 
     /// Whether each slot and each ballot in the message belongs to the right replica.
     fn is_well_formed(&self, from: ReplicaId, message: &Message) -> bool {
         let is_valid_ballot = |ballot: &Ballot| (1..=ROUND_MAX).contains(&ballot.round);
-        let span = |span: &SlotRange| span.from < span.end;
+        let is_non_empty = |is_non_empty: &SlotRange| is_non_empty.from < is_non_empty.end;
         match message {
             Message::Accept { slot, value, .. } => self.owner(*slot) == from && !value.is_noop(),
             Message::Commit { slot } => self.owner(*slot) == from,
             Message::Accepted { .. } | Message::ReadRequest { .. } | Message::ReadResponse { .. } | Message::CatchUp { .. } => true,
             Message::Decisions { slot_values } => self.is_valid_slot_values(slot_values),
             Message::Prepare { owner, span: slots, ballot } => {
-                self.voters.contains(owner) && span(slots) && is_valid_ballot(ballot) && ballot.owner == from
+                self.voters.contains(owner) && is_non_empty(slots) && is_valid_ballot(ballot) && ballot.owner == from
             }
             Message::Promise { owner, span: slots, ballot, end, reports } => {
                 let end = slots.from < *end && *end <= slots.end;
-                let inside = |it: &SlotRange| slots.from <= it.from && it.end <= slots.end.saturating_add(self.stride());
-                let known = |ballot: &Ballot| *ballot < Ballot { round: ROUND_MAX + 1, ..ZERO };
-                let reports = reports.iter().all(|it| span(&it.span) && inside(&it.span) && it.ballot.as_ref().is_none_or(known));
+                let is_in_range = |item: &SlotRange| slots.from <= item.from && item.end <= slots.end.saturating_add(self.stride());
+                let is_bounded_ballot = |ballot: &Ballot| *ballot < Ballot { round: ROUND_MAX + 1, ..BALLOT_ZERO };
+                let reports = reports
+                    .iter()
+                    .all(|item| is_non_empty(&item.span) && is_in_range(&item.span) && item.ballot.as_ref().is_none_or(is_bounded_ballot));
                 self.voters.contains(owner) && ballot.owner == self.me && end && reports
             }
             Message::Propose { span: slots, ballot, slot_values } => {
-                let inside = slot_values.values.iter().all(|(slot, _)| (slots.from..slots.end).contains(slot));
-                span(slots) && is_valid_ballot(ballot) && ballot.owner == from && self.is_valid_slot_values(slot_values) && inside
+                let is_in_range = slot_values.values.iter().all(|(slot, _)| (slots.from..slots.end).contains(slot));
+                is_non_empty(slots)
+                    && is_valid_ballot(ballot)
+                    && ballot.owner == from
+                    && self.is_valid_slot_values(slot_values)
+                    && is_in_range
             }
             Message::ProposeOk { owner, .. } => self.voters.contains(owner),
             Message::Nack { owner, ballot, .. } => self.voters.contains(owner) && is_valid_ballot(ballot),
-            Message::SlotRequest { owner, span: slots } => self.voters.contains(owner) && span(slots),
+            Message::SlotRequest { owner, span: slots } => self.voters.contains(owner) && is_non_empty(slots),
         }
     }
 
     /// Whether all the slots belong to one owner, and no slot has both a value and a no-op.
     fn is_valid_slot_values(&self, slot_values: &SlotValues) -> bool {
-        let noop = |slot: &u64| slot_values.noops.iter().any(|span| (span.from..span.end).contains(slot));
-        let own = |(slot, value): &(u64, Value)| self.owner(*slot) == slot_values.owner && !value.is_noop() && !noop(slot);
-        self.voters.contains(&slot_values.owner) && slot_values.values.iter().all(own)
+        let is_noop_slot = |slot: &u64| slot_values.noops.iter().any(|span| (span.from..span.end).contains(slot));
+        let is_owners_value =
+            |(slot, value): &(u64, Value)| self.owner(*slot) == slot_values.owner && !value.is_noop() && !is_noop_slot(slot);
+        self.voters.contains(&slot_values.owner) && slot_values.values.iter().all(is_owners_value)
     }
 
     /// The number of voters, which is the distance between two slots of one owner.
@@ -351,7 +358,7 @@ impl Mencius {
 
     /// The first slot outside this replica's window. It must learn earlier decisions before it participates there.
     fn window_end(&self) -> u64 {
-        self.slots.decided().saturating_add(SLOT_WINDOW)
+        self.slots.decided_below().saturating_add(SLOT_WINDOW)
     }
 
     /// Whether the replica may still propose in or skip one of its own slots.
@@ -359,28 +366,28 @@ impl Mencius {
         !self.slots.is_decided(slot) && self.slots.get(slot).is_none()
     }
 
-    /// Advances `next` to this replica's next free slot.
+    /// Advances `next_free_slot` to this replica's next free slot.
     fn advance_next_free(&mut self) {
-        while self.voter_index.is_some() && !self.is_free(self.next) {
-            self.next += self.stride();
+        while self.voter_index.is_some() && !self.is_free(self.next_free_slot) {
+            self.next_free_slot += self.stride();
         }
     }
 
-    /// Learns that the slots below `known` are used or precede a used one, and immediately skips this replica's free slots among them.
-    fn observe_used(&mut self, known: u64, cx: &mut Context<Self>) {
-        let known = known.min(self.window_end());
-        self.advance_used(known, cx);
-        self.skip_below(known, cx);
+    /// Learns that the slots below `used_below` are used or precede a used one, and immediately skips this replica's free slots among them.
+    fn observe_used_below(&mut self, used_below: u64, cx: &mut Context<Self>) {
+        let used_below = used_below.min(self.window_end());
+        self.advance_used_below(used_below, cx);
+        self.skip_below(used_below, cx);
     }
 
-    /// Raises `used` to `known`, and delivers the decisions below it to execution.
-    fn advance_used(&mut self, known: u64, cx: &mut Context<Self>) {
-        if known <= self.used {
+    /// Raises `self.used_below` to the given bound, and delivers the decisions below it to execution.
+    fn advance_used_below(&mut self, used_below: u64, cx: &mut Context<Self>) {
+        if used_below <= self.used_below {
             return;
         }
-        let before = std::mem::replace(&mut self.used, known);
-        for (slot, kept) in self.slots.iter_from(before).take_while(|(slot, _)| *slot < known) {
-            if let Slot::Decided(value) = kept {
+        let old_used_below = std::mem::replace(&mut self.used_below, used_below);
+        for (slot, slot_state) in self.slots.iter_from(old_used_below).take_while(|(slot, _)| *slot < used_below) {
+            if let Slot::Decided(value) = slot_state {
                 cx.decide(Instance::slot(slot), Value::clone(value), ());
             }
         }

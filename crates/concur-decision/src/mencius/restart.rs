@@ -1,6 +1,6 @@
 //! Restart: replaying records, and producing the records of a checkpoint.
 
-use super::{Mencius, Record, SlotRange, SlotValues, Watch, ZERO};
+use super::{BALLOT_ZERO, Mencius, OwnerProgress, Record, SlotRange, SlotValues};
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots, StoredSlot};
 use concur_core::{Ballot, Boot, Context, Corrupt, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::BTreeMap;
@@ -8,38 +8,38 @@ use std::sync::Arc;
 
 /// Rebuilds a voter from its records. It resumes nothing at ballot zero, and recovers its own undecided slots through phase 1.
 pub(super) fn restart(boot: Boot<Mencius>, cx: &mut Context<Mencius>) -> Result<Mencius, Corrupt> {
-    if let Some((a, b)) = cx.config.quorums.disjoint(Phase::Prepare, Phase::Accept) {
+    if let Some((a, b)) = cx.config.quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept) {
         return Err(Corrupt::new(format!("the quorums {a:?} (phase 1) and {b:?} (phase 2) share no voter")));
     }
-    let mut this = initial_state(cx);
-    let restarted = !boot.fresh || !boot.records.is_empty();
+    let mut replica = initial_state(cx);
+    let is_restart = !boot.fresh || !boot.records.is_empty();
     for record in boot.records {
-        this.replay(record)?;
+        replica.replay(record)?;
     }
     if boot.mark.frontier.epoch > cx.config.epoch {
         return Err(Corrupt::new("the applied state is of a later epoch"));
     }
-    let applied = if boot.mark.frontier.epoch == cx.config.epoch { boot.mark.frontier.below(LaneId(0)) } else { 0 };
-    this.slots.mark_applied(applied);
-    this.decide_own_skips();
-    this.recompute_used();
-    for (slot, kept) in this.slots.iter_from(applied).take_while(|(slot, _)| *slot < this.used) {
-        if let Slot::Decided(value) = kept {
+    let applied_below = if boot.mark.frontier.epoch == cx.config.epoch { boot.mark.frontier.below(LaneId(0)) } else { 0 };
+    replica.slots.mark_applied(applied_below);
+    replica.decide_own_skips();
+    replica.recompute_used_below();
+    for (slot, slot_state) in replica.slots.iter_from(applied_below).take_while(|(slot, _)| *slot < replica.used_below) {
+        if let Slot::Decided(value) = slot_state {
             cx.decide(Instance::slot(slot), Value::clone(value), ());
         }
     }
-    for index in 0..this.stride() {
-        this.advance_undecided(index);
+    for index in 0..replica.stride() {
+        replica.advance_first_undecided(index);
     }
-    let Some(index) = this.voter_index else { return Ok(this) };
-    this.next = this.first_slot_of(index, this.slots.decided());
-    this.advance_next_free();
-    this.skip_below(this.used, cx);
-    if restarted {
-        this.silent_since_restart = cx.config.others();
-        this.start_ticking(cx);
+    let Some(index) = replica.voter_index else { return Ok(replica) };
+    replica.next_free_slot = replica.first_slot_of(index, replica.slots.decided_below());
+    replica.advance_next_free();
+    replica.skip_below(replica.used_below, cx);
+    if is_restart {
+        replica.unresponsive_since_restart = cx.config.others();
+        replica.start_ticking(cx);
     }
-    Ok(this)
+    Ok(replica)
 }
 
 fn initial_state(cx: &Context<Mencius>) -> Mencius {
@@ -49,32 +49,32 @@ fn initial_state(cx: &Context<Mencius>) -> Mencius {
         voter_index: cx.config.index().map(|index| index as u64),
         slots: Slots::default(),
         first_undecided: (0..voters.len() as u64).collect(),
-        next: 0,
-        used: 0,
+        next_free_slot: 0,
+        used_below: 0,
         unsent_skips: Vec::new(),
         proposals: BTreeMap::new(),
-        proposed: BTreeMap::new(),
+        proposal_slots: BTreeMap::new(),
         revocations: BTreeMap::new(),
-        watches: vec![Watch::default(); voters.len()],
+        owner_progress: vec![OwnerProgress::default(); voters.len()],
         reads: QuorumReads::default(),
         peers: PeerTracker::new(cx.config.others()),
         floor: 0,
         peer_floors: cx.config.others().iter().map(|id| (id, 0)).collect(),
-        silent_since_restart: ReplicaSet::EMPTY,
+        unresponsive_since_restart: ReplicaSet::EMPTY,
         pending_fetch: None,
         decided_at_last_tick: 0,
-        ticking: false,
-        flushing: false,
-        leaving: false,
+        is_ticking: false,
+        is_flush_scheduled: false,
+        is_leaving: false,
         voters,
     }
 }
 
 impl Mencius {
     /// The records of a checkpoint.
-    pub(super) fn records(&self) -> Vec<Record> {
+    pub(super) fn checkpoint_records(&self) -> Vec<Record> {
         let base = Record::Base { below: self.slots.base() };
-        std::iter::once(base).chain(self.slots.records().map(|(slot, state)| Record::Slot { slot, state })).collect()
+        std::iter::once(base).chain(self.slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state })).collect()
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
@@ -87,19 +87,19 @@ impl Mencius {
                     return Err(Corrupt::new(format!("the record of slot {slot} contradicts itself")));
                 }
             }
-            Record::Accepted { slot, value } => self.replay_vote(slot, ZERO, &Arc::new(value))?,
+            Record::Accepted { slot, value } => self.replay_vote(slot, BALLOT_ZERO, &Arc::new(value))?,
             Record::Skipped { spans } => {
                 let (index, noop) = (
                     self.voter_index.ok_or_else(|| Corrupt::new("a skip was recorded by a replica that owns no slots"))?,
                     Arc::new(Value::Noop),
                 );
                 for slot in spans.iter().flat_map(|&span| self.recorded_slots(index, span)).collect::<Vec<_>>() {
-                    self.replay_vote(slot, ZERO, &noop)?;
+                    self.replay_vote(slot, BALLOT_ZERO, &noop)?;
                 }
             }
             Record::Promised { owner, span, ballot } => {
                 for slot in self.recorded_slots(self.recorded_owner_index(owner)?, span) {
-                    if !self.slots.is_decided(slot) && self.slots.promised(slot) < ballot {
+                    if !self.slots.is_decided(slot) && self.slots.promised_ballot(slot) < ballot {
                         self.slots.promise(slot, ballot);
                     }
                 }
@@ -118,8 +118,8 @@ impl Mencius {
     }
 
     fn recorded_owner_index(&self, owner: ReplicaId) -> Result<u64, Corrupt> {
-        let known = self.voters.contains(&owner);
-        if known {
+        let is_voter = self.voters.contains(&owner);
+        if is_voter {
             Ok(self.index_of(owner))
         } else {
             Err(Corrupt::new(format!("a record refers to slots of {owner}, which is not a voter")))
@@ -137,13 +137,15 @@ impl Mencius {
         if slot < self.slots.base() {
             return Ok(());
         }
-        if let Some(decided) = self.slots.value(slot) {
-            let same = decided == value;
-            return if same { Ok(()) } else { Err(Corrupt::new(format!("a vote in slot {slot} contradicts its decision"))) };
+        if let Some(decided_value) = self.slots.value(slot) {
+            let is_same_value = decided_value == value;
+            return if is_same_value { Ok(()) } else { Err(Corrupt::new(format!("a vote in slot {slot} contradicts its decision"))) };
         }
-        let before = self.slots.vote(slot).is_some_and(|(voted, before)| voted == ballot && before != value);
-        if before || ballot < self.slots.promised(slot) {
-            return Err(Corrupt::new(format!("a second vote at {ballot:?} in slot {slot}, or one after a promise")));
+        let before = self.slots.vote(slot).is_some_and(|(vote_ballot, before)| vote_ballot == ballot && before != value);
+        if before || ballot < self.slots.promised_ballot(slot) {
+            return Err(Corrupt::new(format!(
+                "the vote at {ballot:?} in slot {slot} contradicts another vote at that ballot, or follows a higher promise"
+            )));
         }
         self.slots.accept(slot, ballot, Arc::clone(value));
         Ok(())
@@ -154,21 +156,22 @@ impl Mencius {
     fn decide_own_skips(&mut self) {
         let noop = Arc::new(Value::Noop);
         let (index, stride) = (self.voter_index, self.stride());
-        let skipped = self.slots.records().filter(|(slot, kept)| {
-            let skip = matches!(kept, StoredSlot::Open { vote: Some(vote), .. } if vote.ballot == ZERO && vote.value.is_noop());
-            skip && Some(slot % stride) == index
+        let skipped_slots = self.slots.stored_slots().filter(|(slot, slot_state)| {
+            let is_skip =
+                matches!(slot_state, StoredSlot::Open { vote: Some(vote), .. } if vote.ballot == BALLOT_ZERO && vote.value.is_noop());
+            is_skip && Some(slot % stride) == index
         });
-        for slot in skipped.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        for slot in skipped_slots.map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.slots.decide(slot, Arc::clone(&noop));
         }
     }
 
-    /// Recomputes `used` from the compacted slots and those with an accepted or decided value.
-    fn recompute_used(&mut self) {
-        let occupied = self.slots.iter().filter(|(_, kept)| match kept {
+    /// Recomputes `used_below` from the compacted slots and those with an accepted or decided value.
+    fn recompute_used_below(&mut self) {
+        let occupied_slots = self.slots.iter().filter(|(_, slot_state)| match slot_state {
             Slot::Open { vote, .. } => vote.as_ref().is_some_and(|(_, value)| !value.is_noop()),
             Slot::Decided(value) => !value.is_noop(),
         });
-        self.used = occupied.map(|(slot, _)| slot + 1).max().unwrap_or(0).max(self.slots.base());
+        self.used_below = occupied_slots.map(|(slot, _)| slot + 1).max().unwrap_or(0).max(self.slots.base());
     }
 }

@@ -5,8 +5,8 @@
 //! own promise and vote.
 
 use super::{
-    Mencius, Message, OWN_RECOVERED, OWN_REVOKED, PREEMPTED, RENEWED, REVOKED, REVOKED_WITH_NOOPS, REVOKED_WITH_VALUE, Record, SlotRange,
-    SlotReport, SlotValues, Watch,
+    Mencius, Message, OWN_SLOTS_RECOVERED, OWN_SLOTS_REVOKED, OwnerProgress, REVOCATION_PREEMPTED, REVOCATION_RENEWED, REVOKED_WITH_NOOPS,
+    REVOKED_WITH_VALUE, Record, SLOTS_REVOKED, SlotRange, SlotReport, SlotValues,
 };
 use crate::slots::Slot;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
@@ -21,7 +21,7 @@ pub(super) struct Revocation {
     pub(super) ballot: Ballot,
     pub(super) stage: Stage,
     /// Ticks since the last response.
-    pub(super) ticks: u32,
+    pub(super) elapsed_ticks: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -29,7 +29,7 @@ pub(super) enum Stage {
     /// Phase 1: for each voter, the slot below which its reports are complete, and the reports.
     Prepare { responses: BTreeMap<ReplicaId, (u64, Vec<SlotReport>)> },
     /// Phase 2: the proposed values, and the voters that have accepted them.
-    Propose { slot_values: SlotValues, oks: ReplicaSet },
+    Propose { slot_values: SlotValues, accepted_by: ReplicaSet },
 }
 
 /// Identifies a revocation by its owner, slots and ballot.
@@ -38,42 +38,42 @@ type RevocationKey = (ReplicaId, SlotRange, Ballot);
 impl Mencius {
     /// Starts revoking an owner's undecided slots below `end`, at a ballot never used in any of them. The ballot is durable before it is
     /// sent.
-    pub(super) fn revoke(&mut self, index: u64, end: u64, cx: &mut Context<Self>) {
+    pub(super) fn revoke_slots(&mut self, index: u64, end: u64, cx: &mut Context<Self>) {
         let span = SlotRange { from: self.first_undecided[index as usize], end: end.min(self.window_end()) };
         if span.from >= span.end {
             return;
         }
         let owner = self.voters[index as usize];
-        let undecided = self.slots_of(index, span).filter(|&slot| !self.slots.is_decided(slot));
-        let joined = undecided.map(|slot| self.slots.promised(slot).round).max().unwrap_or(0);
-        let ballot = Ballot { round: joined.max(self.watches[index as usize].round) + 1, owner: self.me };
-        let name = match () {
-            () if owner == self.me => OWN_RECOVERED,
-            () if span.from >= self.used => RENEWED,
-            () => REVOKED,
+        let undecided_slots = self.slots_of(index, span).filter(|&slot| !self.slots.is_decided(slot));
+        let promised_round = undecided_slots.map(|slot| self.slots.promised_ballot(slot).round).max().unwrap_or(0);
+        let ballot = Ballot { round: promised_round.max(self.owner_progress[index as usize].highest_round) + 1, owner: self.me };
+        let note_name = match () {
+            () if owner == self.me => OWN_SLOTS_RECOVERED,
+            () if span.from >= self.used_below => REVOCATION_RENEWED,
+            () => SLOTS_REVOKED,
         };
-        cx.note(name, Some(Instance::slot(span.from)));
-        self.promise(owner, span, ballot, cx);
+        cx.note(note_name, Some(Instance::slot(span.from)));
+        self.promise_range(owner, span, ballot, cx);
         let (end, reports) = self.collect_reports(index, span, cx);
-        self.revocations.insert(index, Revocation { span, ballot, stage: Stage::Prepare { responses: BTreeMap::new() }, ticks: 0 });
+        self.revocations.insert(index, Revocation { span, ballot, stage: Stage::Prepare { responses: BTreeMap::new() }, elapsed_ticks: 0 });
         cx.send(cx.config.others(), Message::Prepare { owner, span, ballot });
         cx.send(ReplicaSet::one(self.me), Message::Promise { owner, span, ballot, end, reports });
         self.start_ticking(cx);
     }
 
     /// Promises a ballot in every undecided slot of the range that has no higher promise. Own slots in the range are then no longer free.
-    fn promise(&mut self, owner: ReplicaId, span: SlotRange, ballot: Ballot, cx: &mut Context<Self>) {
+    fn promise_range(&mut self, owner: ReplicaId, span: SlotRange, ballot: Ballot, cx: &mut Context<Self>) {
         let index = self.index_of(owner);
-        let lower = |&slot: &u64| !self.slots.is_decided(slot) && self.slots.promised(slot) < ballot;
-        for slot in self.slots_of(index, span).filter(lower).collect::<Vec<_>>() {
+        let has_lower_promise = |&slot: &u64| !self.slots.is_decided(slot) && self.slots.promised_ballot(slot) < ballot;
+        for slot in self.slots_of(index, span).filter(has_lower_promise).collect::<Vec<_>>() {
             self.slots.promise(slot, ballot);
         }
         cx.persist(Record::Promised { owner, span, ballot });
         self.abandon_lower_revocation(index, ballot);
-        let next = self.next;
+        let old_next_free_slot = self.next_free_slot;
         self.advance_next_free();
-        if self.next != next && ballot.owner != self.me {
-            cx.note(OWN_REVOKED, Some(Instance::slot(next)));
+        if self.next_free_slot != old_next_free_slot && ballot.owner != self.me {
+            cx.note(OWN_SLOTS_REVOKED, Some(Instance::slot(old_next_free_slot)));
         }
     }
 
@@ -93,14 +93,14 @@ impl Mencius {
         if span.end > self.window_end() {
             return;
         }
-        let undecided: Vec<u64> = self.slots_of(index, span).filter(|&slot| !self.slots.is_decided(slot)).collect();
-        let joined = undecided.iter().map(|&slot| self.slots.promised(slot)).max().unwrap_or_default();
-        if joined > ballot {
-            return cx.send(ReplicaSet::one(from), Message::Nack { owner, span, ballot: joined });
+        let undecided_slots: Vec<u64> = self.slots_of(index, span).filter(|&slot| !self.slots.is_decided(slot)).collect();
+        let promised_ballot = undecided_slots.iter().map(|&slot| self.slots.promised_ballot(slot)).max().unwrap_or_default();
+        if promised_ballot > ballot {
+            return cx.send(ReplicaSet::one(from), Message::Nack { owner, span, ballot: promised_ballot });
         }
-        if undecided.iter().any(|&slot| self.slots.promised(slot) < ballot) {
-            self.promise(owner, span, ballot, cx);
-            self.reset_watch(index);
+        if undecided_slots.iter().any(|&slot| self.slots.promised_ballot(slot) < ballot) {
+            self.promise_range(owner, span, ballot, cx);
+            self.reset_revocation_timeout(index);
             self.start_ticking(cx);
         }
         let (end, reports) = self.collect_reports(index, span, cx);
@@ -145,8 +145,8 @@ impl Mencius {
         let Some((index, revocation)) = self.active_revocation(key) else { return };
         let Stage::Prepare { responses } = &mut revocation.stage else { return };
         responses.insert(from, (end, reports));
-        let all: ReplicaSet = responses.keys().copied().collect();
-        if cx.config.quorums.is_quorum(Phase::Prepare, all) {
+        let responders: ReplicaSet = responses.keys().copied().collect();
+        if cx.config.quorums.is_quorum(Phase::Prepare, responders) {
             let responses = std::mem::take(responses);
             self.finish_prepare(index, key, responses.into_values().collect(), cx);
         }
@@ -156,9 +156,9 @@ impl Mencius {
     fn active_revocation(&mut self, (owner, span, ballot): RevocationKey) -> Option<(u64, &mut Revocation)> {
         let index = self.index_of(owner);
         let revocation = self.revocations.get_mut(&index)?;
-        let same = (revocation.span, revocation.ballot) == (span, ballot);
-        revocation.ticks = if same { 0 } else { revocation.ticks };
-        same.then_some((index, revocation))
+        let is_same_revocation = (revocation.span, revocation.ballot) == (span, ballot);
+        revocation.elapsed_ticks = if is_same_revocation { 0 } else { revocation.elapsed_ticks };
+        is_same_revocation.then_some((index, revocation))
     }
 
     /// Completes phase 1 once a quorum has responded. For each slot that the whole quorum reported, proposes the value of the highest vote,
@@ -171,19 +171,19 @@ impl Mencius {
         cx: &mut Context<Self>,
     ) {
         let mut end = responses.iter().map(|(end, _)| *end).min().unwrap_or(span.from);
-        let mut highest: BTreeMap<u64, (Option<Ballot>, Arc<Value>)> = BTreeMap::new();
+        let mut highest_votes: BTreeMap<u64, (Option<Ballot>, Arc<Value>)> = BTreeMap::new();
         for report in responses.into_iter().flat_map(|(_, reports)| reports) {
             let value = Arc::new(report.value);
             for slot in self.slots_of(index, report.span) {
-                match highest.get(&slot) {
-                    Some((before, _)) if !is_higher(report.ballot, *before) => {}
-                    _ => drop(highest.insert(slot, (report.ballot, Arc::clone(&value)))),
+                match highest_votes.get(&slot) {
+                    Some((previous_vote, _)) if !outranks(report.ballot, *previous_vote) => {}
+                    _ => drop(highest_votes.insert(slot, (report.ballot, Arc::clone(&value)))),
                 }
             }
         }
         let (mut slot_values, mut bytes, noop) = (SlotValues::new(owner), 0, Arc::new(Value::Noop));
         for slot in self.slots_of(index, span) {
-            let (vote, value) = highest.get(&slot).map_or((Some(super::ZERO), &noop), |(vote, value)| (*vote, value));
+            let (vote, value) = highest_votes.get(&slot).map_or((Some(super::BALLOT_ZERO), &noop), |(vote, value)| (*vote, value));
             if vote.is_none() {
                 self.decide_slot(slot, value, cx);
             }
@@ -206,7 +206,7 @@ impl Mencius {
 
     fn start_propose(&mut self, index: u64, (owner, span, ballot): RevocationKey, slot_values: SlotValues, cx: &mut Context<Self>) {
         let Some(revocation) = self.revocations.get_mut(&index) else { return };
-        revocation.stage = Stage::Propose { slot_values: slot_values.clone(), oks: ReplicaSet::EMPTY };
+        revocation.stage = Stage::Propose { slot_values: slot_values.clone(), accepted_by: ReplicaSet::EMPTY };
         self.accept_values(ballot, &slot_values, cx);
         cx.send(cx.config.others(), Message::Propose { span, ballot, slot_values });
         cx.send(ReplicaSet::one(self.me), Message::ProposeOk { owner, span, ballot });
@@ -215,22 +215,22 @@ impl Mencius {
     /// Accepts the values in every locally undecided slot that lacks this vote, and persists exactly those votes. Returns false if there
     /// are none.
     fn accept_values(&mut self, ballot: Ballot, slot_values: &SlotValues, cx: &mut Context<Self>) -> bool {
-        let mut fresh = self.expand(slot_values);
-        fresh.retain(|(slot, _)| self.slots.vote(*slot).is_none_or(|(before, _)| before != ballot));
-        let (mut voted, stride) = (SlotValues::new(slot_values.owner), self.stride());
-        let mut known = 0;
-        for (slot, value) in fresh {
+        let mut new_votes = self.expand_undecided(slot_values);
+        new_votes.retain(|(slot, _)| self.slots.vote(*slot).is_none_or(|(previous_vote, _)| previous_vote != ballot));
+        let (mut accepted_values, stride) = (SlotValues::new(slot_values.owner), self.stride());
+        let mut used_below = 0;
+        for (slot, value) in new_votes {
             self.slots.accept(slot, ballot, Arc::clone(&value));
-            voted.push(slot, &value, stride);
-            known = known.max(if value.is_noop() { 0 } else { slot + 1 });
+            accepted_values.push(slot, &value, stride);
+            used_below = used_below.max(if value.is_noop() { 0 } else { slot + 1 });
         }
         self.advance_next_free();
-        let any = !voted.is_empty();
-        if any {
-            cx.persist(Record::RevocationAccepted { ballot, slot_values: voted });
+        let has_new_votes = !accepted_values.is_empty();
+        if has_new_votes {
+            cx.persist(Record::RevocationAccepted { ballot, slot_values: accepted_values });
         }
-        self.observe_used(known, cx);
-        any
+        self.observe_used_below(used_below, cx);
+        has_new_votes
     }
 
     /// Handles a revoker's phase 2a. In a locally decided slot, this replica counts as having accepted only if the proposed value is the
@@ -251,24 +251,27 @@ impl Mencius {
         if span.from < self.slots.base() {
             return self.send_compacted(from, cx);
         }
-        let other = |(slot, value): &(u64, Arc<Value>)| self.slots.value(*slot).is_some_and(|decided| decided != value);
-        if let Some((slot, _)) = self.expand_from(slot_values, span.from).into_iter().find(other) {
+        let contradicts_decision =
+            |(slot, value): &(u64, Arc<Value>)| self.slots.value(*slot).is_some_and(|decided_value| decided_value != value);
+        if let Some((slot, _)) = self.expand_from(slot_values, span.from).into_iter().find(contradicts_decision) {
             return self.send_decisions(from, owner, SlotRange { from: slot, end: u64::MAX }, cx);
         }
-        let joined = self.expand(slot_values).iter().map(|(slot, _)| self.slots.promised(*slot)).max().unwrap_or_default();
-        if joined > ballot {
-            return cx.send(ReplicaSet::one(from), Message::Nack { owner, span, ballot: joined });
+        let promised_ballot =
+            self.expand_undecided(slot_values).iter().map(|(slot, _)| self.slots.promised_ballot(*slot)).max().unwrap_or_default();
+        if promised_ballot > ballot {
+            return cx.send(ReplicaSet::one(from), Message::Nack { owner, span, ballot: promised_ballot });
         }
         // A ballot has one value per slot, so no correct replica sent this.
-        let clashes =
-            |(slot, value): &(u64, Arc<Value>)| self.slots.vote(*slot).is_some_and(|(at, before)| at == ballot && before != value);
-        if self.expand(slot_values).iter().any(clashes) {
+        let conflicts_with_vote = |(slot, value): &(u64, Arc<Value>)| {
+            self.slots.vote(*slot).is_some_and(|(at, previous_vote)| at == ballot && previous_vote != value)
+        };
+        if self.expand_undecided(slot_values).iter().any(conflicts_with_vote) {
             return;
         }
         self.abandon_lower_revocation(self.index_of(owner), ballot);
-        // A pure retransmission does not reset the watch, because the sender may not be receiving the responses.
+        // A pure retransmission does not reset the revocation timeout, because the sender may not be receiving the responses.
         if self.accept_values(ballot, slot_values, cx) {
-            self.reset_watch(self.index_of(owner));
+            self.reset_revocation_timeout(self.index_of(owner));
         }
         self.start_ticking(cx);
         cx.send(ReplicaSet::one(from), Message::ProposeOk { owner, span, ballot });
@@ -277,9 +280,9 @@ impl Mencius {
     /// Counts a voter's acceptance of the whole proposal.
     pub(super) fn handle_propose_ok(&mut self, from: ReplicaId, key: RevocationKey, cx: &mut Context<Self>) {
         let Some((index, revocation)) = self.active_revocation(key) else { return };
-        let Stage::Propose { slot_values, oks } = &mut revocation.stage else { return };
-        oks.insert(from);
-        if !cx.config.quorums.is_quorum(Phase::Accept, *oks) {
+        let Stage::Propose { slot_values, accepted_by } = &mut revocation.stage else { return };
+        accepted_by.insert(from);
+        if !cx.config.quorums.is_quorum(Phase::Accept, *accepted_by) {
             return;
         }
         let slot_values = slot_values.clone();
@@ -294,14 +297,14 @@ impl Mencius {
     /// Continues with the slots that did not fit into one message.
     fn continue_revocation(&mut self, index: u64, span: SlotRange, cx: &mut Context<Self>) {
         if self.first_undecided[index as usize] < span.end {
-            self.revoke(index, span.end, cx);
+            self.revoke_slots(index, span.end, cx);
         }
     }
 
     /// Handles a voter's compaction of the slots below `below`, for which it will not respond to a `Prepare`. Restarts the affected
     /// revocations after the local decided prefix; compacted slots that are still unknown must be learned first.
     pub(super) fn restart_stale_revocations(&mut self, below: u64, cx: &mut Context<Self>) {
-        let stale = |(_, revocation): &(&u64, &Revocation)| revocation.span.from < below.min(self.slots.decided());
+        let stale = |(_, revocation): &(&u64, &Revocation)| revocation.span.from < below.min(self.slots.decided_below());
         let stale: Vec<(u64, SlotRange)> =
             self.revocations.iter().filter(stale).map(|(&index, revocation)| (index, revocation.span)).collect();
         for (index, span) in stale {
@@ -315,15 +318,15 @@ impl Mencius {
     pub(super) fn handle_nack(&mut self, from: ReplicaId, owner: ReplicaId, span: SlotRange, ballot: Ballot, cx: &mut Context<Self>) {
         let index = self.index_of(owner);
         if self.revocations.get(&index).is_some_and(|revocation| revocation.span == span && revocation.ballot < ballot) {
-            cx.note(PREEMPTED, Some(Instance::slot(span.from)));
+            cx.note(REVOCATION_PREEMPTED, Some(Instance::slot(span.from)));
             self.revocations.remove(&index);
-            let watch = &mut self.watches[index as usize];
-            let (attempts, round) = (watch.attempts.saturating_add(1), watch.round.max(ballot.round));
-            *watch = Watch { attempts, round, ticks: 0, delay: None, ..*watch };
+            let progress = &mut self.owner_progress[index as usize];
+            let (attempt_count, highest_round) = (progress.attempt_count.saturating_add(1), progress.highest_round.max(ballot.round));
+            *progress = OwnerProgress { attempt_count, highest_round, elapsed_ticks: 0, extra_delay_ticks: None, ..*progress };
         }
         if owner == self.me {
-            let watch = &mut self.watches[index as usize];
-            watch.round = watch.round.max(ballot.round);
+            let progress = &mut self.owner_progress[index as usize];
+            progress.highest_round = progress.highest_round.max(ballot.round);
             self.abandon_revoked_slots(from, span, ballot, cx);
         }
     }
@@ -332,13 +335,14 @@ impl Mencius {
     /// the end of that range. If the rejecting and failed voters leave no quorum at ballot zero, this replica abandons those slots even if
     /// the revoker never contacts it. Otherwise each slot would delay a proposal by an election timeout.
     fn abandon_revoked_slots(&mut self, from: ReplicaId, span: SlotRange, ballot: Ballot, cx: &mut Context<Self>) {
-        let failed: ReplicaSet = cx.config.others().iter().filter(|&id| self.is_suspected(id, cx)).collect();
+        let failed_voters: ReplicaSet = cx.config.others().iter().filter(|&id| self.is_suspected(id, cx)).collect();
         let Some(proposal) = self.proposals.get_mut(&span.from) else { return };
         proposal.rejected_by.insert(from);
-        let possible = cx.config.quorums.is_quorum(Phase::Accept, cx.config.voters().minus(proposal.rejected_by).minus(failed));
-        let ahead = SlotRange { from: self.next.max(span.from), end: span.end.min(self.window_end()) };
-        if !possible && ahead.from < ahead.end {
-            self.promise(self.me, ahead, ballot, cx);
+        let is_quorum_possible =
+            cx.config.quorums.is_quorum(Phase::Accept, cx.config.voters().minus(proposal.rejected_by).minus(failed_voters));
+        let free_range = SlotRange { from: self.next_free_slot.max(span.from), end: span.end.min(self.window_end()) };
+        if !is_quorum_possible && free_range.from < free_range.end {
+            self.promise_range(self.me, free_range, ballot, cx);
         }
     }
 
@@ -346,27 +350,28 @@ impl Mencius {
     /// accept this proposal as a whole.
     pub(super) fn abandon_if_contradicted(&mut self, index: u64, slot: u64, value: &Value, cx: &mut Context<Self>) {
         let Some(Revocation { stage: Stage::Propose { slot_values, .. }, .. }) = self.revocations.get(&index) else { return };
-        let proposed = slot_values.values.iter().find(|(at, _)| *at == slot).map(|(_, value)| value);
-        let noop = slot_values.noops.iter().any(|span| (span.from..span.end).contains(&slot));
-        let contradicted = if noop { !value.is_noop() } else { proposed.is_some_and(|proposed| proposed != value) };
-        if contradicted {
-            cx.note(PREEMPTED, Some(Instance::slot(slot)));
+        let proposed_value = slot_values.values.iter().find(|(value_slot, _)| *value_slot == slot).map(|(_, value)| value);
+        let is_noop_slot = slot_values.noops.iter().any(|span| (span.from..span.end).contains(&slot));
+        let is_contradicted =
+            if is_noop_slot { !value.is_noop() } else { proposed_value.is_some_and(|proposed_value| proposed_value != value) };
+        if is_contradicted {
+            cx.note(REVOCATION_PREEMPTED, Some(Instance::slot(slot)));
             self.revocations.remove(&index);
         }
     }
 
     /// Restarts the revocation timeout, because another replica is revoking the owner's slots.
-    fn reset_watch(&mut self, index: u64) {
-        let watch = &mut self.watches[index as usize];
-        (watch.ticks, watch.delay) = (0, None);
+    fn reset_revocation_timeout(&mut self, index: u64) {
+        let progress = &mut self.owner_progress[index as usize];
+        (progress.elapsed_ticks, progress.extra_delay_ticks) = (0, None);
     }
 }
 
-/// Whether `vote` outranks `before`. A decision (`None`) outranks every vote.
-fn is_higher(vote: Option<Ballot>, before: Option<Ballot>) -> bool {
-    match (vote, before) {
+/// Whether `vote` outranks `previous_vote`. A decision (`None`) outranks every vote.
+fn outranks(vote: Option<Ballot>, previous_vote: Option<Ballot>) -> bool {
+    match (vote, previous_vote) {
         (_, None) => false,
         (None, Some(_)) => true,
-        (Some(vote), Some(before)) => vote > before,
+        (Some(vote), Some(previous_vote)) => vote > previous_vote,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::messages::Message;
 use super::state::{Leader, MultiPaxos, Role};
-use super::{LEARNED, SNAPSHOT_INSTALLED};
+use super::{LEARNED_BY_CATCH_UP, SNAPSHOT_INSTALLED};
 use crate::slots::CatchUp;
 use concur_core::{Context, Frontier, Instance, LaneId, Mark, ReplicaId, ReplicaSet, Ticket};
 
@@ -13,13 +13,13 @@ impl MultiPaxos {
             return;
         }
         let outcome = self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
-        for (slot, value) in &outcome.decided {
-            cx.note(LEARNED, Some(Instance::slot(*slot)));
+        for (slot, value) in &outcome.new_decisions {
+            cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(*slot)));
             self.deliver_decision(*slot, value, cx);
         }
-        if let Some(answer) = outcome.response {
+        if let Some(response) = outcome.response {
             // A quorum holds every decision durably and a request makes no promise, so neither waits for a record.
-            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::CatchUp(answer));
+            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::CatchUp(response));
         }
         if let Some(below) = outcome.fetch_below {
             self.fetch_snapshot_from(from, below, cx);
@@ -38,14 +38,14 @@ impl MultiPaxos {
         if mark.frontier.epoch != cx.config.epoch {
             return;
         }
-        let applied = mark.frontier.below(LaneId(0));
-        self.needs_snapshot &= applied < self.slots.base();
-        if !self.slots.mark_applied(applied) {
+        let applied_below = mark.frontier.below(LaneId(0));
+        self.needs_snapshot &= applied_below < self.slots.base();
+        if !self.slots.mark_applied(applied_below) {
             return;
         }
-        cx.note(SNAPSHOT_INSTALLED, Some(Instance::slot(applied)));
-        let covered: Vec<u64> = self.local_proposals.range(..applied).map(|(&slot, _)| slot).collect();
-        for slot in covered {
+        cx.note(SNAPSHOT_INSTALLED, Some(Instance::slot(applied_below)));
+        let covered_slots: Vec<u64> = self.local_proposals.range(..applied_below).map(|(&slot, _)| slot).collect();
+        for slot in covered_slots {
             self.fail_proposal(slot, cx);
         }
         // Another leader has decided a slot that this one has not.
@@ -56,14 +56,14 @@ impl MultiPaxos {
     }
 
     /// Handles a missed or compacted decision that execution is blocked on.
-    pub(super) fn handle_wanted(&mut self, instance: Instance, cx: &mut Context<Self>) {
+    pub(super) fn handle_missing_decision(&mut self, instance: Instance, cx: &mut Context<Self>) {
         if instance.number < self.slots.base() {
             self.needs_snapshot = true;
             return self.fetch_snapshot(cx);
         }
         if let Some(leader) = self.leader() {
             // A request makes no promise.
-            cx.send_after(Ticket(0), ReplicaSet::one(leader), Message::CatchUp(CatchUp::Request { from: self.slots.decided() }));
+            cx.send_after(Ticket(0), ReplicaSet::one(leader), Message::CatchUp(CatchUp::Request { from: self.slots.decided_below() }));
         }
     }
 
@@ -75,7 +75,7 @@ impl MultiPaxos {
         let base = self.slots.base();
         let most_advanced = |leader: &Leader| {
             let others = leader.peers.iter().filter(|peer| peer.id != cx.config.me);
-            others.max_by_key(|peer| (peer.decided, peer.last_contact)).map(|peer| peer.id)
+            others.max_by_key(|peer| (peer.decided_below, peer.last_contact)).map(|peer| peer.id)
         };
         let from = match &self.role {
             Role::Leader(leader) => most_advanced(leader),

@@ -12,30 +12,31 @@ impl MultiPaxos {
     pub(super) fn advance_commit(&mut self, first: u64, end: u64, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let quorums = &cx.config.quorums;
-        let accepted = leader.pending.range(first..end).filter(|(_, proposal)| quorums.is_quorum(Phase::Accept, proposal.votes));
-        let chosen: Vec<u64> = accepted.map(|(&slot, _)| slot).collect();
-        let before = self.slots.decided();
-        for slot in chosen {
+        let accepted_proposals =
+            leader.pending_proposals.range(first..end).filter(|(_, proposal)| quorums.is_quorum(Phase::Accept, proposal.accepted_by));
+        let chosen_slots: Vec<u64> = accepted_proposals.map(|(&slot, _)| slot).collect();
+        let old_decided_below = self.slots.decided_below();
+        for slot in chosen_slots {
             let Role::Leader(leader) = &mut self.role else { return };
-            if let Some(id) = leader.pending.remove(&slot).and_then(|proposal| proposal.id) {
-                leader.proposed.remove(&id);
+            if let Some(id) = leader.pending_proposals.remove(&slot).and_then(|proposal| proposal.id) {
+                leader.proposed_ids.remove(&id);
             }
             let value = Arc::clone(self.slots.vote(slot).expect("a leader must have accepted its own proposals").1);
             self.slots.decide(slot, Arc::clone(&value));
             self.deliver_decision(slot, &value, cx);
         }
-        let decided = self.slots.decided();
-        if decided == before {
+        let decided_below = self.slots.decided_below();
+        if decided_below == old_decided_below {
             return;
         }
-        let ids = (before..decided).filter_map(|slot| self.slots.value(slot)?.id());
+        let ids = (old_decided_below..decided_below).filter_map(|slot| self.slots.value(slot)?.id());
         let origins: ReplicaSet = ids.map(|id| id.origin).collect();
         // Replicas with waiting clients are notified immediately; the others learn from the next `Accept`. If nothing is pending there is
         // no next `Accept`, so all are notified: watches on other replicas would otherwise wait for the heartbeat. A quorum holds the
         // values durably, so they stay decided whatever this replica loses in a crash.
-        let is_idle = matches!(&self.role, Role::Leader(leader) if leader.pending.is_empty());
+        let is_idle = matches!(&self.role, Role::Leader(leader) if leader.pending_proposals.is_empty());
         let to = if is_idle { cx.config.others() } else { origins.intersection(cx.config.others()) };
-        cx.send_after(self.promise_ticket, to, Message::Decided { ballot: self.promised, decided });
+        cx.send_after(self.promise_ticket, to, Message::Decided { ballot: self.promised_ballot, decided_below });
         self.begin_read_round(cx);
     }
 
@@ -48,24 +49,26 @@ impl MultiPaxos {
         }
     }
 
-    /// Learns from the leader of the promised ballot that every slot below `decided` is decided. This reveals the decision only in slots
-    /// where this replica voted at that same ballot. Earlier votes were already handled, so only those from `first_new_vote` on are new.
-    pub(super) fn learn_decided_prefix(&mut self, decided: u64, first_new_vote: u64, cx: &mut Context<Self>) {
-        let from = self.announced.min(first_new_vote).max(self.slots.decided());
-        self.announced = self.announced.max(decided);
-        let voted = |slot: u64| self.slots.vote(slot).filter(|(ballot, _)| *ballot == self.promised).map(|(_, value)| Arc::clone(value));
-        let below = self.slots.iter_from(from).map(|(slot, _)| slot).take_while(|&slot| slot < self.announced);
-        let learned: Vec<(u64, Arc<Value>)> = below.filter_map(|slot| Some((slot, voted(slot)?))).collect();
-        for (slot, value) in learned {
+    /// Learns from the leader of the promised ballot that every slot below `decided_below` is decided. This reveals the decision only in
+    /// slots where this replica voted at that same ballot. Earlier votes were already handled, so only those from `first_new_vote` on are
+    /// new.
+    pub(super) fn learn_decided_prefix(&mut self, decided_below: u64, first_new_vote: u64, cx: &mut Context<Self>) {
+        let from = self.announced_below.min(first_new_vote).max(self.slots.decided_below());
+        self.announced_below = self.announced_below.max(decided_below);
+        let current_vote =
+            |slot: u64| self.slots.vote(slot).filter(|(ballot, _)| *ballot == self.promised_ballot).map(|(_, value)| Arc::clone(value));
+        let announced_slots = self.slots.iter_from(from).map(|(slot, _)| slot).take_while(|&slot| slot < self.announced_below);
+        let decisions: Vec<(u64, Arc<Value>)> = announced_slots.filter_map(|slot| Some((slot, current_vote(slot)?))).collect();
+        for (slot, value) in decisions {
             self.slots.decide(slot, Arc::clone(&value));
             self.deliver_decision(slot, &value, cx);
         }
     }
 
     /// Handles the leader's immediate commit notification, sent because a client is waiting here.
-    pub(super) fn handle_decided(&mut self, from: ReplicaId, ballot: Ballot, decided: u64, cx: &mut Context<Self>) {
+    pub(super) fn handle_decided(&mut self, from: ReplicaId, ballot: Ballot, decided_below: u64, cx: &mut Context<Self>) {
         if self.follow_leader(from, ballot, cx) {
-            self.learn_decided_prefix(decided, u64::MAX, cx);
+            self.learn_decided_prefix(decided_below, u64::MAX, cx);
         }
     }
 
@@ -73,9 +76,9 @@ impl MultiPaxos {
     /// lower-ballot vote there, so those slots may never be used. (If a later leader finds this replica's vote first, the value is decided
     /// after all, and execution skips the duplicate.)
     pub(super) fn fail_stale_proposals(&mut self, ballot: Ballot, first_new_slot: u64, cx: &mut Context<Self>) {
-        let lost: Vec<u64> =
+        let lost_slots: Vec<u64> =
             self.local_proposals.range(first_new_slot..).filter(|(_, proposal)| proposal.ballot < ballot).map(|(&slot, _)| slot).collect();
-        for slot in lost {
+        for slot in lost_slots {
             self.fail_proposal(slot, cx);
         }
     }
@@ -93,7 +96,7 @@ impl MultiPaxos {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             std::cmp::Ordering::Less => return,
             std::cmp::Ordering::Equal => frontier.below(LaneId(0)),
-            std::cmp::Ordering::Greater => self.slots.decided(),
+            std::cmp::Ordering::Greater => self.slots.decided_below(),
         };
         self.slots.compact(floor, cx.config.retained_bytes_max);
     }

@@ -27,33 +27,33 @@ pub enum Message {
         /// The attempt number of the request.
         attempt: u64,
         /// Whether the sender has no live leader, so that the receiver may proceed.
-        granted: bool,
+        is_granted: bool,
         /// The highest known round; the new ballot must be above it.
         round: u64,
         /// The sender's first retained slot. A leader must know every decision below it.
         base: u64,
         /// The sender knows every decision below this slot.
-        decided: u64,
+        decided_below: u64,
     },
     /// Phase 1a for all slots: requests a promise, and the receiver's votes starting at `from`.
     Prepare {
         /// The candidate's ballot.
         ballot: Ballot,
-        /// The first slot to report. The candidate knows the decisions below it, or has the reports from an earlier part.
+        /// The first slot to report. The candidate knows the decisions below it, or has the reports from an earlier chunk.
         from: u64,
         /// Whether this is a leadership transfer, in which case voters do not protect the old leader.
-        transfer: bool,
+        is_transfer: bool,
     },
     /// Phase 1b: the sender has durably promised the ballot for all slots, and reports as many votes as fit in one message.
     Promise {
         /// The candidate's ballot.
         ballot: Ballot,
-        /// The first slot that this part covers.
+        /// The first slot that this chunk covers.
         from: u64,
         /// The reports, by slot.
         reports: Vec<SlotReport>,
-        /// Where the next part begins; `None` if this is the last.
-        next: Option<u64>,
+        /// Where the next chunk begins; `None` if this is the last.
+        next_slot: Option<u64>,
         /// The sender's first retained slot. The slots below are decided and not reported.
         base: u64,
     },
@@ -76,7 +76,7 @@ pub enum Message {
         /// The values.
         values: Vec<Value>,
         /// Every slot below is decided; see [`Message::Decided`].
-        decided: u64,
+        decided_below: u64,
     },
     /// Phase 2b: the sender has durably accepted the values in these slots.
     Accepted {
@@ -94,7 +94,7 @@ pub enum Message {
         /// The last round of reads that began before this heartbeat.
         round: u64,
         /// Every slot below is decided; see [`Message::Decided`].
-        decided: u64,
+        decided_below: u64,
         /// From this slot on, phase 1 found no vote at a lower ballot.
         first_new_slot: u64,
     },
@@ -105,30 +105,30 @@ pub enum Message {
         /// The round of the heartbeat.
         round: u64,
         /// The sender knows every decision below this slot.
-        decided: u64,
+        decided_below: u64,
     },
-    /// Every slot below `decided` is decided, and any value that the leader proposed there at this ballot is the decision. The message
-    /// therefore reveals decisions only to replicas that voted at this same ballot. The leader sends it immediately to replicas with
-    /// waiting clients; it has no response.
+    /// Every slot below `decided_below` is decided, and any value that the leader proposed there at this ballot is the decision. The
+    /// message therefore reveals decisions only to replicas that voted at this same ballot. The leader sends it immediately to replicas
+    /// with waiting clients; it has no response.
     Decided {
         /// The leader's ballot.
         ballot: Ballot,
         /// The first slot that is not known to be decided.
-        decided: u64,
+        decided_below: u64,
     },
     /// A follower requests the frontier at which it may serve reads.
     ReadIndexRequest {
         /// The follower's id for the reads.
         id: ReadId,
     },
-    /// The follower may serve these reads once it has applied everything below `decided`.
+    /// The follower may serve these reads once it has applied everything below `decided_below`.
     ReadIndexResponse {
         /// The follower's id for the reads.
         id: ReadId,
         /// The leader's ballot.
         ballot: Ballot,
         /// The decided prefix when the leader began the round; see [`Message::Decided`].
-        decided: u64,
+        decided_below: u64,
     },
     /// The receiver of a `ReadIndexRequest` is not, or no longer, the leader; the read must be retried.
     ReadIndexRejected {
@@ -190,7 +190,7 @@ pub enum Record {
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout, for a silent leader or an inconclusive election.
+    /// The election timeout, for an unresponsive leader or an inconclusive election.
     Election,
     /// The interval at which a leader sends heartbeats and a candidate retransmits its requests.
     Heartbeat,
@@ -208,18 +208,18 @@ pub(super) struct LocalProposal {
 wire_struct!(SlotReport { slot, ballot, value });
 wire_enum!(Message {
     0 => PrePrepare { attempt },
-    1 => PrePrepareResponse { attempt, granted, round, base, decided },
-    2 => Prepare { ballot, from, transfer },
-    3 => Promise { ballot, from, reports, next, base },
+    1 => PrePrepareResponse { attempt, is_granted, round, base, decided_below },
+    2 => Prepare { ballot, from, is_transfer },
+    3 => Promise { ballot, from, reports, next_slot, base },
     4 => StaleBallot { ballot },
     5 => TimeoutNow { ballot },
-    6 => Accept { ballot, first, values, decided },
+    6 => Accept { ballot, first, values, decided_below },
     7 => Accepted { ballot, first, count },
-    8 => Heartbeat { ballot, round, decided, first_new_slot },
-    9 => HeartbeatResponse { ballot, round, decided },
-    10 => Decided { ballot, decided },
+    8 => Heartbeat { ballot, round, decided_below, first_new_slot },
+    9 => HeartbeatResponse { ballot, round, decided_below },
+    10 => Decided { ballot, decided_below },
     11 => ReadIndexRequest { id },
-    12 => ReadIndexResponse { id, ballot, decided },
+    12 => ReadIndexResponse { id, ballot, decided_below },
     13 => ReadIndexRejected { id },
     14 => CatchUp(message),
 });

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | proposal number (Lamport) | ballot |
 //! | instance (Lamport) | slot |
-//! | commander (PMMC) | an entry of a leader's `pending` |
+//! | commander (PMMC) | an entry of a leader's `pending_proposals` |
 //! | scout (PMMC) | a candidate |
 //! | pvalue (PMMC) | a vote |
 //!
@@ -54,8 +54,8 @@
 //!   protocols). So a partly or fully partitioned replica does not raise its ballot.
 //! - In PMMC commanders broadcast each decision. Here decisions are piggybacked on the next `Accept` or heartbeat. An immediate
 //!   notification goes only to the value's origin, or to all replicas if nothing else is pending.
-//! - In PMMC a scout gets all votes in one response. Here they arrive in parts, each requested by the candidate. The promise freezes the
-//!   votes below the ballot, so parts read at different times form one consistent response; decisions and compaction between two parts are
+//! - In PMMC a scout gets all votes in one response. Here they arrive in chunks, each requested by the candidate. The promise freezes the
+//!   votes below the ballot, so chunks read at different times form one consistent response; decisions and compaction between two chunks are
 //!   valid as well.
 //! - PMMC bounds the slots in use by a window over configurations; epochs replace that.
 //! - There are no master leases (Paxos Made Live §5.2) and no snapshots (§5.5): the replica fetches snapshots.
@@ -79,7 +79,7 @@ pub use state::MultiPaxos;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
 use concur_core::{
-    Ballot, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
+    Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
     ReplicaSet, Traits,
 };
 use state::Role;
@@ -105,7 +105,7 @@ impl Protocol for MultiPaxos {
         floor: Floor::Local,
         has_leader: true,
         one_ballot: true,
-        delay: Delay::Leader,
+        delay: CommitPath::Leader,
         delays: "2 at the leader, 4 elsewhere",
         quorums: "a majority promises and a majority accepts; other sizes and weights if every phase 1 quorum intersects every phase 2 quorum",
         reads: "read index: one round of heartbeats, shared by all waiting reads, once the values found in phase 1 are decided",
@@ -116,16 +116,16 @@ impl Protocol for MultiPaxos {
             ELECTED,
             STEPPED_DOWN,
             PRE_PREPARE_REJECTED,
-            PREEMPTED,
-            REPROPOSED,
-            PROMISE_IN_PARTS,
+            BALLOT_PREEMPTED,
+            VALUE_REPROPOSED,
+            PROMISE_CHUNKED,
             LEARNED_IN_PHASE_1,
-            LEARNED,
+            LEARNED_BY_CATCH_UP,
             SNAPSHOT_INSTALLED,
             PROPOSAL_LOST,
             READ_SERVED,
             READ_FORWARDED,
-            TRANSFERRED,
+            LEADERSHIP_TRANSFERRED,
         ],
     };
 
@@ -141,7 +141,7 @@ impl Protocol for MultiPaxos {
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_log(&frontier, cx),
             Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
@@ -151,30 +151,30 @@ impl Protocol for MultiPaxos {
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn up_to_date(&self) -> ReplicaSet {
         let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
-        leader.voters_where(|peer| peer.has_acknowledged_below(self.slots.decided()))
+        leader.voters_where(|peer| peer.has_acknowledged_below(self.slots.decided_below()))
     }
 
     fn inspect(&self) -> Inspection {
-        let (retained, retained_bytes) = self.slots.retained();
+        let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
         let mut details = vec![
-            ("ballot", format!("{}.{}", self.promised.round, self.promised.owner)),
-            ("decided", self.slots.decided().to_string()),
+            ("ballot", format!("{}.{}", self.promised_ballot.round, self.promised_ballot.owner)),
+            ("decided", self.slots.decided_below().to_string()),
             ("base", self.slots.base().to_string()),
         ];
         if let Role::Leader(leader) = &self.role {
-            let per_peer: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.decided, p.next)).collect();
+            let per_peer: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.decided_below, p.next_slot)).collect();
             details.push(("decided/next", per_peer.join(" ")));
         }
         Inspection {
             role: self.role.name(),
-            ballot: ballot_number(self.promised),
-            leader: if let Role::Leader(_) = self.role { Some(self.promised.owner) } else { self.leader() },
-            undecided: self.slots.known() - self.slots.decided(),
+            ballot: ballot_number(self.promised_ballot),
+            leader: if let Role::Leader(_) = self.role { Some(self.promised_ballot.owner) } else { self.leader() },
+            undecided: self.slots.known_below() - self.slots.decided_below(),
             retained,
             retained_bytes,
             details,
@@ -185,14 +185,14 @@ impl Protocol for MultiPaxos {
 const ELECTED: &str = "elected";
 const STEPPED_DOWN: &str = "stepped down without a quorum";
 const PRE_PREPARE_REJECTED: &str = "pre-prepare rejected";
-const PREEMPTED: &str = "ballot preempted";
-const REPROPOSED: &str = "value proposed again";
-const PROMISE_IN_PARTS: &str = "promise in parts";
+const BALLOT_PREEMPTED: &str = "ballot preempted";
+const VALUE_REPROPOSED: &str = "value proposed again";
+const PROMISE_CHUNKED: &str = "promise in parts";
 const LEARNED_IN_PHASE_1: &str = "decision learned in phase 1";
-const LEARNED: &str = "learned by catch-up";
+const LEARNED_BY_CATCH_UP: &str = "learned by catch-up";
 const SNAPSHOT_INSTALLED: &str = "slots replaced by a snapshot";
 const PROPOSAL_LOST: &str = "own proposal lost";
-const TRANSFERRED: &str = "leadership transferred";
+const LEADERSHIP_TRANSFERRED: &str = "leadership transferred";
 
 /// Encodes a ballot as a single number, preserving uniqueness and order.
 fn ballot_number(ballot: Ballot) -> u64 {
@@ -203,7 +203,7 @@ impl Role {
     fn name(&self) -> &'static str {
         match self {
             Self::Follower(_) => "follower",
-            Self::PrePreparing(_) | Self::Candidate(_) => "candidate",
+            Self::PrePrepareState(_) | Self::Candidate(_) => "candidate",
             Self::Leader(_) => "leader",
         }
     }
@@ -219,24 +219,26 @@ impl MultiPaxos {
         }
         match message {
             Message::PrePrepare { attempt } => self.handle_pre_prepare(from, attempt, cx),
-            Message::PrePrepareResponse { attempt, granted, round, base, decided } => {
-                self.handle_pre_prepare_response(from, attempt, granted, round, [base, decided], cx);
+            Message::PrePrepareResponse { attempt, is_granted, round, base, decided_below } => {
+                self.handle_pre_prepare_response(from, attempt, is_granted, round, [base, decided_below], cx);
             }
-            Message::Prepare { ballot, from: slot, transfer } => self.handle_prepare(from, ballot, slot, transfer, cx),
-            Message::Promise { ballot, from: slot, reports, next, base } => {
-                self.handle_promise(from, ballot, slot, reports, (next, base), cx)
+            Message::Prepare { ballot, from: slot, is_transfer } => self.handle_prepare(from, ballot, slot, is_transfer, cx),
+            Message::Promise { ballot, from: slot, reports, next_slot, base } => {
+                self.handle_promise(from, ballot, slot, reports, (next_slot, base), cx)
             }
             Message::StaleBallot { ballot } => self.handle_stale_ballot(ballot, cx),
             Message::TimeoutNow { ballot } => self.handle_timeout_now(from, ballot, cx),
-            Message::Accept { ballot, first, values, decided } => self.handle_accept(from, ballot, first, values, decided, cx),
+            Message::Accept { ballot, first, values, decided_below } => self.handle_accept(from, ballot, first, values, decided_below, cx),
             Message::Accepted { ballot, first, count } => self.handle_accepted(from, ballot, first, count, cx),
-            Message::Heartbeat { ballot, round, decided, first_new_slot } => {
-                self.handle_heartbeat(from, ballot, round, [decided, first_new_slot], cx)
+            Message::Heartbeat { ballot, round, decided_below, first_new_slot } => {
+                self.handle_heartbeat(from, ballot, round, [decided_below, first_new_slot], cx)
             }
-            Message::HeartbeatResponse { ballot, round, decided } => self.handle_heartbeat_response(from, ballot, round, decided, cx),
-            Message::Decided { ballot, decided } => self.handle_decided(from, ballot, decided, cx),
+            Message::HeartbeatResponse { ballot, round, decided_below } => {
+                self.handle_heartbeat_response(from, ballot, round, decided_below, cx)
+            }
+            Message::Decided { ballot, decided_below } => self.handle_decided(from, ballot, decided_below, cx),
             Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
-            Message::ReadIndexResponse { id, ballot, decided } => self.handle_read_index_response(id, ballot, decided, cx),
+            Message::ReadIndexResponse { id, ballot, decided_below } => self.handle_read_index_response(id, ballot, decided_below, cx),
             Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
             Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
         }
@@ -246,15 +248,15 @@ impl MultiPaxos {
     fn leader(&self) -> Option<ReplicaId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
-            Role::PrePreparing(_) | Role::Candidate(_) | Role::Leader(_) => None,
+            Role::PrePrepareState(_) | Role::Candidate(_) | Role::Leader(_) => None,
         }
     }
 
     /// Promises a ballot for all slots. The record is persisted immediately, so every later message waits for it.
-    fn promise(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
-        assert!(ballot > self.promised, "the promised ballot must rise");
-        self.promised = ballot;
-        self.announced = 0;
+    fn promise_ballot(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
+        assert!(ballot > self.promised_ballot, "the promised ballot must rise");
+        self.promised_ballot = ballot;
+        self.announced_below = 0;
         self.promise_ticket = cx.persist(Record::Promised { ballot });
     }
 }
@@ -268,13 +270,13 @@ fn is_well_formed(from: ReplicaId, me: ReplicaId, message: &Message) -> bool {
         | Message::Heartbeat { ballot, .. }
         | Message::Decided { ballot, .. }
         | Message::ReadIndexResponse { ballot, .. } => is_owned_by(ballot, from) && from != me,
-        Message::Accept { ballot, first, values, decided } => {
-            let in_range =
-                first.checked_add(values.len() as u64).is_some_and(|end| end < u64::MAX && end <= decided.saturating_add(SPAN_MAX));
-            is_owned_by(ballot, from) && from != me && in_range && !values.is_empty()
+        Message::Accept { ballot, first, values, decided_below } => {
+            let is_in_range =
+                first.checked_add(values.len() as u64).is_some_and(|end| end < u64::MAX && end <= decided_below.saturating_add(SPAN_MAX));
+            is_owned_by(ballot, from) && from != me && is_in_range && !values.is_empty()
         }
-        Message::Promise { ballot, from, reports, next, base } => {
-            is_owned_by(ballot, me) && prepare::is_valid_promise(*ballot, *from, reports, (*next, *base))
+        Message::Promise { ballot, from, reports, next_slot, base } => {
+            is_owned_by(ballot, me) && prepare::is_valid_promise(*ballot, *from, reports, (*next_slot, *base))
         }
         Message::Accepted { ballot, first, count } => is_owned_by(ballot, me) && first.checked_add(*count).is_some(),
         Message::HeartbeatResponse { ballot, .. } => is_owned_by(ballot, me),

@@ -13,9 +13,9 @@ pub(super) struct Progress {
     /// The voter.
     pub(super) id: ReplicaId,
     /// The next slot to send or resend.
-    pub(super) next: u64,
+    pub(super) next_slot: u64,
     /// The voter knows every decision below this slot.
-    pub(super) decided: u64,
+    pub(super) decided_below: u64,
     /// The time of the voter's last response.
     pub(super) last_contact: Time,
     /// The last heartbeat round that the voter acknowledged.
@@ -37,12 +37,20 @@ pub(super) struct InflightAccept {
 impl Progress {
     /// The progress at the start of a ballot, when nothing is known about the voter and everything must be sent.
     pub(super) fn new(id: ReplicaId, now: Time) -> Self {
-        Self { id, next: 0, decided: 0, last_contact: now, heartbeat_round: 0, window: IN_FLIGHT_MAX, in_flight: VecDeque::new() }
+        Self {
+            id,
+            next_slot: 0,
+            decided_below: 0,
+            last_contact: now,
+            heartbeat_round: 0,
+            window: IN_FLIGHT_MAX,
+            in_flight: VecDeque::new(),
+        }
     }
 
     /// Assumes that the in-flight messages are lost, and resends them, initially one at a time.
-    pub(super) fn probe(&mut self) {
-        self.next = 0;
+    pub(super) fn become_probe(&mut self) {
+        self.next_slot = 0;
         self.window = 1;
         self.in_flight.clear();
     }
@@ -53,18 +61,18 @@ impl Progress {
 
     /// Records that the voter has acknowledged these slots.
     pub(super) fn record_accepted(&mut self, first: u64, end: u64) {
-        let before = self.in_flight.len();
-        self.in_flight.retain(|flight| flight.first < first || flight.end > end);
-        if self.in_flight.len() < before {
+        let old_in_flight_count = self.in_flight.len();
+        self.in_flight.retain(|accept| accept.first < first || accept.end > end);
+        if self.in_flight.len() < old_in_flight_count {
             self.window = (self.window * 2).min(IN_FLIGHT_MAX);
         }
     }
 
     pub(super) fn has_acknowledged_below(&self, slot: u64) -> bool {
-        self.next >= slot && self.in_flight.iter().all(|flight| flight.first >= slot)
+        self.next_slot >= slot && self.in_flight.iter().all(|accept| accept.first >= slot)
     }
 
     pub(super) fn is_overdue(&self, now: Time, timeout: Duration) -> bool {
-        self.in_flight.iter().any(|flight| now.since(flight.sent_at) >= timeout)
+        self.in_flight.iter().any(|accept| now.since(accept.sent_at) >= timeout)
     }
 }

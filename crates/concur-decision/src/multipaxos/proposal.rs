@@ -14,35 +14,35 @@ impl MultiPaxos {
     /// proposed again. If the value was applied before, execution detects the duplicate and skips it.
     pub(super) fn submit(&mut self, value: Value, cx: &mut Context<Self>) {
         let Some(id) = value.id() else { return };
-        let refusal = match &mut self.role {
+        let rejection = match &mut self.role {
             Role::Leader(leader) if leader.transfer.is_some() => Refusal::Redirect(None),
-            Role::Leader(leader) if leader.proposed.contains(&id) => return,
-            Role::Leader(leader) if leader.pending.len() >= proposals_max(cx) => Refusal::Busy,
+            Role::Leader(leader) if leader.proposed_ids.contains(&id) => return,
+            Role::Leader(leader) if leader.pending_proposals.len() >= proposals_max(cx) => Refusal::Busy,
             Role::Leader(leader) => {
-                let slot = leader.next;
-                self.local_proposals.insert(slot, LocalProposal { ballot: self.promised, id });
+                let slot = leader.next_slot;
+                self.local_proposals.insert(slot, LocalProposal { ballot: self.promised_ballot, id });
                 self.propose(vec![(slot, Arc::new(value))], cx);
                 return self.replicate(cx);
             }
-            Role::Follower(_) | Role::PrePreparing(_) | Role::Candidate(_) => Refusal::Redirect(self.leader()),
+            Role::Follower(_) | Role::PrePrepareState(_) | Role::Candidate(_) => Refusal::Redirect(self.leader()),
         };
-        cx.refuse(id, refusal);
+        cx.refuse(id, rejection);
     }
 
     /// Becomes the leader of the promised ballot, which either a quorum has promised or every voter entered the epoch with. First
     /// re-proposes the values found in phase 1.
     pub(super) fn become_leader(&mut self, votes: BTreeMap<u64, (Ballot, Arc<Value>)>, reported_end: u64, cx: &mut Context<Self>) {
-        assert_eq!(self.promised.owner, cx.config.me, "a leader must own its ballot");
+        assert_eq!(self.promised_ballot.owner, cx.config.me, "a leader must own its ballot");
         cx.note(super::ELECTED, None);
         cx.disarm(Timer::Election);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
-        let own = self.slots.iter_from(self.slots.decided()).last().map_or(0, |(slot, _)| slot + 1);
-        let first_new_slot = reported_end.max(own).max(self.slots.decided());
+        let own_votes_end = self.slots.iter_from(self.slots.decided_below()).last().map_or(0, |(slot, _)| slot + 1);
+        let first_new_slot = reported_end.max(own_votes_end).max(self.slots.decided_below());
         self.role = Role::Leader(Box::new(Leader {
             first_new_slot,
-            next: first_new_slot,
-            pending: BTreeMap::new(),
-            proposed: BTreeSet::new(),
+            next_slot: first_new_slot,
+            pending_proposals: BTreeMap::new(),
+            proposed_ids: BTreeSet::new(),
             peers: cx.config.voters().iter().map(|id| Progress::new(id, cx.now)).collect(),
             reads: LeaderReads::default(),
             transfer: None,
@@ -58,20 +58,20 @@ impl MultiPaxos {
         for run in split_into_runs(proposals) {
             let (first, count) = (run[0].0, run.len() as u64);
             let Role::Leader(leader) = &mut self.role else { return };
-            leader.next = leader.next.max(first + count);
+            leader.next_slot = leader.next_slot.max(first + count);
             for (slot, value) in &run {
                 let id = value.id();
-                leader.pending.insert(*slot, Proposal { votes: ReplicaSet::EMPTY, id });
-                leader.proposed.extend(id);
+                leader.pending_proposals.insert(*slot, Proposal { accepted_by: ReplicaSet::EMPTY, id });
+                leader.proposed_ids.extend(id);
             }
-            self.accept_run(self.promised, run, cx);
-            cx.send(ReplicaSet::one(cx.config.me), Message::Accepted { ballot: self.promised, first, count });
+            self.accept_run(self.promised_ballot, run, cx);
+            cx.send(ReplicaSet::one(cx.config.me), Message::Accepted { ballot: self.promised_ballot, first, count });
         }
     }
 
     /// Accepts values in consecutive undecided slots. Every later message waits for the record.
     pub(super) fn accept_run(&mut self, ballot: Ballot, run: Vec<(u64, Arc<Value>)>, cx: &mut Context<Self>) {
-        assert_eq!(ballot, self.promised, "a replica must promise a ballot before it votes at it");
+        assert_eq!(ballot, self.promised_ballot, "a replica must promise a ballot before it votes at it");
         let values = run.iter().map(|(_, value)| Value::clone(value)).collect();
         cx.persist(Record::Accepted { ballot, first: run[0].0, values });
         for (slot, value) in run {

@@ -6,15 +6,15 @@ use crate::slots::{ForwardedReads, LeaderReads, ReadIndex};
 use concur_core::{Ballot, Context, Frontier, Phase, ReadId, ReplicaId};
 
 impl ReadIndex for MultiPaxos {
-    type Decided = u64;
+    type DecidedPrefix = u64;
     const RETRY_TIMER: Timer = Timer::ReadRetry;
 
     fn leader_reads(&mut self) -> Option<&mut LeaderReads<u64>> {
         if let Role::Leader(leader) = &mut self.role { Some(&mut leader.reads) } else { None }
     }
 
-    fn forwarded(&mut self) -> &mut ForwardedReads {
-        &mut self.forwarded
+    fn forwarded_reads(&mut self) -> &mut ForwardedReads {
+        &mut self.forwarded_reads
     }
 
     fn remote_leader(&self) -> Option<ReplicaId> {
@@ -24,7 +24,7 @@ impl ReadIndex for MultiPaxos {
     /// The leader must first decide every slot found in phase 1; only then does it know all decisions made before its ballot.
     fn read_index(&self) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
-        Some(self.slots.decided()).filter(|&decided| decided >= leader.first_new_slot)
+        Some(self.slots.decided_below()).filter(|&decided_below| decided_below >= leader.first_new_slot)
     }
 
     /// Whether a phase 2 quorum has responded. A leader of a higher ballot has a quorum's promises, and that quorum intersects this one in
@@ -32,24 +32,24 @@ impl ReadIndex for MultiPaxos {
     /// intersect.
     fn is_leadership_confirmed(&self, round: u64, cx: &Context<Self>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let acknowledged = leader.voters_where(|peer| peer.id == cx.config.me || peer.heartbeat_round >= round);
-        cx.config.quorums.is_quorum(Phase::Accept, acknowledged)
+        let acknowledged_by = leader.voters_where(|peer| peer.id == cx.config.me || peer.heartbeat_round >= round);
+        cx.config.quorums.is_quorum(Phase::Accept, acknowledged_by)
     }
 
     fn send_round(&mut self, cx: &mut Context<Self>) {
         self.send_heartbeat(cx);
     }
 
-    fn frontier(decided: u64, cx: &Context<Self>) -> Frontier {
-        Frontier::slots(cx.config.epoch, decided)
+    fn frontier(decided_below: u64, cx: &Context<Self>) -> Frontier {
+        Frontier::slots(cx.config.epoch, decided_below)
     }
 
     fn read_request(id: ReadId) -> Message {
         Message::ReadIndexRequest { id }
     }
 
-    fn read_response(&self, id: ReadId, decided: u64) -> Message {
-        Message::ReadIndexResponse { id, ballot: self.promised, decided }
+    fn read_response(&self, id: ReadId, decided_below: u64) -> Message {
+        Message::ReadIndexResponse { id, ballot: self.promised_ballot, decided_below }
     }
 
     fn read_rejection(id: ReadId) -> Message {
@@ -59,12 +59,12 @@ impl ReadIndex for MultiPaxos {
 
 impl MultiPaxos {
     /// Handles the leader's response to a forwarded read, which carries the decided prefix at its ballot.
-    pub(super) fn handle_read_index_response(&mut self, id: ReadId, ballot: Ballot, decided: u64, cx: &mut Context<Self>) {
-        if self.forwarded.remove(id) {
-            if ballot == self.promised {
-                self.learn_decided_prefix(decided, u64::MAX, cx);
+    pub(super) fn handle_read_index_response(&mut self, id: ReadId, ballot: Ballot, decided_below: u64, cx: &mut Context<Self>) {
+        if self.forwarded_reads.remove(id) {
+            if ballot == self.promised_ballot {
+                self.learn_decided_prefix(decided_below, u64::MAX, cx);
             }
-            cx.read_at(id, Self::frontier(decided, cx));
+            cx.read_at(id, Self::frontier(decided_below, cx));
         }
     }
 }

@@ -13,49 +13,56 @@ use concur_core::{Ballot, Context, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl Leader {
-    /// The next slot to send to a voter, if its window has room and there is something to send.
+    /// The next slot to send to a voter, if its window is not full and there is something to send.
     fn next_slot_for(&self, peer: &Progress) -> Option<u64> {
-        let mut rest = self.pending.range(peer.next..).filter(|(_, proposal)| !proposal.votes.contains(peer.id));
-        rest.next().filter(|_| peer.can_send()).map(|(&slot, _)| slot)
+        let mut unacknowledged_proposals =
+            self.pending_proposals.range(peer.next_slot..).filter(|(_, proposal)| !proposal.accepted_by.contains(peer.id));
+        unacknowledged_proposals.next().filter(|_| peer.can_send()).map(|(&slot, _)| slot)
     }
 
     /// The undecided values of consecutive slots from `first` on, up to `bytes_max` but at least one.
     fn values_from(&self, first: u64, slots: &Slots, bytes_max: usize) -> Vec<Value> {
         let mut bytes = 0;
-        let consecutive = self.pending.range(first..).zip(first..).take_while(|((slot, _), expected)| *slot == expected);
-        let values = consecutive.map(|((&slot, _), _)| slots.vote(slot).expect("a leader must have accepted its own proposals").1);
-        let fits = |value: &&Arc<Value>| {
+        let consecutive_proposals =
+            self.pending_proposals.range(first..).zip(first..).take_while(|((slot, _), expected)| *slot == expected);
+        let values =
+            consecutive_proposals.map(|((&slot, _), _)| slots.vote(slot).expect("a leader must have accepted its own proposals").1);
+        let fits_in_message = |value: &&Arc<Value>| {
             let is_first = bytes == 0;
             bytes += value.size_bytes();
             is_first || bytes <= bytes_max
         };
-        values.take_while(fits).map(|value| Value::clone(value)).collect()
+        values.take_while(fits_in_message).map(|value| Value::clone(value)).collect()
     }
 }
 
 impl MultiPaxos {
     /// Sends each acceptor its missing values, as far as its window allows. Acceptors that need the same values share one message.
     pub(super) fn replicate(&mut self, cx: &mut Context<Self>) {
-        let Self { slots, role: Role::Leader(leader), promised, promise_ticket, .. } = self else { return };
+        let Self { slots, role: Role::Leader(leader), promised_ballot, promise_ticket, .. } = self else { return };
         let others = cx.config.others();
         loop {
-            let due: Vec<(ReplicaId, u64)> = leader
+            let due_sends: Vec<(ReplicaId, u64)> = leader
                 .peers
                 .iter()
                 .filter(|peer| others.contains(peer.id))
                 .filter_map(|peer| Some((peer.id, leader.next_slot_for(peer)?)))
                 .collect();
-            let Some(first) = due.iter().map(|&(_, slot)| slot).min() else { return };
-            let to: ReplicaSet = due.iter().filter(|&&(_, slot)| slot == first).map(|&(id, _)| id).collect();
+            let Some(first) = due_sends.iter().map(|&(_, slot)| slot).min() else { return };
+            let to: ReplicaSet = due_sends.iter().filter(|&&(_, slot)| slot == first).map(|&(id, _)| id).collect();
             let values = leader.values_from(first, slots, cx.config.message_bytes_max);
             let end = first + values.len() as u64;
             for peer in leader.peers.iter_mut().filter(|peer| to.contains(peer.id)) {
-                peer.next = end;
+                peer.next_slot = end;
                 peer.in_flight.push_back(InflightAccept { first, end, sent_at: cx.now });
             }
             // The leader's own vote need not be durable yet. It counts only once it is durable; and if a restart loses it, the replica
             // proposes nothing more at this ballot, which is durable and never reused.
-            cx.send_after(*promise_ticket, to, Message::Accept { ballot: *promised, first, values, decided: slots.decided() });
+            cx.send_after(
+                *promise_ticket,
+                to,
+                Message::Accept { ballot: *promised_ballot, first, values, decided_below: slots.decided_below() },
+            );
         }
     }
 
@@ -67,36 +74,36 @@ impl MultiPaxos {
         ballot: Ballot,
         first: u64,
         values: Vec<Value>,
-        decided: u64,
+        decided_below: u64,
         cx: &mut Context<Self>,
     ) {
         if !self.follow_leader(from, ballot, cx) {
             return;
         }
         let count = values.len() as u64;
-        let is_new = |slot: u64| !self.slots.is_decided(slot) && self.slots.vote(slot).is_none_or(|(voted, _)| voted < ballot);
-        let fresh = values.into_iter().zip(first..).filter(|&(_, slot)| is_new(slot));
-        let fresh: Vec<(u64, Arc<Value>)> = fresh.map(|(value, slot)| (slot, Arc::new(value))).collect();
-        for run in split_into_runs(fresh) {
+        let is_new = |slot: u64| !self.slots.is_decided(slot) && self.slots.vote(slot).is_none_or(|(vote_ballot, _)| vote_ballot < ballot);
+        let new_votes = values.into_iter().zip(first..).filter(|&(_, slot)| is_new(slot));
+        let new_votes: Vec<(u64, Arc<Value>)> = new_votes.map(|(value, slot)| (slot, Arc::new(value))).collect();
+        for run in split_into_runs(new_votes) {
             self.accept_run(ballot, run, cx);
         }
         // Sent once the votes are durable.
         cx.send(ReplicaSet::one(from), Message::Accepted { ballot, first, count });
-        self.learn_decided_prefix(decided, first, cx);
+        self.learn_decided_prefix(decided_below, first, cx);
     }
 
     /// Counts the votes of a voter, possibly this replica, in these slots.
     pub(super) fn handle_accepted(&mut self, from: ReplicaId, ballot: Ballot, first: u64, count: u64, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let (end, now) = (first + count, cx.now);
-        if ballot != self.promised || end > leader.next {
+        if ballot != self.promised_ballot || end > leader.next_slot {
             return;
         }
         let Some(peer) = leader.peer(from) else { return };
         peer.last_contact = now;
         peer.record_accepted(first, end);
-        for proposal in leader.pending.range_mut(first..end).map(|(_, proposal)| proposal) {
-            proposal.votes.insert(from);
+        for proposal in leader.pending_proposals.range_mut(first..end).map(|(_, proposal)| proposal) {
+            proposal.accepted_by.insert(from);
         }
         self.advance_commit(first, end, cx);
         self.replicate(cx);
@@ -106,7 +113,7 @@ impl MultiPaxos {
     pub(super) fn tick_heartbeat(&mut self, cx: &mut Context<Self>) {
         match self.role {
             Role::Follower(_) => {}
-            Role::PrePreparing(_) => {
+            Role::PrePrepareState(_) => {
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
                 self.send_pre_prepare(cx);
             }
@@ -131,20 +138,20 @@ impl MultiPaxos {
     /// Sends a message to self, which is delivered once all earlier records, including all own votes so far, are durable.
     fn probe_own_disk(&self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
-        let first = leader.pending.first_key_value().map_or(leader.next, |(&slot, _)| slot);
-        let voted = Message::Accepted { ballot: self.promised, first, count: leader.next - first };
-        cx.send(ReplicaSet::one(cx.config.me), voted);
+        let first = leader.pending_proposals.first_key_value().map_or(leader.next_slot, |(&slot, _)| slot);
+        let disk_probe = Message::Accepted { ballot: self.promised_ballot, first, count: leader.next_slot - first };
+        cx.send(ReplicaSet::one(cx.config.me), disk_probe);
     }
 
     /// Sends one heartbeat to all voters.
     pub(super) fn send_heartbeat(&self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
-        let (round, decided, first_new_slot) = (leader.reads.round, self.slots.decided(), leader.first_new_slot);
+        let (round, decided_below, first_new_slot) = (leader.reads.round, self.slots.decided_below(), leader.first_new_slot);
         // The heartbeat carries only the leader's ballot, which is durable, and state that a quorum holds.
         cx.send_after(
             self.promise_ticket,
             cx.config.others(),
-            Message::Heartbeat { ballot: self.promised, round, decided, first_new_slot },
+            Message::Heartbeat { ballot: self.promised_ballot, round, decided_below, first_new_slot },
         );
     }
 
@@ -152,7 +159,7 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else { return };
         let timeout = (cx.config.election / 4).max(cx.config.heartbeat * 2);
         for peer in leader.peers.iter_mut().filter(|peer| peer.is_overdue(cx.now, timeout)) {
-            peer.probe();
+            peer.become_probe();
         }
         self.replicate(cx);
     }
@@ -162,38 +169,45 @@ impl MultiPaxos {
         from: ReplicaId,
         ballot: Ballot,
         round: u64,
-        [decided, first_new_slot]: [u64; 2],
+        [decided_below, first_new_slot]: [u64; 2],
         cx: &mut Context<Self>,
     ) {
         if !self.follow_leader(from, ballot, cx) {
             return;
         }
-        self.learn_decided_prefix(decided, u64::MAX, cx);
+        self.learn_decided_prefix(decided_below, u64::MAX, cx);
         self.fail_stale_proposals(ballot, first_new_slot, cx);
-        let known = self.slots.decided();
+        let own_decided_below = self.slots.decided_below();
         // The response states that this replica knows no higher ballot. That stays true if a restart loses the current one: any promise or
         // response at a higher ballot would have waited for its record, so no higher ballot can be lost.
-        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::HeartbeatResponse { ballot, round, decided: known });
+        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::HeartbeatResponse { ballot, round, decided_below: own_decided_below });
         if let Role::Follower(follower) = &mut self.role {
-            let missed = known < decided.min(follower.last_announced);
-            follower.last_announced = decided;
-            if missed {
+            let has_missed_decisions = own_decided_below < decided_below.min(follower.last_announced_below);
+            follower.last_announced_below = decided_below;
+            if has_missed_decisions {
                 // Everything sent before the previous heartbeat has arrived or is lost. A request makes no promise.
-                cx.send_after(Ticket(0), ReplicaSet::one(from), Message::CatchUp(CatchUp::Request { from: known }));
+                cx.send_after(Ticket(0), ReplicaSet::one(from), Message::CatchUp(CatchUp::Request { from: own_decided_below }));
             }
         }
         self.fetch_snapshot(cx);
     }
 
-    pub(super) fn handle_heartbeat_response(&mut self, from: ReplicaId, ballot: Ballot, round: u64, decided: u64, cx: &mut Context<Self>) {
+    pub(super) fn handle_heartbeat_response(
+        &mut self,
+        from: ReplicaId,
+        ballot: Ballot,
+        round: u64,
+        decided_below: u64,
+        cx: &mut Context<Self>,
+    ) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if ballot != self.promised || round > leader.reads.round {
+        if ballot != self.promised_ballot || round > leader.reads.round {
             return;
         }
         let Some(peer) = leader.peer(from) else { return };
         peer.last_contact = cx.now;
         peer.heartbeat_round = peer.heartbeat_round.max(round);
-        peer.decided = peer.decided.max(decided);
+        peer.decided_below = peer.decided_below.max(decided_below);
         self.confirm_reads(cx);
     }
 }

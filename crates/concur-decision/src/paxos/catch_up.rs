@@ -1,7 +1,7 @@
 //! Catch-up: a lagging replica requests the next decisions, or fetches a snapshot from a peer that has compacted them.
 
 use super::messages::{Message, NUMBER_MAX, Record};
-use super::{LEARNED, LOST, Paxos, SNAPSHOT_FETCHED};
+use super::{LEARNED_BY_CATCH_UP, OWN_VALUE_LOST, Paxos, SNAPSHOT_FETCHED};
 use crate::slots::{CatchUp, CatchUpOutcome};
 use concur_core::{Context, Frontier, Instance, LaneId, Mark, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 
@@ -9,20 +9,20 @@ impl Paxos {
     /// Handles a progress summary, or a request or response for decisions.
     pub(super) fn handle_catch_up(&mut self, from: ReplicaId, message: CatchUp, cx: &mut Context<Self>) {
         match &message {
-            CatchUp::Summary { decided, known } => {
-                self.slot_picker.record_peer_decided(*decided);
-                if (*decided, *known) != (self.slots.decided(), self.slots.known()) {
+            CatchUp::Summary { decided_below, known_below } => {
+                self.slot_picker.record_peer_decided(*decided_below);
+                if (*decided_below, *known_below) != (self.slots.decided_below(), self.slots.known_below()) {
                     // Heartbeats continue until neither replica lags.
                     self.start_ticking(cx);
                 }
             }
-            CatchUp::Decisions { decided: below, .. } | CatchUp::Compacted { below } => self.slot_picker.record_peer_decided(*below),
+            CatchUp::Decisions { decided_below: below, .. } | CatchUp::Compacted { below } => self.slot_picker.record_peer_decided(*below),
             CatchUp::Request { .. } => {}
         }
-        let CatchUpOutcome { decided, response, fetch_below } =
+        let CatchUpOutcome { new_decisions, response, fetch_below } =
             self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
-        for (slot, value) in decided {
-            cx.note(LEARNED, Some(Instance::slot(slot)));
+        for (slot, value) in new_decisions {
+            cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(slot)));
             // No message waits for this record; it only avoids a catch-up request after a restart.
             cx.persist(Record::Decided { slot, value: Value::clone(&value) });
             self.deliver_decision(slot, &value, cx);
@@ -40,9 +40,11 @@ impl Paxos {
     /// Whether the numbers in the message are within bounds.
     pub(super) fn is_valid_catch_up(message: &CatchUp) -> bool {
         match message {
-            CatchUp::Summary { decided, known } => decided <= known && *known < NUMBER_MAX,
+            CatchUp::Summary { decided_below, known_below } => decided_below <= known_below && *known_below < NUMBER_MAX,
             CatchUp::Request { from } => *from < NUMBER_MAX,
-            CatchUp::Decisions { first, values, decided } => *first < NUMBER_MAX && *decided < NUMBER_MAX && values.len() < 1 << 32,
+            CatchUp::Decisions { first, values, decided_below } => {
+                *first < NUMBER_MAX && *decided_below < NUMBER_MAX && values.len() < 1 << 32
+            }
             CatchUp::Compacted { below } => *below < NUMBER_MAX,
         }
     }
@@ -59,21 +61,21 @@ impl Paxos {
             return;
         }
         cx.note(SNAPSHOT_FETCHED, Some(Instance::slot(below)));
-        self.voted_below = self.voted_below.max(self.slots.decided());
-        self.driven.retain(|&slot, _| slot >= below);
-        self.watches.retain(|&slot, _| slot >= below);
-        let open = self.local_values.split_off(&below);
-        for (slot, own) in std::mem::replace(&mut self.local_values, open) {
-            let id = own.value.id().expect("a no-op is never submitted, so the value has an id");
-            self.proposed.remove(&id);
-            cx.note(LOST, Some(Instance::slot(slot)));
+        self.voted_below = self.voted_below.max(self.slots.decided_below());
+        self.driven_slots.retain(|&slot, _| slot >= below);
+        self.watched_slots.retain(|&slot, _| slot >= below);
+        let remaining_values = self.local_values.split_off(&below);
+        for (slot, local_value) in std::mem::replace(&mut self.local_values, remaining_values) {
+            let id = local_value.value.id().expect("a no-op is never submitted, so the value has an id");
+            self.proposal_slots.remove(&id);
+            cx.note(OWN_VALUE_LOST, Some(Instance::slot(slot)));
             cx.refuse(id, Refusal::Lost);
         }
         self.start_ticking(cx);
     }
 
     /// Handles a slot that execution is blocked on.
-    pub(super) fn handle_wanted(&mut self, instance: Instance, cx: &mut Context<Self>) {
+    pub(super) fn handle_missing_decision(&mut self, instance: Instance, cx: &mut Context<Self>) {
         if instance.lane != LaneId(0) || instance.number >= NUMBER_MAX {
             return;
         }
@@ -86,7 +88,7 @@ impl Paxos {
     pub(super) fn fetch_snapshot(&mut self, cx: &mut Context<Self>) {
         let base = self.slots.base();
         if self.needs_snapshot
-            && let Some(from) = self.peers.most_advanced(base.saturating_sub(1))
+            && let Some(from) = self.peers.most_advanced_peer(base.saturating_sub(1))
         {
             cx.fetch(from, Frontier::slots(cx.config.epoch, base));
         }

@@ -11,21 +11,21 @@ use std::collections::BTreeMap;
 impl Paxos {
     /// Starts the heartbeat timer if it is stopped.
     pub(super) fn start_ticking(&mut self, cx: &mut Context<Self>) {
-        if !self.ticking && cx.config.index().is_some() {
-            self.ticking = true;
+        if !self.is_ticking && cx.config.index().is_some() {
+            self.is_ticking = true;
             cx.arm(Timer::Tick, cx.config.heartbeat);
         }
     }
 
     pub(super) fn tick(&mut self, cx: &mut Context<Self>) {
-        self.ticking = false;
+        self.is_ticking = false;
         if cx.config.index().is_none() {
             return;
         }
         self.peers.tick();
         self.retransmit(cx);
         self.recover_holes(cx);
-        self.stagger = None;
+        self.stagger_ticks = None;
         self.retry_reads(cx);
         self.assign_slots(cx);
         self.fetch_snapshot(cx);
@@ -38,13 +38,13 @@ impl Paxos {
     /// Sends this replica's progress. The summary is only a hint that prompts a lagging peer to request decisions, so it waits for no
     /// record.
     pub(super) fn send_progress(&self, to: ReplicaSet, cx: &mut Context<Self>) {
-        let summary = CatchUp::Summary { decided: self.slots.decided(), known: self.slots.known() };
+        let summary = CatchUp::Summary { decided_below: self.slots.decided_below(), known_below: self.slots.known_below() };
         cx.send_after(Ticket(0), to, Message::CatchUp(summary));
     }
 
     fn is_busy(&self) -> bool {
-        let all_decided = self.driven.is_empty() && self.slots.decided() >= self.slots.known();
-        !(all_decided && self.reads.is_empty() && !self.needs_snapshot && self.peers.all_decided_to(self.slots.decided()))
+        let is_all_decided = self.driven_slots.is_empty() && self.slots.decided_below() >= self.slots.known_below();
+        !(is_all_decided && self.reads.is_empty() && !self.needs_snapshot && self.peers.have_all_decided_below(self.slots.decided_below()))
     }
 
     /// An election timeout, in ticks.
@@ -54,45 +54,47 @@ impl Paxos {
     }
 
     /// Retransmits unanswered requests with backoff, and at most about one message's worth of values per tick. Backs off from a slot if
-    /// some voters rejected it and the rest are silent, because those may have failed.
+    /// some voters rejected it and the rest are unresponsive, because those may have failed.
     fn retransmit(&mut self, cx: &mut Context<Self>) {
-        let (mut preempted, mut due) = (Vec::new(), Vec::new());
-        for (&slot, driver) in &mut self.driven {
-            driver.ticks = driver.ticks.saturating_add(1);
-            if driver.ticks >= 2 && !driver.rejected_by.is_empty() {
-                preempted.push(slot);
-            } else if driver.ticks >= 2 && (driver.ticks.is_power_of_two() || driver.ticks.is_multiple_of(16)) {
-                due.push(slot);
+        let (mut preempted_slots, mut due_slots) = (Vec::new(), Vec::new());
+        for (&slot, driven_slot) in &mut self.driven_slots {
+            driven_slot.elapsed_ticks = driven_slot.elapsed_ticks.saturating_add(1);
+            if driven_slot.elapsed_ticks >= 2 && !driven_slot.rejected_by.is_empty() {
+                preempted_slots.push(slot);
+            } else if driven_slot.elapsed_ticks >= 2
+                && (driven_slot.elapsed_ticks.is_power_of_two() || driven_slot.elapsed_ticks.is_multiple_of(16))
+            {
+                due_slots.push(slot);
             }
         }
-        preempted.into_iter().for_each(|slot| self.back_off(slot, cx));
+        preempted_slots.into_iter().for_each(|slot| self.back_off(slot, cx));
         let (mut prepares, mut accepts, mut bytes) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new(), 0);
-        for slot in due {
-            let driver = &self.driven[&slot];
-            match &driver.stage {
-                Stage::Prepare { responders: responses, .. } => {
-                    push_slot(prepares.entry(cx.config.voters().minus(*responses)).or_default(), slot, driver.ballot);
+        for slot in due_slots {
+            let driven_slot = &self.driven_slots[&slot];
+            match &driven_slot.stage {
+                Stage::Prepare { responders: responders, .. } => {
+                    push_slot(prepares.entry(cx.config.voters().minus(*responders)).or_default(), slot, driven_slot.ballot);
                 }
                 Stage::Accept { value, votes } if bytes <= cx.config.message_bytes_max => {
-                    let missing = cx.config.voters().minus(*votes);
-                    bytes += value.size_bytes() * missing.len();
-                    accepts.entry(missing).or_default().push((slot, driver.ballot, value.clone()));
+                    let missing_voters = cx.config.voters().minus(*votes);
+                    bytes += value.size_bytes() * missing_voters.len();
+                    accepts.entry(missing_voters).or_default().push((slot, driven_slot.ballot, value.clone()));
                 }
                 Stage::Accept { .. } => {}
             }
         }
-        for (missing, ranges) in prepares {
-            split_into_messages(ranges).into_iter().for_each(|ranges| cx.send(missing, Message::Prepare { ranges }));
+        for (missing_voters, ranges) in prepares {
+            split_into_messages(ranges).into_iter().for_each(|ranges| cx.send(missing_voters, Message::Prepare { ranges }));
         }
-        for (missing, votes) in accepts {
-            accept_messages(votes, cx.config.message_bytes_max).into_iter().for_each(|message| cx.send(missing, message));
+        for (missing_voters, votes) in accepts {
+            accept_messages(votes, cx.config.message_bytes_max).into_iter().for_each(|message| cx.send(missing_voters, message));
         }
     }
 
     /// Schedules an early retransmission after a peer reconnects.
     pub(super) fn handle_peer_up(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         self.peers.set_down(id, false);
-        self.driven.values_mut().for_each(|driver| driver.ticks = driver.ticks.min(1));
+        self.driven_slots.values_mut().for_each(|driven_slot| driven_slot.elapsed_ticks = driven_slot.elapsed_ticks.min(1));
         if cx.config.index().is_some() {
             self.send_progress(ReplicaSet::one(id), cx);
             self.start_ticking(cx);

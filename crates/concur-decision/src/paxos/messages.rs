@@ -43,16 +43,16 @@ pub(super) fn push_slot(ranges: &mut Vec<BallotRange>, slot: u64, ballot: Ballot
 
 /// Splits ranges into groups that each fit in one message.
 pub(super) fn split_into_messages(ranges: Vec<BallotRange>) -> Vec<Vec<BallotRange>> {
-    let (mut out, mut slots) = (vec![Vec::new()], 0);
+    let (mut groups, mut slots) = (vec![Vec::new()], 0);
     for range in ranges {
         if slots + range.count > SLOTS_MAX {
-            out.push(Vec::new());
+            groups.push(Vec::new());
             slots = 0;
         }
         slots += range.count;
-        out.last_mut().expect("there is always a last part").push(range);
+        groups.last_mut().expect("the list starts with one group and never shrinks").push(range);
     }
-    out
+    groups
 }
 
 /// Iterates over the slots in the ranges, with their ballots.
@@ -86,9 +86,9 @@ pub struct Rejection {
     /// The slot.
     pub slot: u64,
     /// The ballot of the request.
-    pub requested: Ballot,
+    pub requested_ballot: Ballot,
     /// The higher ballot that the voter had promised.
-    pub promised: Ballot,
+    pub promised_ballot: Ballot,
 }
 
 /// The decision of a slot.
@@ -111,7 +111,7 @@ pub enum Message {
     /// Phase 1b: the sender has promised the ballots, and reports its last vote in each slot (*LastVote*).
     Promise {
         /// The slots in which it has not voted.
-        promised: Vec<BallotRange>,
+        promised_ranges: Vec<BallotRange>,
         /// The slots in which it has voted.
         votes: Vec<ReportedVote>,
     },
@@ -125,7 +125,7 @@ pub enum Message {
     /// Phase 2b: the sender has accepted the values (*Voted*).
     Accepted {
         /// The slots and the ballots of the votes.
-        voted: Vec<BallotRange>,
+        accepted_ranges: Vec<BallotRange>,
     },
     /// The sender has promised higher ballots.
     Nack {
@@ -135,14 +135,14 @@ pub enum Message {
     /// These slots are decided (*Success*).
     Decided {
         /// Decisions identified by ballot. A replica that voted in the slot at this ballot or a higher one has the value.
-        chosen: Vec<BallotRange>,
+        chosen_ranges: Vec<BallotRange>,
         /// Decisions with their values, for replicas that requested them.
         values: Vec<Decision>,
     },
     /// Requests the values of decided slots in which the sender did not vote.
     ValueRequest {
         /// The slots and their ballots.
-        chosen: Vec<BallotRange>,
+        chosen_ranges: Vec<BallotRange>,
     },
     /// A progress summary, or a request or response for missed decisions.
     CatchUp(CatchUp),
@@ -156,7 +156,7 @@ pub enum Message {
         /// The id for the reads.
         id: ReadId,
         /// One past the last slot with a vote or a decision.
-        voted: u64,
+        voted_below: u64,
     },
 }
 
@@ -211,26 +211,26 @@ pub enum Record {
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The heartbeat.
+    /// The heartbeat interval, which drives retransmission, catch-up and recovery.
     Tick,
 }
 
 wire_struct!(BallotRange { first, count, ballot });
 wire_struct!(ReportedVote { slot, ballot, vote });
 wire_struct!(Proposal { slot, vote });
-wire_struct!(Rejection { slot, requested, promised });
+wire_struct!(Rejection { slot, requested_ballot, promised_ballot });
 wire_struct!(Decision { slot, value });
 wire_enum!(Message {
     0 => Prepare { ranges },
-    1 => Promise { promised, votes },
+    1 => Promise { promised_ranges, votes },
     2 => Accept { noops, proposals },
-    3 => Accepted { voted },
+    3 => Accepted { accepted_ranges },
     4 => Nack { rejections },
-    5 => Decided { chosen, values },
-    6 => ValueRequest { chosen },
-    7 => CatchUp(learn),
+    5 => Decided { chosen_ranges, values },
+    6 => ValueRequest { chosen_ranges },
+    7 => CatchUp(catch_up),
     8 => ReadRequest { id },
-    9 => ReadResponse { id, voted },
+    9 => ReadResponse { id, voted_below },
 });
 wire_enum!(Record {
     0 => Base { below },
@@ -257,10 +257,10 @@ mod tests {
         let vote = Vote { ballot, value: Value::Noop };
         for message in [
             Message::Prepare { ranges: ranges.clone() },
-            Message::Promise { promised: ranges.clone(), votes: vec![ReportedVote { slot: 9, ballot, vote: vote.clone() }] },
+            Message::Promise { promised_ranges: ranges.clone(), votes: vec![ReportedVote { slot: 9, ballot, vote: vote.clone() }] },
             Message::Accept { noops: ranges.clone(), proposals: vec![Proposal { slot: 9, vote: vote.clone() }] },
-            Message::Nack { rejections: vec![Rejection { slot: 1, requested: ballot, promised: ballot }] },
-            Message::Decided { chosen: ranges.clone(), values: vec![Decision { slot: 7, value: Value::Noop }] },
+            Message::Nack { rejections: vec![Rejection { slot: 1, requested_ballot: ballot, promised_ballot: ballot }] },
+            Message::Decided { chosen_ranges: ranges.clone(), values: vec![Decision { slot: 7, value: Value::Noop }] },
             Message::CatchUp(CatchUp::Request { from: 3 }),
         ] {
             assert_eq!(Message::from_bytes(&message.to_bytes()), Ok(message));
@@ -272,16 +272,16 @@ mod tests {
 
     #[test]
     fn messages_split_at_the_slot_limit() {
-        let mut all = Vec::new();
+        let mut sparse_ranges = Vec::new();
         for slot in (0..5 * SLOTS_MAX).filter(|slot| slot % 3 != 0) {
-            push_slot(&mut all, slot, Ballot { round: 1, ..Ballot::default() });
+            push_slot(&mut sparse_ranges, slot, Ballot { round: 1, ..Ballot::default() });
         }
         let count = |ranges: &[BallotRange]| ranges.iter().map(|range| range.count).sum::<u64>();
-        let parts = split_into_messages(all.clone());
-        assert!(parts.iter().all(|part| count(part) <= SLOTS_MAX && part.iter().all(BallotRange::is_well_formed)));
-        assert_eq!(parts.concat(), all);
-        let mut whole = Vec::new();
-        (0..2 * SLOTS_MAX).for_each(|slot| push_slot(&mut whole, slot, Ballot { round: 1, ..Ballot::default() }));
-        assert!(whole.iter().all(BallotRange::is_well_formed));
+        let groups = split_into_messages(sparse_ranges.clone());
+        assert!(groups.iter().all(|group| count(group) <= SLOTS_MAX && group.iter().all(BallotRange::is_well_formed)));
+        assert_eq!(groups.concat(), sparse_ranges);
+        let mut contiguous_ranges = Vec::new();
+        (0..2 * SLOTS_MAX).for_each(|slot| push_slot(&mut contiguous_ranges, slot, Ballot { round: 1, ..Ballot::default() }));
+        assert!(contiguous_ranges.iter().all(BallotRange::is_well_formed));
     }
 }

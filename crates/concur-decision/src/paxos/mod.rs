@@ -58,12 +58,12 @@ pub use messages::{BallotRange, Decision, Message, Proposal, Record, Rejection, 
 
 use crate::slots::{PeerTracker, QuorumReads, Slots};
 use concur_core::{
-    Ballot, BatchId, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet,
-    Traits, Value,
+    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId,
+    ReplicaSet, Traits, Value,
 };
 use messages::SLOTS_MAX;
 use proposal::SlotPicker;
-use recovery::Watch;
+use recovery::WatchedSlot;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -86,22 +86,22 @@ pub struct Paxos {
     /// The state for choosing the next slot.
     slot_picker: SlotPicker,
     /// The slots that this replica drives to a decision.
-    driven: BTreeMap<u64, DrivenSlot>,
+    driven_slots: BTreeMap<u64, DrivenSlot>,
     /// The undecided slots that this replica is waiting for, or in which it was preempted.
-    watches: BTreeMap<u64, Watch>,
+    watched_slots: BTreeMap<u64, WatchedSlot>,
     /// The undecided values submitted to this replica, by assigned slot; at most `window_max`.
     local_values: BTreeMap<u64, LocalValue>,
     /// The slots of the same values, by id.
-    proposed: BTreeMap<BatchId, u64>,
+    proposal_slots: BTreeMap<BatchId, u64>,
     /// Local values that need a slot; empty at the end of each step.
-    unassigned: VecDeque<Arc<Value>>,
+    unassigned_values: VecDeque<Arc<Value>>,
     /// The random extra delay, in ticks, before this replica recovers the holes that it finds in this tick.
-    stagger: Option<u32>,
-    ticking: bool,
-    leaving: bool,
+    stagger_ticks: Option<u32>,
+    is_ticking: bool,
+    is_leaving: bool,
 }
 
-/// A slot that this replica drives, at one ballot.
+/// A slot that this replica *drives*: it runs both phases in the slot, at one ballot, until the slot is decided.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct DrivenSlot {
     pub(super) ballot: Ballot,
@@ -111,9 +111,9 @@ struct DrivenSlot {
     /// The highest round among those ballots.
     highest_round: u64,
     /// Ticks spent in this stage.
-    pub(super) ticks: u32,
+    pub(super) elapsed_ticks: u32,
     /// The number of previous attempts by this replica.
-    pub(super) attempts: u32,
+    pub(super) attempt_count: u32,
     /// Whether other replicas left the slot undecided.
     is_hole: bool,
 }
@@ -131,30 +131,30 @@ enum Stage {
 struct LocalValue {
     value: Arc<Value>,
     /// Whether it was proposed in phase 2 of that slot. If so, it may be decided there by any replica that drives the slot.
-    offered: bool,
+    is_offered: bool,
 }
 
 impl DrivenSlot {
-    fn new(ballot: Ballot, attempts: u32) -> Self {
+    fn new(ballot: Ballot, attempt_count: u32) -> Self {
         let stage = Stage::Prepare { responders: ReplicaSet::EMPTY, highest_vote: None };
-        Self { ballot, stage, rejected_by: ReplicaSet::EMPTY, highest_round: 0, ticks: 0, attempts, is_hole: false }
+        Self { ballot, stage, rejected_by: ReplicaSet::EMPTY, highest_round: 0, elapsed_ticks: 0, attempt_count, is_hole: false }
     }
 
-    fn next_stage(&mut self, stage: Stage) {
-        (self.stage, self.rejected_by, self.ticks) = (stage, ReplicaSet::EMPTY, 0);
+    fn enter_stage(&mut self, stage: Stage) {
+        (self.stage, self.rejected_by, self.elapsed_ticks) = (stage, ReplicaSet::EMPTY, 0);
     }
 }
 
-const DECIDED: &str = "decided";
+const SLOT_DECIDED: &str = "decided";
 const FOUND_VALUE: &str = "found a peer's value in phase 1";
 const BALLOT_REJECTED: &str = "ballot rejected";
 const BACKED_OFF: &str = "backed off from a duel";
 const HOLE_FILLED: &str = "hole finished with a no-op";
 const HOLE_RECOVERED: &str = "hole finished with a value";
 const TURN_SKIPPED: &str = "unused turn skipped";
-const MOVED: &str = "own value moved to another slot";
-const LOST: &str = "own command lost";
-const LEARNED: &str = "learned by catch-up";
+const VALUE_MOVED: &str = "own value moved to another slot";
+const OWN_VALUE_LOST: &str = "own command lost";
+const LEARNED_BY_CATCH_UP: &str = "learned by catch-up";
 const SNAPSHOT_FETCHED: &str = "state fetched";
 const BARRIER_READ: &str = "barrier read";
 
@@ -173,7 +173,7 @@ impl Protocol for Paxos {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: false,
-        delay: Delay::TwoRounds,
+        delay: CommitPath::TwoRounds,
         delays: "4: two round trips to a majority, at any replica",
         quorums: "a majority promises and a majority accepts; other sizes and weights if every phase 1 quorum intersects every phase 2 quorum",
         reads: "quorum read: one round trip to a majority, then every slot that it has voted in is decided and applied",
@@ -181,16 +181,16 @@ impl Protocol for Paxos {
                  not pause the others; the simplest protocol to reason about",
         avoid: "writes must take one round trip, or many replicas write at high rates over very different distances",
         transitions: &[
-            DECIDED,
+            SLOT_DECIDED,
             FOUND_VALUE,
             BALLOT_REJECTED,
             BACKED_OFF,
             HOLE_FILLED,
             HOLE_RECOVERED,
             TURN_SKIPPED,
-            MOVED,
-            LOST,
-            LEARNED,
+            VALUE_MOVED,
+            OWN_VALUE_LOST,
+            LEARNED_BY_CATCH_UP,
             SNAPSHOT_FETCHED,
             BARRIER_READ,
         ],
@@ -205,37 +205,37 @@ impl Protocol for Paxos {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
             Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
             Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
-            Input::Leave => self.leaving = true,
+            Input::Leave => self.is_leaving = true,
         }
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn inspect(&self) -> Inspection {
-        let (retained, retained_bytes) = self.slots.retained();
-        let open = self.slots.iter_from(self.slots.decided()).map(|(slot, _)| self.slots.promised(slot).round);
+        let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
+        let open_rounds = self.slots.iter_from(self.slots.decided_below()).map(|(slot, _)| self.slots.promised_ballot(slot).round);
         Inspection {
             role: "replica",
-            ballot: open.max().unwrap_or(0),
+            ballot: open_rounds.max().unwrap_or(0),
             leader: None,
-            undecided: self.slots.known() - self.slots.decided(),
+            undecided: self.slots.known_below() - self.slots.decided_below(),
             retained,
             retained_bytes,
             details: vec![
-                ("decided below", self.slots.decided().to_string()),
-                ("known below", self.slots.known().to_string()),
+                ("decided below", self.slots.decided_below().to_string()),
+                ("known below", self.slots.known_below().to_string()),
                 ("base", self.slots.base().to_string()),
-                ("slots driven", self.driven.len().to_string()),
+                ("slots driven", self.driven_slots.len().to_string()),
                 ("own values pending", self.local_values.len().to_string()),
-                ("lookahead in turns", self.slot_picker.lookahead.to_string()),
+                ("lookahead in turns", self.slot_picker.lookahead_turns.to_string()),
             ],
         }
     }
@@ -251,15 +251,15 @@ impl Paxos {
         self.peers.record_contact(from);
         match message {
             Message::Prepare { ranges } => self.handle_prepare(from, &ranges, cx),
-            Message::Promise { promised, votes } => self.handle_promise(from, &promised, votes, cx),
+            Message::Promise { promised_ranges, votes } => self.handle_promise(from, &promised_ranges, votes, cx),
             Message::Accept { noops, proposals } => self.handle_accept(from, &noops, proposals, cx),
-            Message::Accepted { voted } => self.handle_accepted(from, &voted, cx),
+            Message::Accepted { accepted_ranges } => self.handle_accepted(from, &accepted_ranges, cx),
             Message::Nack { rejections } => self.handle_nack(from, &rejections, cx),
-            Message::Decided { chosen, values } => self.handle_decided(from, &chosen, values, cx),
-            Message::ValueRequest { chosen } => self.handle_value_request(from, &chosen, cx),
+            Message::Decided { chosen_ranges, values } => self.handle_decided(from, &chosen_ranges, values, cx),
+            Message::ValueRequest { chosen_ranges } => self.handle_value_request(from, &chosen_ranges, cx),
             Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
             Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
-            Message::ReadResponse { id, voted } => self.handle_read_response(from, id, voted, cx),
+            Message::ReadResponse { id, voted_below } => self.handle_read_response(from, id, voted_below, cx),
         }
         self.assign_slots(cx);
     }
@@ -272,29 +272,35 @@ impl Paxos {
 
 /// Whether every number is within bounds, the message does not exceed the slot limit, and every ballot belongs to its sender.
 fn is_well_formed(from: ReplicaId, message: &Message) -> bool {
-    let slot = |slot: u64| slot < messages::NUMBER_MAX;
-    let ballot = |ballot: Ballot| (1..messages::NUMBER_MAX).contains(&ballot.round);
-    let within_limits = |ranges: &[BallotRange]| {
+    let is_valid_slot = |is_valid_slot: u64| is_valid_slot < messages::NUMBER_MAX;
+    let is_valid_ballot = |is_valid_ballot: Ballot| (1..messages::NUMBER_MAX).contains(&is_valid_ballot.round);
+    let is_within_limits = |ranges: &[BallotRange]| {
         let count = ranges.iter().try_fold(0, |sum: u64, range| sum.checked_add(range.count));
         ranges.iter().all(BallotRange::is_well_formed) && count.is_some_and(|count| count <= SLOTS_MAX)
     };
-    let owned = |ranges: &[BallotRange]| within_limits(ranges) && ranges.iter().all(|range| range.ballot.owner == from);
+    let is_owned_by_sender = |ranges: &[BallotRange]| is_within_limits(ranges) && ranges.iter().all(|range| range.ballot.owner == from);
     match message {
-        Message::Prepare { ranges } => owned(ranges),
-        Message::Promise { promised, votes } => {
-            within_limits(promised)
-                && votes.iter().all(|voted| slot(voted.slot) && ballot(voted.vote.ballot) && voted.vote.ballot <= voted.ballot)
+        Message::Prepare { ranges } => is_owned_by_sender(ranges),
+        Message::Promise { promised_ranges, votes } => {
+            is_within_limits(promised_ranges)
+                && votes
+                    .iter()
+                    .all(|voted| is_valid_slot(voted.slot) && is_valid_ballot(voted.vote.ballot) && voted.vote.ballot <= voted.ballot)
         }
         Message::Accept { noops, proposals } => {
-            let vote = |vote: &crate::slots::Vote| ballot(vote.ballot) && vote.ballot.owner == from;
-            owned(noops) && proposals.iter().all(|proposal| slot(proposal.slot) && vote(&proposal.vote))
+            let vote = |vote: &crate::slots::Vote| is_valid_ballot(vote.ballot) && vote.ballot.owner == from;
+            is_owned_by_sender(noops) && proposals.iter().all(|proposal| is_valid_slot(proposal.slot) && vote(&proposal.vote))
         }
-        Message::Accepted { voted } => within_limits(voted),
-        Message::Nack { rejections } => rejections.iter().all(|rejection| slot(rejection.slot) && ballot(rejection.promised)),
-        Message::Decided { chosen, values } => within_limits(chosen) && values.iter().all(|known| slot(known.slot)),
-        Message::ValueRequest { chosen } => within_limits(chosen),
+        Message::Accepted { accepted_ranges } => is_within_limits(accepted_ranges),
+        Message::Nack { rejections } => {
+            rejections.iter().all(|rejection| is_valid_slot(rejection.slot) && is_valid_ballot(rejection.promised_ballot))
+        }
+        Message::Decided { chosen_ranges, values } => {
+            is_within_limits(chosen_ranges) && values.iter().all(|decision| is_valid_slot(decision.slot))
+        }
+        Message::ValueRequest { chosen_ranges } => is_within_limits(chosen_ranges),
         Message::CatchUp(catch_up) => Paxos::is_valid_catch_up(catch_up),
-        Message::ReadResponse { voted, .. } => slot(*voted),
+        Message::ReadResponse { voted_below, .. } => is_valid_slot(*voted_below),
         Message::ReadRequest { .. } => true,
     }
 }

@@ -21,7 +21,7 @@
 //! looks ahead while the others become idle.
 
 use super::messages::{BallotRange, Message, NUMBER_MAX, Record, push_slot};
-use super::{DrivenSlot, LocalValue, MOVED, Paxos, TURN_SKIPPED};
+use super::{DrivenSlot, LocalValue, Paxos, TURN_SKIPPED, VALUE_MOVED};
 use crate::slots::Slot;
 use concur_core::{Ballot, Context, Instance, Phase, Refusal, Value};
 use std::sync::Arc;
@@ -46,32 +46,32 @@ pub(super) struct SlotPicker {
     /// Every slot below this one was touched, or will be recovered as a hole.
     touched_below: u64,
     /// How many turns ahead the next proposal is placed.
-    pub(super) lookahead: u64,
+    pub(super) lookahead_turns: u64,
     /// The number of proposals since this replica last saw a competing proposer.
-    uncontended_proposals: u32,
+    uncontended_proposal_count: u32,
     /// Some replica knows the decisions of all slots below this one.
-    peer_decided: u64,
+    peer_decided_below: u64,
 }
 
 impl SlotPicker {
     /// Records that another replica is proposing.
     pub(super) fn record_contention(&mut self) {
-        self.uncontended_proposals = 0;
+        self.uncontended_proposal_count = 0;
     }
 
     /// Records that some replica knows every decision below this slot.
     pub(super) fn record_peer_decided(&mut self, below: u64) {
-        self.peer_decided = self.peer_decided.max(below);
+        self.peer_decided_below = self.peer_decided_below.max(below);
     }
 
     /// Doubles the lookahead, because this turn's slot was already filled.
     pub(super) fn record_lost_turn(&mut self) {
-        self.lookahead = (2 * self.lookahead).clamp(1, LOOKAHEAD_MAX);
+        self.lookahead_turns = (2 * self.lookahead_turns).clamp(1, LOOKAHEAD_MAX);
     }
 
     /// Reduces the lookahead, because this turn's slot was free.
     pub(super) fn record_won_turn(&mut self) {
-        self.lookahead = self.lookahead.saturating_sub(1);
+        self.lookahead_turns = self.lookahead_turns.saturating_sub(1);
     }
 }
 
@@ -79,74 +79,76 @@ impl Paxos {
     /// Proposes a batch or reconfiguration entry, unless it is already proposed, or decided and not yet applied.
     pub(super) fn submit(&mut self, value: Value, cx: &mut Context<Self>) {
         let Some(id) = value.id() else { return };
-        let is_same_value = |(_, kept): (u64, &Slot)| matches!(kept, Slot::Decided(value) if value.id() == Some(id));
-        if self.proposed.contains_key(&id) || self.slots.iter_from(self.slots.decided()).any(is_same_value) {
+        let is_same_value = |(_, slot_state): (u64, &Slot)| matches!(slot_state, Slot::Decided(value) if value.id() == Some(id));
+        if self.proposal_slots.contains_key(&id) || self.slots.iter_from(self.slots.decided_below()).any(is_same_value) {
             return;
         }
-        match self.refusal_reason(cx) {
+        match self.rejection_reason(cx) {
             Some(reason) => cx.refuse(id, reason),
             None => {
-                self.unassigned.push_back(Arc::new(value));
+                self.unassigned_values.push_back(Arc::new(value));
                 self.assign_slots(cx);
             }
         }
     }
 
     /// The reason why this replica cannot propose, if any.
-    fn refusal_reason(&self, cx: &Context<Self>) -> Option<Refusal> {
+    fn rejection_reason(&self, cx: &Context<Self>) -> Option<Refusal> {
         if cx.config.index().is_none() {
             return Some(Refusal::Redirect(None));
         }
-        let backlog = self.slots.known() - self.slots.decided();
-        let full = self.proposed.len() >= cx.config.window_max.max(1) || backlog >= BACKLOG_MAX || self.slots.known() >= NUMBER_MAX / 2;
-        (full || self.leaving).then_some(Refusal::Busy)
+        let backlog = self.slots.known_below() - self.slots.decided_below();
+        let is_full = self.proposal_slots.len() >= cx.config.window_max.max(1)
+            || backlog >= BACKLOG_MAX
+            || self.slots.known_below() >= NUMBER_MAX / 2;
+        (is_full || self.is_leaving).then_some(Refusal::Busy)
     }
 
     /// Assigns a slot to each unassigned local value, and starts phase 1 there.
     pub(super) fn assign_slots(&mut self, cx: &mut Context<Self>) {
-        let mut to_prepare = Vec::new();
-        while let Some(value) = self.unassigned.pop_front() {
+        let mut prepare_ranges = Vec::new();
+        while let Some(value) = self.unassigned_values.pop_front() {
             let id = value.id().expect("a no-op is never submitted, so the value has an id");
             let slot = self.choose_slot(cx);
-            if self.slot_picker.lookahead == 0 {
-                self.skip_unused_below(slot, &mut to_prepare, cx);
+            if self.slot_picker.lookahead_turns == 0 {
+                self.skip_unused_below(slot, &mut prepare_ranges, cx);
             }
             let round = if is_own_turn(slot, cx) { IN_TURN_ROUND } else { OUT_OF_TURN_ROUND };
-            self.start_driving(slot, round, &mut to_prepare, cx);
-            self.local_values.insert(slot, LocalValue { value, offered: false });
-            self.proposed.insert(id, slot);
-            self.slot_picker.uncontended_proposals = self.slot_picker.uncontended_proposals.saturating_add(1);
+            self.start_driving(slot, round, &mut prepare_ranges, cx);
+            self.local_values.insert(slot, LocalValue { value, is_offered: false });
+            self.proposal_slots.insert(id, slot);
+            self.slot_picker.uncontended_proposal_count = self.slot_picker.uncontended_proposal_count.saturating_add(1);
         }
-        self.send_prepare(to_prepare, 0, cx);
+        self.send_prepare(prepare_ranges, 0, cx);
     }
 
     /// The slot for the next value of this replica.
     fn choose_slot(&self, cx: &Context<Self>) -> u64 {
         let from = self.lowest_candidate_slot();
-        if self.slot_picker.uncontended_proposals >= UNCONTENDED_PROPOSALS_MIN {
-            return from.max(self.slots.known());
+        if self.slot_picker.uncontended_proposal_count >= UNCONTENDED_PROPOSALS_MIN {
+            return from.max(self.slots.known_below());
         }
-        let from = from + self.slot_picker.lookahead * cx.config.voters().len() as u64;
+        let from = from + self.slot_picker.lookahead_turns * cx.config.voters().len() as u64;
         (from..).find(|&slot| is_own_turn(slot, cx) && self.is_untouched(slot)).expect("there is always a free slot above the used ones")
     }
 
     /// The lowest slot that this replica may choose.
     fn lowest_candidate_slot(&self) -> u64 {
-        self.slot_picker.touched_below.max(self.slots.decided()).max(self.slot_picker.peer_decided)
+        self.slot_picker.touched_below.max(self.slots.decided_below()).max(self.slot_picker.peer_decided_below)
     }
 
     /// Whether this replica knows of no promise in the slot.
     fn is_untouched(&self, slot: u64) -> bool {
-        slot >= self.slots.decided() && self.slots.get(slot).is_none()
+        slot >= self.slots.decided_below() && self.slots.get(slot).is_none()
     }
 
     /// Also prepares the untouched slots below one of this replica's own, to fill them with no-ops.
-    pub(super) fn skip_unused_below(&mut self, slot: u64, to_prepare: &mut Vec<BallotRange>, cx: &mut Context<Self>) {
+    pub(super) fn skip_unused_below(&mut self, slot: u64, prepare_ranges: &mut Vec<BallotRange>, cx: &mut Context<Self>) {
         let from = self.lowest_candidate_slot().max(slot.saturating_sub(SKIPPED_SLOTS_MAX));
-        for below in from..slot {
-            if self.is_untouched(below) {
-                cx.note(TURN_SKIPPED, Some(Instance::slot(below)));
-                self.start_driving(below, OUT_OF_TURN_ROUND, to_prepare, cx);
+        for lower_slot in from..slot {
+            if self.is_untouched(lower_slot) {
+                cx.note(TURN_SKIPPED, Some(Instance::slot(lower_slot)));
+                self.start_driving(lower_slot, OUT_OF_TURN_ROUND, prepare_ranges, cx);
             }
         }
         self.slot_picker.touched_below = self.slot_picker.touched_below.max(slot);
@@ -155,32 +157,32 @@ impl Paxos {
     /// Moves a value to another slot if it was not proposed in phase 2 of this one, and will not be. (Once it has been proposed, any
     /// replica that recovers the slot may decide it there, so the value waits for that decision.)
     pub(super) fn reassign_value(&mut self, slot: u64, cx: &mut Context<Self>) {
-        let Some(own) = self.local_values.remove(&slot) else { return };
+        let Some(local_value) = self.local_values.remove(&slot) else { return };
         if is_own_turn(slot, cx) {
             self.slot_picker.record_lost_turn();
         }
-        cx.note(MOVED, Some(Instance::slot(slot)));
-        self.unassigned.push_back(own.value);
+        cx.note(VALUE_MOVED, Some(Instance::slot(slot)));
+        self.unassigned_values.push_back(local_value.value);
     }
 
     /// Starts driving a slot by promising an own ballot in it. [`Paxos::send_prepare`] persists the promise and sends the request.
-    pub(super) fn start_driving(&mut self, slot: u64, round: u64, to_prepare: &mut Vec<BallotRange>, cx: &Context<Self>) {
+    pub(super) fn start_driving(&mut self, slot: u64, round: u64, prepare_ranges: &mut Vec<BallotRange>, cx: &Context<Self>) {
         let ballot = Ballot { round, owner: cx.config.me };
-        assert!(ballot > self.slots.promised(slot), "a replica must use each ballot once");
+        assert!(ballot > self.slots.promised_ballot(slot), "a replica must use each ballot once");
         self.slots.promise(slot, ballot);
-        let watch = self.watches.remove(&slot).unwrap_or_default();
-        self.driven.insert(slot, DrivenSlot::new(ballot, watch.attempts));
-        push_slot(to_prepare, slot, ballot);
+        let watch = self.watched_slots.remove(&slot).unwrap_or_default();
+        self.driven_slots.insert(slot, DrivenSlot::new(ballot, watch.attempt_count));
+        push_slot(prepare_ranges, slot, ballot);
     }
 
     /// Persists this replica's promises and sends `Prepare` to the voters, including itself. The messages wait for the record: a ballot is
     /// in the ledger before it is used, so it is never reused after a restart (The Part-Time Parliament §2.3; Paxos Made Simple §2.5).
-    pub(super) fn send_prepare(&mut self, to_prepare: Vec<BallotRange>, attempt: u32, cx: &mut Context<Self>) {
-        if to_prepare.is_empty() {
+    pub(super) fn send_prepare(&mut self, prepare_ranges: Vec<BallotRange>, attempt: u32, cx: &mut Context<Self>) {
+        if prepare_ranges.is_empty() {
             return;
         }
-        cx.persist(Record::Promised { ranges: to_prepare.clone() });
-        cx.solicit(Phase::Prepare, attempt, Message::Prepare { ranges: to_prepare });
+        cx.persist(Record::Promised { ranges: prepare_ranges.clone() });
+        cx.solicit(Phase::Prepare, attempt, Message::Prepare { ranges: prepare_ranges });
         self.start_ticking(cx);
     }
 }

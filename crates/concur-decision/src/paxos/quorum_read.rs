@@ -14,7 +14,7 @@ impl Paxos {
         if cx.config.index().is_none() {
             return cx.refuse_read(id, Refusal::Redirect(None));
         }
-        if self.leaving || !self.reads.begin(id, cx.config.me, self.voted_below) {
+        if self.is_leaving || !self.reads.begin_round(id, cx.config.me, self.voted_below) {
             return cx.refuse_read(id, Refusal::Busy);
         }
         // A request makes no promise.
@@ -25,12 +25,12 @@ impl Paxos {
 
     /// Responds with the bound on this replica's votes.
     pub(super) fn handle_read_request(&self, from: ReplicaId, id: ReadId, cx: &mut Context<Self>) {
-        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ReadResponse { id, voted: self.voted_below });
+        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ReadResponse { id, voted_below: self.voted_below });
     }
 
-    /// Records that a peer has not voted in any slot from `voted` on.
-    pub(super) fn handle_read_response(&mut self, from: ReplicaId, id: ReadId, voted: u64, cx: &mut Context<Self>) {
-        self.reads.record_response(from, id, voted);
+    /// Records that a peer has not voted in any slot from `voted_below` on.
+    pub(super) fn handle_read_response(&mut self, from: ReplicaId, id: ReadId, voted_below: u64, cx: &mut Context<Self>) {
+        self.reads.record_response(from, id, voted_below);
         self.grant_reads(cx);
     }
 
@@ -45,9 +45,9 @@ impl Paxos {
 
     /// Resends read requests to the voters that have not responded, and fails the reads that have timed out.
     pub(super) fn retry_reads(&mut self, cx: &mut Context<Self>) {
-        let limit = 4 * self.election_ticks(cx) + 8;
-        let (lost, due) = self.reads.tick(limit, cx.config.voters());
-        lost.into_iter().for_each(|id| cx.refuse_read(id, Refusal::Lost));
-        due.into_iter().for_each(|(id, to)| cx.send_after(Ticket(0), to, Message::ReadRequest { id }));
+        let timeout_ticks = 4 * self.election_ticks(cx) + 8;
+        let (expired_reads, due_reads) = self.reads.tick(timeout_ticks, cx.config.voters());
+        expired_reads.into_iter().for_each(|id| cx.refuse_read(id, Refusal::Lost));
+        due_reads.into_iter().for_each(|(id, to)| cx.send_after(Ticket(0), to, Message::ReadRequest { id }));
     }
 }

@@ -1,4 +1,4 @@
-//! Contention and failures: rejected ballots, and slots whose proposers have gone silent.
+//! Contention and failures: rejected ballots, and slots whose proposers have become unresponsive.
 //!
 //! Two proposers that keep preempting each other decide nothing (Paxos Made Simple §2.4), so no proposer retries immediately. A value that
 //! has not reached phase 2 moves to a free slot. A replica whose value has, or that is recovering another's slot, retries after a
@@ -14,13 +14,13 @@ const HOLES_MAX: usize = 256;
 /// The maximum number of times that the backoff range is doubled.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
-/// An undecided slot that this replica does not drive.
+/// An undecided slot that this replica *watches*: it does not drive the slot, but recovers it after a timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub(super) struct Watch {
-    /// The remaining ticks before this replica recovers the slot, drawn at the first tick.
+pub(super) struct WatchedSlot {
+    /// The remaining ticks before this replica recovers the slot, chosen at random at the first tick.
     wait_ticks: Option<u32>,
     /// The number of attempts by this replica.
-    pub(super) attempts: u32,
+    pub(super) attempt_count: u32,
     /// The highest round that another replica has promised in the slot.
     highest_round: u64,
 }
@@ -30,14 +30,18 @@ impl Paxos {
     /// cannot form a quorum.
     pub(super) fn handle_nack(&mut self, from: ReplicaId, rejections: &[Rejection], cx: &mut Context<Self>) {
         for rejection in rejections {
-            let Some(driver) = self.driven.get_mut(&rejection.slot).filter(|driver| driver.ballot == rejection.requested) else { continue };
-            if rejection.promised <= driver.ballot {
+            let Some(driven_slot) =
+                self.driven_slots.get_mut(&rejection.slot).filter(|driven_slot| driven_slot.ballot == rejection.requested_ballot)
+            else {
+                continue;
+            };
+            if rejection.promised_ballot <= driven_slot.ballot {
                 continue;
             }
-            driver.rejected_by.insert(from);
-            driver.highest_round = driver.highest_round.max(rejection.promised.round);
-            let phase = if let Stage::Prepare { .. } = driver.stage { Phase::Prepare } else { Phase::Accept };
-            if !cx.config.quorums.is_quorum(phase, cx.config.voters().minus(driver.rejected_by)) {
+            driven_slot.rejected_by.insert(from);
+            driven_slot.highest_round = driven_slot.highest_round.max(rejection.promised_ballot.round);
+            let phase = if let Stage::Prepare { .. } = driven_slot.stage { Phase::Prepare } else { Phase::Accept };
+            if !cx.config.quorums.is_quorum(phase, cx.config.voters().minus(driven_slot.rejected_by)) {
                 self.back_off(rejection.slot, cx);
             }
         }
@@ -45,16 +49,16 @@ impl Paxos {
 
     /// Leaves a slot to the replica that preempted this one.
     pub(super) fn back_off(&mut self, slot: u64, cx: &mut Context<Self>) {
-        let Some(DrivenSlot { attempts, highest_round, is_hole, .. }) = self.driven.remove(&slot) else { return };
+        let Some(DrivenSlot { attempt_count, highest_round, is_hole, .. }) = self.driven_slots.remove(&slot) else { return };
         cx.note(BALLOT_REJECTED, Some(Instance::slot(slot)));
-        let own = self.local_values.get(&slot).map(|own| own.offered);
-        let mut watch = Watch { wait_ticks: None, attempts: attempts.saturating_add(1), highest_round };
-        if own == Some(true) || is_hole {
+        let is_local_value_offered = self.local_values.get(&slot).map(|is_local_value_offered| is_local_value_offered.is_offered);
+        let mut watch = WatchedSlot { wait_ticks: None, attempt_count: attempt_count.saturating_add(1), highest_round };
+        if is_local_value_offered == Some(true) || is_hole {
             cx.note(BACKED_OFF, Some(Instance::slot(slot)));
-            watch.wait_ticks = Some(1 + cx.rng.below(1 << watch.attempts.min(BACKOFF_DOUBLINGS_MAX)) as u32);
+            watch.wait_ticks = Some(1 + cx.rng.below(1 << watch.attempt_count.min(BACKOFF_DOUBLINGS_MAX)) as u32);
         }
-        self.watches.insert(slot, watch);
-        if own == Some(false) {
+        self.watched_slots.insert(slot, watch);
+        if is_local_value_offered == Some(false) {
             self.reassign_value(slot, cx);
         }
         self.start_ticking(cx);
@@ -62,44 +66,45 @@ impl Paxos {
 
     /// Ages the undecided slots that this replica does not drive, and recovers those that have timed out.
     pub(super) fn recover_holes(&mut self, cx: &mut Context<Self>) {
-        let driven = self.driven.values().filter(|driver| driver.is_hole).count();
-        let holes: Vec<u64> = self.slots.holes().filter(|slot| !self.driven.contains_key(slot)).take(HOLES_MAX).collect();
-        let (mut to_prepare, mut attempt, mut taken) = (Vec::new(), 0, driven);
+        let recovering_count = self.driven_slots.values().filter(|driven_slot| driven_slot.is_hole).count();
+        let holes: Vec<u64> = self.slots.holes().filter(|slot| !self.driven_slots.contains_key(slot)).take(HOLES_MAX).collect();
+        let (mut prepare_ranges, mut attempt, mut active_count) = (Vec::new(), 0, recovering_count);
         for slot in holes {
             let timeout_ticks = self.recovery_timeout(slot, cx);
-            let watch = self.watches.entry(slot).or_default();
-            let wait = watch.wait_ticks.get_or_insert(timeout_ticks);
-            *wait = wait.saturating_sub(1);
-            let round = self.slots.promised(slot).round.max(watch.highest_round).max(IN_TURN_ROUND) + 1;
-            if *wait == 0 && taken < HOLES_MAX && round < NUMBER_MAX {
-                let attempts = watch.attempts;
-                taken += 1;
+            let watch = self.watched_slots.entry(slot).or_default();
+            let wait_ticks = watch.wait_ticks.get_or_insert(timeout_ticks);
+            *wait_ticks = wait_ticks.saturating_sub(1);
+            let round = self.slots.promised_ballot(slot).round.max(watch.highest_round).max(IN_TURN_ROUND) + 1;
+            if *wait_ticks == 0 && active_count < HOLES_MAX && round < NUMBER_MAX {
+                let attempts = watch.attempt_count;
+                active_count += 1;
                 attempt = attempt.max(attempts);
-                self.start_driving(slot, round, &mut to_prepare, cx);
-                let hole = !self.local_values.contains_key(&slot);
-                self.driven.get_mut(&slot).expect("the replica started driving the slot above").is_hole = hole;
+                self.start_driving(slot, round, &mut prepare_ranges, cx);
+                let is_hole = !self.local_values.contains_key(&slot);
+                self.driven_slots.get_mut(&slot).expect("the replica started driving the slot above").is_hole = is_hole;
             }
         }
-        self.send_prepare(to_prepare, attempt, cx);
+        self.send_prepare(prepare_ranges, attempt, cx);
     }
 
     /// How many ticks a slot is left to its proposer: an election timeout if the proposer appears alive, plus random jitter so that not all
     /// replicas take over at once.
     fn recovery_timeout(&mut self, slot: u64, cx: &mut Context<Self>) -> u32 {
-        let joined = self.slots.promised(slot);
-        let election = self.election_ticks(cx);
-        let own = joined.owner == cx.config.me && joined.round > 0;
-        let failed = joined.round > 0 && (self.peers.is_down(joined.owner) || !self.peers.is_alive(joined.owner, election));
-        let base_ticks = if own || failed { 0 } else { election };
-        1 + base_ticks + *self.stagger.get_or_insert_with(|| cx.rng.below(u64::from(election) + 1) as u32)
+        let promised_ballot = self.slots.promised_ballot(slot);
+        let election_ticks = self.election_ticks(cx);
+        let is_own_ballot = promised_ballot.owner == cx.config.me && promised_ballot.round > 0;
+        let has_proposer_failed = promised_ballot.round > 0
+            && (self.peers.is_down(promised_ballot.owner) || !self.peers.is_alive(promised_ballot.owner, election_ticks));
+        let base_ticks = if is_own_ballot || has_proposer_failed { 0 } else { election_ticks };
+        1 + base_ticks + *self.stagger_ticks.get_or_insert_with(|| cx.rng.below(u64::from(election_ticks) + 1) as u32)
     }
 
     /// Shortens the recovery timeout of the slots started by a peer that has probably failed.
-    pub(super) fn expedite_recovery_of(&mut self, failed: ReplicaId, cx: &mut Context<Self>) {
-        let delay = 1 + cx.rng.below(u64::from(self.election_ticks(cx) / 2) + 1) as u32;
-        for (&slot, watch) in &mut self.watches {
-            if self.slots.promised(slot).owner == failed {
-                watch.wait_ticks = watch.wait_ticks.map(|wait| wait.min(delay));
+    pub(super) fn expedite_recovery_of(&mut self, failed_peer: ReplicaId, cx: &mut Context<Self>) {
+        let delay_ticks = 1 + cx.rng.below(u64::from(self.election_ticks(cx) / 2) + 1) as u32;
+        for (&slot, watch) in &mut self.watched_slots {
+            if self.slots.promised_ballot(slot).owner == failed_peer {
+                watch.wait_ticks = watch.wait_ticks.map(|wait_ticks| wait_ticks.min(delay_ticks));
             }
         }
     }

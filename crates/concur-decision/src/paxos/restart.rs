@@ -16,43 +16,43 @@ impl Paxos {
         for record in boot.records {
             replay(&mut slots, record)?;
         }
-        let applied = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
+        let applied_below = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => boot.mark.frontier.below(LaneId(0)),
             Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
-        slots.mark_applied(applied);
-        let last = slots.iter().filter(|(_, kept)| !matches!(kept, Slot::Open { vote: None, .. })).last();
-        let voted_below = last.map_or(0, |(slot, _)| slot + 1).max(slots.decided());
-        for (slot, kept) in slots.iter_from(applied) {
-            if let Slot::Decided(value) = kept {
+        slots.mark_applied(applied_below);
+        let last_voted_slot = slots.iter().filter(|(_, slot_state)| !matches!(slot_state, Slot::Open { vote: None, .. })).last();
+        let voted_below = last_voted_slot.map_or(0, |(slot, _)| slot + 1).max(slots.decided_below());
+        for (slot, slot_state) in slots.iter_from(applied_below) {
+            if let Slot::Decided(value) = slot_state {
                 cx.decide(Instance::slot(slot), Value::clone(value), ());
             }
         }
-        let mut this = Self {
-            needs_snapshot: applied < slots.base(),
+        let mut replica = Self {
+            needs_snapshot: applied_below < slots.base(),
             slots,
             voted_below,
             peers: PeerTracker::new(cx.config.others()),
             reads: QuorumReads::default(),
             slot_picker: SlotPicker::default(),
-            driven: BTreeMap::new(),
-            watches: BTreeMap::new(),
+            driven_slots: BTreeMap::new(),
+            watched_slots: BTreeMap::new(),
             local_values: BTreeMap::new(),
-            proposed: BTreeMap::new(),
-            unassigned: VecDeque::new(),
-            stagger: None,
-            ticking: false,
-            leaving: false,
+            proposal_slots: BTreeMap::new(),
+            unassigned_values: VecDeque::new(),
+            stagger_ticks: None,
+            is_ticking: false,
+            is_leaving: false,
         };
-        this.start_ticking(cx);
-        Ok(this)
+        replica.start_ticking(cx);
+        Ok(replica)
     }
 
     /// The records of a checkpoint.
-    pub(super) fn records(&self) -> Vec<Record> {
+    pub(super) fn checkpoint_records(&self) -> Vec<Record> {
         let base = std::iter::once(Record::Base { below: self.slots.base() });
-        base.chain(self.slots.records().map(|(slot, state)| Record::Slot { slot, state })).collect()
+        base.chain(self.slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state })).collect()
     }
 
     /// Compacts the slots below `frontier`, which are durably applied locally.
@@ -95,7 +95,7 @@ fn replay(slots: &mut Slots, record: Record) -> Result<(), Corrupt> {
             slots.decide(slot, value);
         }
         Record::Decided { slot, value } => {
-            if slots.value(slot).is_some_and(|before| **before != value) {
+            if slots.value(slot).is_some_and(|decided_value| **decided_value != value) {
                 return Err(Corrupt::new(format!("slot {slot} is decided twice, differently")));
             }
             slots.decide(slot, Arc::new(value));
@@ -113,8 +113,11 @@ fn validated_slots(ranges: &[BallotRange]) -> Result<Vec<(u64, Ballot)>, Corrupt
 
 /// Checks that the ballots recorded for a slot never decrease, and that none follows its decision.
 fn check_ballot_order(slots: &Slots, slot: u64, ballot: Ballot) -> Result<(), Corrupt> {
-    if slots.is_decided(slot) || ballot < slots.promised(slot) {
-        return Err(Corrupt::new(format!("{ballot:?} in slot {slot} after {:?}, or after its decision", slots.promised(slot))));
+    if slots.is_decided(slot) || ballot < slots.promised_ballot(slot) {
+        return Err(Corrupt::new(format!(
+            "{ballot:?} is recorded for slot {slot} after the higher promise {:?}, or after the slot's decision",
+            slots.promised_ballot(slot)
+        )));
     }
     Ok(())
 }
@@ -122,7 +125,7 @@ fn check_ballot_order(slots: &Slots, slot: u64, ballot: Ballot) -> Result<(), Co
 /// Checks that every phase 1 quorum intersects every phase 2 quorum; otherwise a proposer could miss a decided value (Paxos Made Simple
 /// §2.2, P2c).
 fn check_quorums(config: &Config) -> Result<(), Corrupt> {
-    match config.quorums.disjoint(Phase::Prepare, Phase::Accept) {
+    match config.quorums.find_disjoint_quorums(Phase::Prepare, Phase::Accept) {
         Some((a, b)) => Err(Corrupt::new(format!("the quorums {a:?} (phase 1) and {b:?} (phase 2) share no voter"))),
         None => Ok(()),
     }

@@ -3,7 +3,7 @@
 use super::messages::{LogPosition, Message, TERM_MAX, Term, Timer};
 use super::progress::Progress;
 use super::state::{Candidate, Follower, Leader, Raft, Role, Transfer};
-use super::{ELECTED, PRE_VOTE_REJECTED, STEPPED_DOWN, TRANSFERRED, VOTE_REJECTED};
+use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, STEPPED_DOWN, VOTE_REJECTED};
 use crate::slots::{LeaderReads, ReadIndex};
 use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::time::Duration;
@@ -13,8 +13,8 @@ impl Raft {
     pub(super) fn handle_election_timeout(&mut self, cx: &mut Context<Self>) {
         match &self.role {
             Role::Leader(_) => {}
-            Role::Follower(follower) if !follower.down && cx.now < follower.last_contact + follower.timeout => {
-                let remaining = (follower.last_contact + follower.timeout).since(cx.now);
+            Role::Follower(follower) if !follower.is_leader_down && cx.now < follower.last_contact + follower.election_timeout => {
+                let remaining = (follower.last_contact + follower.election_timeout).since(cx.now);
                 cx.arm(Timer::Election, remaining);
             }
             Role::Follower(_) | Role::Candidate(_) => self.start_pre_vote(cx),
@@ -28,7 +28,7 @@ impl Raft {
             return;
         }
         self.fail_forwarded_reads(cx);
-        self.role = Role::Candidate(Candidate { pre_vote: true, votes: ReplicaSet::one(cx.config.me), transfer: false });
+        self.role = Role::Candidate(Candidate { is_pre_vote: true, votes: ReplicaSet::one(cx.config.me), is_transfer: false });
         let timeout = random_election_timeout(cx);
         cx.arm(Timer::Election, timeout);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
@@ -37,79 +37,93 @@ impl Raft {
     }
 
     /// Starts a new term and votes for itself. Like every vote, its own counts only once it is durable.
-    fn campaign(&mut self, transfer: bool, cx: &mut Context<Self>) {
+    fn campaign(&mut self, is_transfer: bool, cx: &mut Context<Self>) {
         if self.term >= TERM_MAX {
             return;
         }
         let me = cx.config.me;
         self.fail_forwarded_reads(cx);
         self.persist_hard_state(self.term.next(), Some(me), cx);
-        self.role = Role::Candidate(Candidate { pre_vote: false, votes: ReplicaSet::EMPTY, transfer });
+        self.role = Role::Candidate(Candidate { is_pre_vote: false, votes: ReplicaSet::EMPTY, is_transfer });
         let timeout = random_election_timeout(cx);
         cx.arm(Timer::Election, timeout);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
         self.request_votes(cx);
-        cx.send(ReplicaSet::one(me), Message::VoteResponse { term: self.term, granted: true });
+        cx.send(ReplicaSet::one(me), Message::VoteResponse { term: self.term, is_granted: true });
     }
 
     /// Sends or resends the request to every voter that has not granted its vote.
     pub(super) fn request_votes(&mut self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
         let (to, last_log) = (cx.config.others().minus(candidate.votes), self.log.end());
-        if candidate.pre_vote {
+        if candidate.is_pre_vote {
             // A pre-vote makes no promise, so it waits for no record.
             cx.send_after(Ticket(0), to, Message::PreVote { term: self.term.next(), last_log });
         } else {
-            cx.send(to, Message::RequestVote { term: self.term, last_log, transfer: candidate.transfer });
+            cx.send(to, Message::RequestVote { term: self.term, last_log, is_transfer: candidate.is_transfer });
         }
     }
 
-    pub(super) fn handle_pre_vote(&mut self, from: ReplicaId, term: Term, log: LogPosition, cx: &mut Context<Self>) {
-        let granted = term > self.term && !self.has_live_leader(cx) && log >= self.log.end();
-        if !granted {
+    pub(super) fn handle_pre_vote(&mut self, from: ReplicaId, term: Term, last_log: LogPosition, cx: &mut Context<Self>) {
+        let is_granted = term > self.term && !self.has_live_leader(cx) && last_log >= self.log.end();
+        if !is_granted {
             cx.note(PRE_VOTE_REJECTED, None);
         }
         // A pre-vote makes no promise, so it waits for no record.
-        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::PreVoteResponse { requested_term: term, granted, term: self.term });
+        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::PreVoteResponse { requested_term: term, is_granted, term: self.term });
     }
 
-    pub(super) fn handle_pre_vote_response(&mut self, from: ReplicaId, asked: Term, granted: bool, term: Term, cx: &mut Context<Self>) {
+    pub(super) fn handle_pre_vote_response(
+        &mut self,
+        from: ReplicaId,
+        requested_term: Term,
+        is_granted: bool,
+        term: Term,
+        cx: &mut Context<Self>,
+    ) {
         match &mut self.role {
-            Role::Candidate(candidate) if granted && candidate.pre_vote && asked == self.term.next() => {
+            Role::Candidate(candidate) if is_granted && candidate.is_pre_vote && requested_term == self.term.next() => {
                 candidate.votes.insert(from);
                 self.count_votes(cx);
             }
             // With a stale term this replica would never get a vote.
-            Role::Candidate(_) if !granted => self.observe_term(term, cx),
+            Role::Candidate(_) if !is_granted => self.observe_term(term, cx),
             _ => {}
         }
     }
 
-    pub(super) fn handle_request_vote(&mut self, from: ReplicaId, term: Term, log: LogPosition, transfer: bool, cx: &mut Context<Self>) {
+    pub(super) fn handle_request_vote(
+        &mut self,
+        from: ReplicaId,
+        term: Term,
+        last_log: LogPosition,
+        is_transfer: bool,
+        cx: &mut Context<Self>,
+    ) {
         if term < self.term {
             return cx.send(ReplicaSet::one(from), Message::StaleTerm { term: self.term });
         }
         // Dissertation §4.2.3: a replica with a live leader ignores other candidates.
-        if self.has_live_leader(cx) && !transfer {
+        if self.has_live_leader(cx) && !is_transfer {
             return;
         }
-        let can_vote = term > self.term || self.vote.is_none() || self.vote == Some(from);
-        let granted = can_vote && log >= self.log.end();
-        if can_vote && !granted {
+        let can_vote = term > self.term || self.voted_for.is_none() || self.voted_for == Some(from);
+        let is_granted = can_vote && last_log >= self.log.end();
+        if can_vote && !is_granted {
             cx.note(VOTE_REJECTED, None);
         }
-        let vote = if granted { Some(from) } else { self.vote.filter(|_| term == self.term) };
-        if (term, vote) != (self.term, self.vote) {
+        let vote = if is_granted { Some(from) } else { self.voted_for.filter(|_| term == self.term) };
+        if (term, vote) != (self.term, self.voted_for) {
             self.persist_hard_state(term, vote, cx);
             self.become_follower(cx);
         }
-        cx.send(ReplicaSet::one(from), Message::VoteResponse { term, granted });
+        cx.send(ReplicaSet::one(from), Message::VoteResponse { term, is_granted });
     }
 
-    pub(super) fn handle_vote_response(&mut self, from: ReplicaId, term: Term, granted: bool, cx: &mut Context<Self>) {
+    pub(super) fn handle_vote_response(&mut self, from: ReplicaId, term: Term, is_granted: bool, cx: &mut Context<Self>) {
         if let Role::Candidate(candidate) = &mut self.role
-            && !candidate.pre_vote
-            && granted
+            && !candidate.is_pre_vote
+            && is_granted
             && term == self.term
         {
             candidate.votes.insert(from);
@@ -122,11 +136,11 @@ impl Raft {
         if !cx.config.quorums.is_quorum(Phase::Prepare, candidate.votes) {
             return;
         }
-        if candidate.pre_vote {
+        if candidate.is_pre_vote {
             return self.campaign(false, cx);
         }
-        if candidate.transfer {
-            cx.note(TRANSFERRED, None);
+        if candidate.is_transfer {
+            cx.note(LEADERSHIP_TRANSFERRED, None);
         }
         self.become_leader(cx);
     }
@@ -134,15 +148,15 @@ impl Raft {
     /// Becomes the leader of the term that it won, or that the reconfiguration entry assigned to it. It always appends a no-op, even after
     /// a reconfiguration entry: without an entry of its own term it could not commit entries of older terms (§5.4.2).
     pub(super) fn become_leader(&mut self, cx: &mut Context<Self>) {
-        assert_eq!(self.vote, Some(cx.config.me), "a leader must have voted for itself");
+        assert_eq!(self.voted_for, Some(cx.config.me), "a leader must have voted for itself");
         cx.note(ELECTED, None);
         cx.disarm(Timer::Election);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
         let length = self.log.length();
         self.role = Role::Leader(Box::new(Leader {
             term_start: length,
-            peers: cx.config.voters().iter().map(|id| Progress::probing(id, length, cx.now)).collect(),
-            proposed: self.log.iter_from(self.committed).filter_map(|entry| entry.value.id()).collect(),
+            peers: cx.config.voters().iter().map(|id| Progress::new_probing(id, length, cx.now)).collect(),
+            proposed_ids: self.log.iter_from(self.commit_length).filter_map(|entry| entry.value.id()).collect(),
             reads: LeaderReads::default(),
             transfer: None,
         }));
@@ -176,7 +190,7 @@ impl Raft {
             assert!(follower.leader.is_none_or(|leader| leader == from), "a term must have at most one leader");
             follower.leader = Some(from);
             follower.last_contact = cx.now;
-            follower.down = false;
+            follower.is_leader_down = false;
         }
         true
     }
@@ -190,10 +204,10 @@ impl Raft {
     }
 
     /// Enters the follower role, with `leader` if known, and arms the election timer.
-    pub(super) fn reset_follower(&mut self, leader: Option<ReplicaId>, timeout: Duration, cx: &mut Context<Self>) {
-        self.role = Role::Follower(Follower { leader, last_contact: cx.now, timeout, down: false });
+    pub(super) fn reset_follower(&mut self, leader: Option<ReplicaId>, election_timeout: Duration, cx: &mut Context<Self>) {
+        self.role = Role::Follower(Follower { leader, last_contact: cx.now, election_timeout, is_leader_down: false });
         cx.disarm(Timer::Heartbeat);
-        cx.arm(Timer::Election, timeout);
+        cx.arm(Timer::Election, election_timeout);
     }
 
     /// Whether this replica is the leader, or has heard from the leader within an election timeout over a connection that is still up.
@@ -201,7 +215,9 @@ impl Raft {
         match &self.role {
             Role::Leader(_) => true,
             Role::Candidate(_) => false,
-            Role::Follower(f) => f.leader.is_some() && !f.down && cx.now.since(f.last_contact) < cx.config.election,
+            Role::Follower(follower) => {
+                follower.leader.is_some() && !follower.is_leader_down && cx.now.since(follower.last_contact) < cx.config.election
+            }
         }
     }
 
@@ -209,12 +225,12 @@ impl Raft {
     /// delivered only once all earlier records are durable, so a missing one means that its disk has stalled.
     pub(super) fn check_quorum(&self, cx: &mut Context<Self>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let active = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
-        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active.with(cx.config.me));
+        let active_voters = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
+        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active_voters.with(cx.config.me));
         if !has_quorum {
             cx.note(STEPPED_DOWN, None);
         }
-        has_quorum && active.contains(cx.config.me)
+        has_quorum && active_voters.contains(cx.config.me)
     }
 
     /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the
@@ -222,9 +238,9 @@ impl Raft {
     pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         match &mut self.role {
             Role::Follower(follower) if follower.leader == Some(id) => {
-                follower.down = true;
-                let spread = u64::try_from(cx.config.heartbeat.as_nanos()).unwrap_or(u64::MAX);
-                let delay = Duration::from_nanos(cx.rng.below(spread));
+                follower.is_leader_down = true;
+                let delay_max_ns = u64::try_from(cx.config.heartbeat.as_nanos()).unwrap_or(u64::MAX);
+                let delay = Duration::from_nanos(cx.rng.below(delay_max_ns));
                 cx.arm(Timer::Election, delay);
             }
             Role::Leader(leader) => {
@@ -244,19 +260,19 @@ impl Raft {
                 }
                 self.replicate(cx);
             }
-            Role::Follower(follower) if follower.leader == Some(id) => follower.down = false,
+            Role::Follower(follower) if follower.leader == Some(id) => follower.is_leader_down = false,
             _ => {}
         }
     }
 
     /// Prepares for shutdown: a leader transfers leadership to the live follower with the longest log (dissertation §3.10).
     pub(super) fn handle_leave(&mut self, cx: &mut Context<Self>) {
-        let (me, now, election) = (cx.config.me, cx.now, cx.config.election);
+        let (me, now, election_timeout) = (cx.config.me, cx.now, cx.config.election);
         let Role::Leader(leader) = &mut self.role else { return };
-        let alive = leader.peers.iter().filter(|peer| peer.id != me && now.since(peer.last_contact) < election);
+        let live_peers = leader.peers.iter().filter(|peer| peer.id != me && now.since(peer.last_contact) < election_timeout);
         // Ties go to the lowest replica id.
-        let best = alive.rev().max_by_key(|peer| peer.matched).map(|peer| peer.id);
-        leader.transfer = best.map(|to| Transfer { to, since: now });
+        let best_successor = live_peers.rev().max_by_key(|peer| peer.matched_length).map(|peer| peer.id);
+        leader.transfer = best_successor.map(|successor| Transfer { successor, started_at: now });
         self.transfer_leadership(cx);
     }
 
@@ -264,12 +280,13 @@ impl Raft {
     pub(super) fn transfer_leadership(&mut self, cx: &mut Context<Self>) {
         let length = self.log.length();
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(Transfer { to, since }) = leader.transfer else { return };
-        if cx.now.since(since) >= cx.config.election {
+        let Some(Transfer { successor, started_at }) = leader.transfer else { return };
+        if cx.now.since(started_at) >= cx.config.election {
             leader.transfer = None;
-        } else if leader.peer(to).is_some_and(|peer| peer.matched == length) {
-            // The successor needs votes like any candidate, so nothing is contradicted if the leader restarts and forgets this message.
-            cx.send_after(self.hard_state_ticket, ReplicaSet::one(to), Message::TimeoutNow { term: self.term });
+        } else if leader.peer(successor).is_some_and(|peer| peer.matched_length == length) {
+            // The successor needs votes like any candidate, so nothing is contradicted if the leader restarts with no record of this
+            // message.
+            cx.send_after(self.hard_state_ticket, ReplicaSet::one(successor), Message::TimeoutNow { term: self.term });
         }
     }
 
@@ -283,8 +300,8 @@ impl Raft {
 
 /// A random election timeout, between one and two times the configured one.
 pub(super) fn random_election_timeout(cx: &mut Context<Raft>) -> Duration {
-    let election = cx.config.election;
-    election + random_duration(cx, election)
+    let election_timeout = cx.config.election;
+    election_timeout + random_duration(cx, election_timeout)
 }
 
 /// A random duration below `limit`.

@@ -66,14 +66,14 @@ impl Log {
 
     /// The entries starting at `position`, up to `bytes_max` but at least one if any exist.
     pub(super) fn entries_from(&self, position: u64, bytes_max: usize) -> Vec<Entry> {
-        let skip = usize::try_from(position - self.base.length).expect("the position fits into memory");
+        let skip_count = usize::try_from(position - self.base.length).expect("the position fits into memory");
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
-            let first = bytes == 0;
+        let fits_in_message = |entry: &&Entry| {
+            let is_first = bytes == 0;
             bytes += entry.value.size_bytes();
-            first || bytes <= bytes_max
+            is_first || bytes <= bytes_max
         };
-        self.entries.range(skip..).take_while(fits).cloned().collect()
+        self.entries.range(skip_count..).take_while(fits_in_message).cloned().collect()
     }
 
     /// Appends one entry.
@@ -86,10 +86,10 @@ impl Log {
     /// Truncates the log to `length` and returns the removed entries.
     pub(super) fn truncate(&mut self, length: u64) -> Vec<Entry> {
         assert!(length >= self.floor, "applied entries must not be truncated");
-        let keep = usize::try_from(length - self.base.length).expect("the position fits into memory").min(self.entries.len());
-        let truncated: Vec<Entry> = self.entries.drain(keep..).collect();
-        self.bytes -= truncated.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
-        truncated
+        let keep_count = usize::try_from(length - self.base.length).expect("the position fits into memory").min(self.entries.len());
+        let truncated_entries: Vec<Entry> = self.entries.drain(keep_count..).collect();
+        self.bytes -= truncated_entries.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
+        truncated_entries
     }
 
     /// Discards all entries and restarts the log at `base`.
@@ -126,7 +126,7 @@ impl Log {
 
     /// The entries starting at `position`.
     pub(super) fn iter_from(&self, position: u64) -> impl Iterator<Item = &Entry> {
-        let skip = usize::try_from(position.saturating_sub(self.base.length)).expect("the position fits into memory");
-        self.entries.iter().skip(skip)
+        let skip_count = usize::try_from(position.saturating_sub(self.base.length)).expect("the position fits into memory");
+        self.entries.iter().skip(skip_count)
     }
 }

@@ -53,7 +53,7 @@ pub enum Message {
         /// The term of the request.
         requested_term: Term,
         /// Whether the voter would vote for the candidate.
-        granted: bool,
+        is_granted: bool,
         /// The voter's own term.
         term: Term,
     },
@@ -64,14 +64,14 @@ pub enum Message {
         /// The end of the candidate's log.
         last_log: LogPosition,
         /// Whether this is a leadership transfer, in which case voters do not protect the old leader.
-        transfer: bool,
+        is_transfer: bool,
     },
     /// The response to `RequestVote`, sent once the vote is durable.
     VoteResponse {
         /// The candidate's term.
         term: Term,
         /// Whether the voter votes for the candidate.
-        granted: bool,
+        is_granted: bool,
     },
     /// The receiver's term is stale.
     StaleTerm {
@@ -90,7 +90,7 @@ pub enum Message {
         /// The position immediately before the entries.
         prev: LogPosition,
         /// The number of committed entries.
-        committed: u64,
+        commit_length: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
@@ -106,7 +106,7 @@ pub enum Message {
         /// The leader's term.
         term: Term,
         /// The length of the rejected position.
-        at: u64,
+        prev_length: u64,
         /// Where the leader should retry: the end of the follower's log, or its first entry of the conflicting term. See `replication`.
         hint: u64,
     },
@@ -124,7 +124,7 @@ pub enum Message {
         /// The last round of reads that began before this heartbeat.
         round: u64,
         /// The committed prefix.
-        committed: LogPosition,
+        commit_position: LogPosition,
     },
     /// The response to `Heartbeat`: the follower knows no later term.
     HeartbeatResponse {
@@ -138,19 +138,19 @@ pub enum Message {
         /// The leader's term.
         term: Term,
         /// The committed prefix.
-        committed: LogPosition,
+        commit_position: LogPosition,
     },
     /// A follower requests the frontier at which it may serve reads.
     ReadIndexRequest {
         /// The follower's id for the reads.
         id: ReadId,
     },
-    /// The follower may serve these reads once it has applied `committed`.
+    /// The follower may serve these reads once it has applied `commit_position`.
     ReadIndexResponse {
         /// The follower's id for the reads.
         id: ReadId,
         /// The committed prefix when the leader began the round.
-        committed: LogPosition,
+        commit_position: LogPosition,
     },
     /// The receiver of a `ReadIndexRequest` is not, or no longer, the leader; the read must be retried.
     ReadIndexRejected {
@@ -166,8 +166,8 @@ impl Message {
             Self::PreVote { term, last_log } | Self::RequestVote { term, last_log, .. } => [term, last_log.term],
             Self::PreVoteResponse { requested_term, term, .. } => [requested_term, term],
             Self::Append { term, prev, .. } => [term, prev.term],
-            Self::Heartbeat { term, committed, .. } | Self::Commit { term, committed } => [term, committed.term],
-            Self::ReadIndexResponse { committed, .. } => [committed.term; 2],
+            Self::Heartbeat { term, commit_position, .. } | Self::Commit { term, commit_position } => [term, commit_position.term],
+            Self::ReadIndexResponse { commit_position, .. } => [commit_position.term; 2],
             Self::VoteResponse { term, .. }
             | Self::StaleTerm { term }
             | Self::TimeoutNow { term }
@@ -204,12 +204,12 @@ pub enum Record {
         /// The term.
         term: Term,
         /// The vote.
-        vote: Option<ReplicaId>,
+        voted_for: Option<ReplicaId>,
     },
-    /// The log is truncated to `at` entries, and these are appended.
+    /// The log is truncated to `first_position` entries, and these are appended.
     Append {
         /// The position of the first entry.
-        at: u64,
+        first_position: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
@@ -223,7 +223,7 @@ pub enum Record {
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout, for a silent leader or an inconclusive election.
+    /// The election timeout, for an unresponsive leader or an inconclusive election.
     Election,
     /// The interval at which a leader sends heartbeats and a candidate re-requests missing votes.
     Heartbeat,
@@ -245,24 +245,24 @@ wire_newtype!(Term);
 wire_struct!(LogPosition { term, length });
 wire_enum!(Message {
     0 => PreVote { term, last_log },
-    1 => PreVoteResponse { requested_term, granted, term },
-    2 => RequestVote { term, last_log, transfer },
-    3 => VoteResponse { term, granted },
+    1 => PreVoteResponse { requested_term, is_granted, term },
+    2 => RequestVote { term, last_log, is_transfer },
+    3 => VoteResponse { term, is_granted },
     4 => StaleTerm { term },
     5 => TimeoutNow { term },
-    6 => Append { term, prev, committed, entries },
+    6 => Append { term, prev, commit_length, entries },
     7 => AppendResponse { term, length },
-    8 => AppendRejected { term, at, hint },
+    8 => AppendRejected { term, prev_length, hint },
     9 => SnapshotRequired { term, base },
-    10 => Heartbeat { term, round, committed },
+    10 => Heartbeat { term, round, commit_position },
     11 => HeartbeatResponse { term, round },
-    12 => Commit { term, committed },
+    12 => Commit { term, commit_position },
     13 => ReadIndexRequest { id },
-    14 => ReadIndexResponse { id, committed },
+    14 => ReadIndexResponse { id, commit_position },
     15 => ReadIndexRejected { id },
 });
 wire_enum!(Record {
-    0 => HardState { term, vote },
-    1 => Append { at, entries },
+    0 => HardState { term, voted_for },
+    1 => Append { first_position, entries },
     2 => Base { position },
 });

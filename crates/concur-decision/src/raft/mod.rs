@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | position, instance number | index; ours starts at 0 |
 //! | length | last index; a count |
-//! | `committed` | commit index; a count |
+//! | `commit_length` | commit index; a count |
 //! | base | the position after the last entry that a snapshot replaced |
 //!
 //! **How it works.** A [`LogPosition`] (a length and the term of the last entry) identifies a log prefix: logs that share a position share
@@ -50,7 +50,7 @@ pub(super) mod state;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
 use concur_core::{
-    Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
+    Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
 };
 use messages::TERM_MAX;
 pub use messages::{Entry, LogPosition, Message, Record, Term, Timer};
@@ -73,7 +73,7 @@ impl Protocol for Raft {
         floor: Floor::Local,
         has_leader: true,
         one_ballot: true,
-        delay: Delay::Leader,
+        delay: CommitPath::Leader,
         delays: "2 at the leader, 4 elsewhere",
         quorums: "a majority elects and a majority appends; other sizes and weights if every election quorum intersects every other \
                   election quorum and every append quorum",
@@ -90,7 +90,7 @@ impl Protocol for Raft {
             SNAPSHOT_FETCHED,
             READ_SERVED,
             READ_FORWARDED,
-            TRANSFERRED,
+            LEADERSHIP_TRANSFERRED,
         ],
     };
 
@@ -106,7 +106,7 @@ impl Protocol for Raft {
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_log(&frontier, cx),
             Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
@@ -116,26 +116,27 @@ impl Protocol for Raft {
     }
 
     fn checkpoint(&self) -> Vec<Record> {
-        self.records()
+        self.checkpoint_records()
     }
 
     fn up_to_date(&self) -> ReplicaSet {
         let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
-        leader.voters_where(|peer| peer.matched >= self.committed)
+        leader.voters_where(|peer| peer.matched_length >= self.commit_length)
     }
 
     fn inspect(&self) -> Inspection {
-        let mut details = vec![("length", self.log.length().to_string()), ("decided", self.committed.to_string())];
+        let mut details = vec![("length", self.log.length().to_string()), ("decided", self.commit_length.to_string())];
         details.push(("base", self.log.base().to_string()));
         if let Role::Leader(leader) = &self.role {
-            let per_peer: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.matched, p.next)).collect();
+            let per_peer: Vec<String> =
+                leader.peers.iter().map(|peer| format!("{}:{}/{}", peer.id, peer.matched_length, peer.next_position)).collect();
             details.push(("matched/next", per_peer.join(" ")));
         }
         Inspection {
             role: self.role.name(),
             ballot: self.term.0,
-            leader: if matches!(self.role, Role::Leader(_)) { self.vote } else { self.leader() },
-            undecided: self.log.length() - self.committed,
+            leader: if matches!(self.role, Role::Leader(_)) { self.voted_for } else { self.leader() },
+            undecided: self.log.length() - self.commit_length,
             retained: self.log.length() - self.log.base(),
             retained_bytes: self.log.bytes(),
             details,
@@ -150,7 +151,7 @@ const VOTE_REJECTED: &str = "vote rejected: log behind";
 const APPEND_REJECTED: &str = "append rejected";
 const SUFFIX_TRUNCATED: &str = "suffix truncated";
 const SNAPSHOT_FETCHED: &str = "state fetched";
-const TRANSFERRED: &str = "leadership transferred";
+const LEADERSHIP_TRANSFERRED: &str = "leadership transferred";
 
 impl Role {
     fn name(&self) -> &'static str {
@@ -172,22 +173,22 @@ impl Raft {
         }
         match message {
             Message::PreVote { term, last_log } => self.handle_pre_vote(from, term, last_log, cx),
-            Message::PreVoteResponse { requested_term, granted, term } => {
-                self.handle_pre_vote_response(from, requested_term, granted, term, cx)
+            Message::PreVoteResponse { requested_term, is_granted, term } => {
+                self.handle_pre_vote_response(from, requested_term, is_granted, term, cx)
             }
-            Message::RequestVote { term, last_log, transfer } => self.handle_request_vote(from, term, last_log, transfer, cx),
-            Message::VoteResponse { term, granted } => self.handle_vote_response(from, term, granted, cx),
+            Message::RequestVote { term, last_log, is_transfer } => self.handle_request_vote(from, term, last_log, is_transfer, cx),
+            Message::VoteResponse { term, is_granted } => self.handle_vote_response(from, term, is_granted, cx),
             Message::StaleTerm { term } => self.observe_term(term, cx),
             Message::TimeoutNow { term } => self.handle_timeout_now(from, term, cx),
-            Message::Append { term, prev, committed, entries } => self.handle_append(from, term, prev, committed, entries, cx),
+            Message::Append { term, prev, commit_length, entries } => self.handle_append(from, term, prev, commit_length, entries, cx),
             Message::AppendResponse { term, length } => self.handle_append_response(from, term, length, cx),
-            Message::AppendRejected { term, at, hint } => self.handle_append_rejected(from, term, at, hint, cx),
+            Message::AppendRejected { term, prev_length, hint } => self.handle_append_rejected(from, term, prev_length, hint, cx),
             Message::SnapshotRequired { term, base } => self.handle_snapshot_required(from, term, base, cx),
-            Message::Heartbeat { term, round, committed } => self.handle_heartbeat(from, term, round, committed, cx),
+            Message::Heartbeat { term, round, commit_position } => self.handle_heartbeat(from, term, round, commit_position, cx),
             Message::HeartbeatResponse { term, round } => self.handle_heartbeat_response(from, term, round, cx),
-            Message::Commit { term, committed } => self.handle_commit(from, term, committed, cx),
+            Message::Commit { term, commit_position } => self.handle_commit(from, term, commit_position, cx),
             Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
-            Message::ReadIndexResponse { id, committed } => self.handle_read_index_response(id, committed, cx),
+            Message::ReadIndexResponse { id, commit_position } => self.handle_read_index_response(id, commit_position, cx),
             Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
         }
     }
@@ -201,11 +202,11 @@ impl Raft {
     }
 
     /// Updates the term and vote. The record is persisted immediately, so every later message waits for it.
-    fn persist_hard_state(&mut self, term: Term, vote: Option<ReplicaId>, cx: &mut Context<Self>) {
+    fn persist_hard_state(&mut self, term: Term, voted_for: Option<ReplicaId>, cx: &mut Context<Self>) {
         assert!(term >= self.term, "the term must not fall");
-        assert!(term > self.term || self.vote.is_none() || self.vote == vote, "a replica votes once in a term");
+        assert!(term > self.term || self.voted_for.is_none() || self.voted_for == voted_for, "a replica votes once in a term");
         self.term = term;
-        self.vote = vote;
-        self.hard_state_ticket = cx.persist(Record::HardState { term, vote });
+        self.voted_for = voted_for;
+        self.hard_state_ticket = cx.persist(Record::HardState { term, voted_for });
     }
 }

@@ -10,38 +10,38 @@ impl Raft {
     /// log is not appended again. If the value was applied before, execution detects the duplicate and skips it.
     pub(super) fn submit(&mut self, value: Value, cx: &mut Context<Self>) {
         let Some(id) = value.id() else { return };
-        let (length, committed) = (self.log.length(), self.committed);
-        let refusal = match &mut self.role {
+        let (length, commit_length) = (self.log.length(), self.commit_length);
+        let rejection = match &mut self.role {
             Role::Leader(leader) if leader.transfer.is_some() => Refusal::Redirect(None),
-            Role::Leader(leader) if leader.proposed.contains(&id) => return,
-            Role::Leader(leader) if leader.uncommitted_proposals(length, committed) >= proposals_max(cx) => Refusal::Busy,
+            Role::Leader(leader) if leader.proposed_ids.contains(&id) => return,
+            Role::Leader(leader) if leader.uncommitted_proposal_count(length, commit_length) >= proposals_max(cx) => Refusal::Busy,
             Role::Leader(leader) => {
-                leader.proposed.insert(id);
+                leader.proposed_ids.insert(id);
                 self.append(value, cx);
                 return self.replicate(cx);
             }
             Role::Follower(_) | Role::Candidate(_) => Refusal::Redirect(self.leader()),
         };
-        cx.refuse(id, refusal);
+        cx.refuse(id, rejection);
     }
 
     /// Appends to the leader's own log. The leader acknowledges the entry through a message to itself, which is sent once the entry is
     /// durable.
     pub(super) fn append(&mut self, value: Value, cx: &mut Context<Self>) {
         let entry = Entry { term: self.term, value: Arc::new(value) };
-        cx.persist(Record::Append { at: self.log.length(), entries: vec![entry.clone()] });
+        cx.persist(Record::Append { first_position: self.log.length(), entries: vec![entry.clone()] });
         self.log.push(entry);
         self.send_self_ack(cx);
     }
 
     pub(super) fn send_self_ack(&self, cx: &mut Context<Self>) {
-        let appended = Message::AppendResponse { term: self.term, length: self.log.length() };
-        cx.send(ReplicaSet::one(cx.config.me), appended);
+        let ack = Message::AppendResponse { term: self.term, length: self.log.length() };
+        cx.send(ReplicaSet::one(cx.config.me), ack);
     }
 
     /// Rejects truncated values as lost: they are committed only if they are resubmitted.
-    pub(super) fn fail_truncated(truncated: Vec<Entry>, cx: &mut Context<Self>) {
-        let ids: Vec<BatchId> = truncated.iter().filter_map(|entry| entry.value.id()).collect();
+    pub(super) fn fail_truncated_values(truncated_entries: Vec<Entry>, cx: &mut Context<Self>) {
+        let ids: Vec<BatchId> = truncated_entries.iter().filter_map(|entry| entry.value.id()).collect();
         for id in ids {
             cx.refuse(id, Refusal::Lost);
         }
@@ -50,8 +50,8 @@ impl Raft {
 
 impl Leader {
     /// The number of uncommitted entries of this term, excluding its no-op.
-    fn uncommitted_proposals(&self, length: u64, committed: u64) -> u64 {
-        length - committed.max(self.term_start + 1)
+    fn uncommitted_proposal_count(&self, length: u64, commit_length: u64) -> u64 {
+        length - commit_length.max(self.term_start + 1)
     }
 }
 

@@ -6,15 +6,15 @@ use crate::slots::{ForwardedReads, LeaderReads, ReadIndex};
 use concur_core::{Context, Frontier, Phase, ReadId, ReplicaId};
 
 impl ReadIndex for Raft {
-    type Decided = LogPosition;
+    type DecidedPrefix = LogPosition;
     const RETRY_TIMER: Timer = Timer::ReadRetry;
 
     fn leader_reads(&mut self) -> Option<&mut LeaderReads<LogPosition>> {
         if let Role::Leader(leader) = &mut self.role { Some(&mut leader.reads) } else { None }
     }
 
-    fn forwarded(&mut self) -> &mut ForwardedReads {
-        &mut self.forwarded
+    fn forwarded_reads(&mut self) -> &mut ForwardedReads {
+        &mut self.forwarded_reads
     }
 
     fn remote_leader(&self) -> Option<ReplicaId> {
@@ -24,32 +24,33 @@ impl ReadIndex for Raft {
     /// The leader must first commit an entry of its own term; only then does it know all earlier committed entries.
     fn read_index(&self) -> Option<LogPosition> {
         let Role::Leader(leader) = &self.role else { return None };
-        (self.committed > leader.term_start).then(|| self.log.position_at(self.committed).expect("the log holds the committed entries"))
+        (self.commit_length > leader.term_start)
+            .then(|| self.log.position_at(self.commit_length).expect("the log holds the committed entries"))
     }
 
     /// Whether a quorum acknowledged this heartbeat round. If so, no leader of a later term was elected before the round began: its
     /// election quorum would intersect this one in a voter that knew the later term.
     fn is_leadership_confirmed(&self, round: u64, cx: &Context<Self>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let acknowledged = leader.voters_where(|peer| peer.id == cx.config.me || peer.heartbeat_round >= round);
+        let acknowledged_by = leader.voters_where(|peer| peer.id == cx.config.me || peer.heartbeat_round >= round);
         let quorums = &cx.config.quorums;
-        quorums.is_quorum(Phase::Prepare, acknowledged) || quorums.is_quorum(Phase::Accept, acknowledged)
+        quorums.is_quorum(Phase::Prepare, acknowledged_by) || quorums.is_quorum(Phase::Accept, acknowledged_by)
     }
 
     fn send_round(&mut self, cx: &mut Context<Self>) {
         self.send_heartbeat(cx);
     }
 
-    fn frontier(committed: LogPosition, cx: &Context<Self>) -> Frontier {
-        Frontier::slots(cx.config.epoch, committed.length)
+    fn frontier(commit_position: LogPosition, cx: &Context<Self>) -> Frontier {
+        Frontier::slots(cx.config.epoch, commit_position.length)
     }
 
     fn read_request(id: ReadId) -> Message {
         Message::ReadIndexRequest { id }
     }
 
-    fn read_response(&self, id: ReadId, committed: LogPosition) -> Message {
-        Message::ReadIndexResponse { id, committed }
+    fn read_response(&self, id: ReadId, commit_position: LogPosition) -> Message {
+        Message::ReadIndexResponse { id, commit_position }
     }
 
     fn read_rejection(id: ReadId) -> Message {
@@ -59,10 +60,10 @@ impl ReadIndex for Raft {
 
 impl Raft {
     /// Handles the leader's response to a forwarded read.
-    pub(super) fn handle_read_index_response(&mut self, id: ReadId, committed: LogPosition, cx: &mut Context<Self>) {
-        if self.forwarded.remove(id) {
-            self.learn_commit(committed, cx);
-            cx.read_at(id, Self::frontier(committed, cx));
+    pub(super) fn handle_read_index_response(&mut self, id: ReadId, commit_position: LogPosition, cx: &mut Context<Self>) {
+        if self.forwarded_reads.remove(id) {
+            self.learn_commit(commit_position, cx);
+            cx.read_at(id, Self::frontier(commit_position, cx));
         }
     }
 }

@@ -27,19 +27,19 @@ use std::time::Duration;
 impl Raft {
     /// Sends each follower its missing entries. Followers that need the same entries share one message.
     pub(super) fn replicate(&mut self, cx: &mut Context<Self>) {
-        let Self { log, role: Role::Leader(leader), term, hard_state_ticket, committed, .. } = self else { return };
+        let Self { log, role: Role::Leader(leader), term, hard_state_ticket, commit_length, .. } = self else { return };
         let me = cx.config.me;
-        while let Some(at) = leader.peers.iter().find(|p| p.id != me && p.can_send(log)).map(|p| p.next) {
-            let to = leader.voters_where(|p| p.id != me && p.next == at && p.can_send(log));
-            let entries = log.entries_from(at, cx.config.message_bytes_max);
-            let length = at + entries.len() as u64;
+        while let Some(first_position) = leader.peers.iter().find(|p| p.id != me && p.can_send(log)).map(|p| p.next_position) {
+            let to = leader.voters_where(|p| p.id != me && p.next_position == first_position && p.can_send(log));
+            let entries = log.entries_from(first_position, cx.config.message_bytes_max);
+            let length = first_position + entries.len() as u64;
             for peer in leader.peers.iter_mut().filter(|p| to.contains(p.id)) {
                 peer.record_sent(length, cx.now);
             }
-            let prev = log.position_at(at).expect("a follower is sent entries from the base on");
+            let prev = log.position_at(first_position).expect("a follower is sent entries from the base on");
             // The leader's own copy need not be durable yet, because it counts only once it is. If a restart loses these entries, the
             // leader cannot lead this term again, since its vote for itself is durable.
-            cx.send_after(*hard_state_ticket, to, Message::Append { term: *term, prev, committed: *committed, entries });
+            cx.send_after(*hard_state_ticket, to, Message::Append { term: *term, prev, commit_length: *commit_length, entries });
         }
     }
 
@@ -50,7 +50,7 @@ impl Raft {
         from: ReplicaId,
         term: Term,
         prev: LogPosition,
-        committed: u64,
+        commit_length: u64,
         entries: Vec<Entry>,
         cx: &mut Context<Self>,
     ) {
@@ -59,47 +59,48 @@ impl Raft {
         }
         let Some(length) = prev.length.checked_add(entries.len() as u64).filter(|_| has_valid_terms(term, prev, &entries)) else { return };
         // Every later leader has the committed entries, so a message that ends within them needs no comparison.
-        if length <= self.committed {
-            return cx.send(ReplicaSet::one(from), Message::AppendResponse { term, length: self.committed });
+        if length <= self.commit_length {
+            return cx.send(ReplicaSet::one(from), Message::AppendResponse { term, length: self.commit_length });
         }
-        if prev.length > self.committed && !self.log.contains(prev) {
+        if prev.length > self.commit_length && !self.log.contains(prev) {
             let hint = match prev.length > self.log.length() {
                 true => self.log.length(),
-                false => self.log.start_of_term_before(prev.length).max(self.committed),
+                false => self.log.start_of_term_before(prev.length).max(self.commit_length),
             };
             cx.note(APPEND_REJECTED, Some(Instance::slot(prev.length)));
             // Like every response, this waits until the term is durable.
-            return cx.send(ReplicaSet::one(from), Message::AppendRejected { term, at: prev.length, hint });
+            return cx.send(ReplicaSet::one(from), Message::AppendRejected { term, prev_length: prev.length, hint });
         }
         if !self.append_entries(prev.length, entries, cx) {
             return;
         }
         // Sent once the entries are durable.
         cx.send(ReplicaSet::one(from), Message::AppendResponse { term, length });
-        self.learn_commit_length(committed.min(length), cx);
+        self.learn_commit_length(commit_length.min(length), cx);
     }
 
-    /// Appends the missing entries from `at` on, truncating conflicting ones. Returns false if an entry's term is lower than its
-    /// predecessor's, which means that a deposed leader sent the message and later entries have since been committed.
-    fn append_entries(&mut self, at: u64, mut entries: Vec<Entry>, cx: &mut Context<Self>) -> bool {
-        let skip = self.committed.saturating_sub(at);
-        let known = (at + skip..).zip(&entries[skip as usize..]);
-        let matching = known.take_while(|&(position, entry)| self.log.get(position).is_some_and(|local| local.term == entry.term));
-        let matching = skip as usize + matching.count();
-        let fresh = entries.split_off(matching);
-        let at = at + matching as u64;
-        let Some(first) = fresh.first() else { return true };
-        if self.log.position_at(at).is_none_or(|before| first.term < before.term) {
+    /// Appends the missing entries from `first_position` on, truncating conflicting ones. Returns false if an entry's term is lower than
+    /// its predecessor's, which means that a deposed leader sent the message and later entries have since been committed.
+    fn append_entries(&mut self, first_position: u64, mut entries: Vec<Entry>, cx: &mut Context<Self>) -> bool {
+        let skip_count = self.commit_length.saturating_sub(first_position);
+        let uncommitted_entries = (first_position + skip_count..).zip(&entries[skip_count as usize..]);
+        let matching =
+            uncommitted_entries.take_while(|&(position, entry)| self.log.get(position).is_some_and(|local| local.term == entry.term));
+        let matching = skip_count as usize + matching.count();
+        let new_entries = entries.split_off(matching);
+        let first_position = first_position + matching as u64;
+        let Some(first) = new_entries.first() else { return true };
+        if self.log.position_at(first_position).is_none_or(|previous| first.term < previous.term) {
             return false;
         }
-        assert!(at >= self.committed, "decided entries must not be overwritten");
-        let truncated = self.log.truncate(at);
-        if !truncated.is_empty() {
-            cx.note(SUFFIX_TRUNCATED, Some(Instance::slot(at)));
-            Self::fail_truncated(truncated, cx);
+        assert!(first_position >= self.commit_length, "decided entries must not be overwritten");
+        let truncated_entries = self.log.truncate(first_position);
+        if !truncated_entries.is_empty() {
+            cx.note(SUFFIX_TRUNCATED, Some(Instance::slot(first_position)));
+            Self::fail_truncated_values(truncated_entries, cx);
         }
-        cx.persist(Record::Append { at, entries: fresh.clone() });
-        for entry in fresh {
+        cx.persist(Record::Append { first_position, entries: new_entries.clone() });
+        for entry in new_entries {
             self.log.push(entry);
         }
         true
@@ -121,7 +122,7 @@ impl Raft {
     }
 
     /// Handles a follower's rejection of an `Append` whose `prev` position it lacks.
-    pub(super) fn handle_append_rejected(&mut self, from: ReplicaId, term: Term, at: u64, hint: u64, cx: &mut Context<Self>) {
+    pub(super) fn handle_append_rejected(&mut self, from: ReplicaId, term: Term, prev_length: u64, hint: u64, cx: &mut Context<Self>) {
         let base = self.log.base();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peer(from) else { return };
@@ -129,8 +130,8 @@ impl Raft {
             return;
         }
         peer.last_contact = cx.now;
-        if peer.record_rejection(at, hint) {
-            if peer.next < base {
+        if peer.record_rejection(prev_length, hint) {
+            if peer.next_position < base {
                 self.send_snapshot_required(ReplicaSet::one(from), cx);
             }
             self.replicate(cx);
@@ -148,8 +149,8 @@ impl Raft {
         if !self.follow_leader(from, term, cx) {
             return;
         }
-        if self.committed >= base {
-            cx.send(ReplicaSet::one(from), Message::AppendResponse { term, length: self.committed });
+        if self.commit_length >= base {
+            cx.send(ReplicaSet::one(from), Message::AppendResponse { term, length: self.commit_length });
         } else {
             cx.fetch(from, Frontier::slots(cx.config.epoch, base));
         }
@@ -178,8 +179,8 @@ impl Raft {
     /// Broadcasts one heartbeat. It carries the committed prefix as a position, which each follower checks against its own log.
     pub(super) fn send_heartbeat(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
-        let committed = self.log.position_at(self.committed).expect("the committed length is at least the log's base");
-        let heartbeat = Message::Heartbeat { term: self.term, round: leader.reads.round, committed };
+        let commit_position = self.log.position_at(self.commit_length).expect("the committed length is at least the log's base");
+        let heartbeat = Message::Heartbeat { term: self.term, round: leader.reads.round, commit_position };
         // The heartbeat carries only the leader's term, which is durable, and state that a quorum holds.
         cx.send_after(self.hard_state_ticket, cx.config.others(), heartbeat);
     }
@@ -191,16 +192,23 @@ impl Raft {
             peer.become_probe(now);
         }
         let base = self.log.base();
-        let behind = leader.voters_where(|peer| peer.next < base).without(cx.config.me);
-        self.send_snapshot_required(behind, cx);
+        let peers_behind_base = leader.voters_where(|peer| peer.next_position < base).without(cx.config.me);
+        self.send_snapshot_required(peers_behind_base, cx);
         self.replicate(cx);
     }
 
-    pub(super) fn handle_heartbeat(&mut self, from: ReplicaId, term: Term, round: u64, committed: LogPosition, cx: &mut Context<Self>) {
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        from: ReplicaId,
+        term: Term,
+        round: u64,
+        commit_position: LogPosition,
+        cx: &mut Context<Self>,
+    ) {
         if !self.follow_leader(from, term, cx) {
             return;
         }
-        self.learn_commit(committed, cx);
+        self.learn_commit(commit_position, cx);
         // The response states that this replica knows no later term. That stays true if a restart loses the current term: any vote or
         // response in a later term would have waited for its record, so no later term can be lost.
         cx.send_after(Ticket(0), ReplicaSet::one(from), Message::HeartbeatResponse { term, round });
@@ -219,8 +227,8 @@ impl Raft {
     }
 
     /// The other voter with the longest matching log, which is the best source for a snapshot.
-    pub(super) fn most_advanced(leader: &Leader, me: ReplicaId) -> Option<ReplicaId> {
-        leader.peers.iter().filter(|peer| peer.id != me).max_by_key(|peer| (peer.matched, peer.last_contact)).map(|peer| peer.id)
+    pub(super) fn most_advanced_peer(leader: &Leader, me: ReplicaId) -> Option<ReplicaId> {
+        leader.peers.iter().filter(|peer| peer.id != me).max_by_key(|peer| (peer.matched_length, peer.last_contact)).map(|peer| peer.id)
     }
 }
 

@@ -19,29 +19,29 @@ impl Raft {
         check_quorums(&cx.config)?;
         let mut raft = Self {
             term: Term(0),
-            vote: None,
+            voted_for: None,
             hard_state_ticket: Ticket(0),
             log: Log::default(),
-            committed: 0,
+            commit_length: 0,
             needs_snapshot: false,
-            role: Role::Follower(Follower { leader: None, last_contact: cx.now, timeout: Duration::ZERO, down: false }),
-            forwarded: ForwardedReads::default(),
+            role: Role::Follower(Follower { leader: None, last_contact: cx.now, election_timeout: Duration::ZERO, is_leader_down: false }),
+            forwarded_reads: ForwardedReads::default(),
         };
-        let empty = boot.records.is_empty();
+        let has_no_records = boot.records.is_empty();
         for record in boot.records {
             raft.replay(record)?;
         }
-        raft.committed = raft.log.base();
+        raft.commit_length = raft.log.base();
         raft.reconcile_with_applied(&boot.mark, cx)?;
         if !cx.config.voters().contains(cx.config.me) {
             return Ok(raft);
         }
-        match boot.first.filter(|_| empty && raft.term == Term(0)) {
+        match boot.first.filter(|_| has_no_records && raft.term == Term(0)) {
             Some(first) => raft.enter_epoch(first, boot.fresh, cx),
             None if raft.term == Term(0) => {
                 // No term has begun in this epoch, so there is no leader to wait for.
-                let soon = random_duration(cx, cx.config.election);
-                raft.reset_follower(None, soon, cx);
+                let short_timeout = random_duration(cx, cx.config.election);
+                raft.reset_follower(None, short_timeout, cx);
             }
             None => {
                 let timeout = random_election_timeout(cx);
@@ -53,29 +53,39 @@ impl Raft {
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
         match record {
-            Record::HardState { term, vote } => {
-                if term < self.term || (term == self.term && self.vote.is_some() && self.vote != vote) {
-                    return Err(Corrupt::new(format!("{:?} for {:?} after {:?} for {:?}", term, vote, self.term, self.vote)));
+            Record::HardState { term, voted_for } => {
+                if term < self.term || (term == self.term && self.voted_for.is_some() && self.voted_for != voted_for) {
+                    return Err(Corrupt::new(format!(
+                        "the hard state ({:?}, vote {:?}) contradicts the earlier one ({:?}, vote {:?})",
+                        term, voted_for, self.term, self.voted_for
+                    )));
                 }
-                (self.term, self.vote) = (term, vote);
+                (self.term, self.voted_for) = (term, voted_for);
             }
-            Record::Append { at, entries } => {
-                if at < self.log.base() || at > self.log.length() {
+            Record::Append { first_position, entries } => {
+                if first_position < self.log.base() || first_position > self.log.length() {
                     let (base, length) = (self.log.base(), self.log.length());
-                    return Err(Corrupt::new(format!("an append at {at} is outside the log, which spans {base} to {length}")));
+                    return Err(Corrupt::new(format!("an append at {first_position} is outside the log, which spans {base} to {length}")));
                 }
-                self.log.truncate(at);
+                self.log.truncate(first_position);
                 for entry in entries {
                     if entry.term < self.log.last_term() || entry.term > self.term || entry.term == Term(0) {
                         let last = self.log.last_term();
-                        return Err(Corrupt::new(format!("an entry of {:?} after {:?} in {:?}", entry.term, last, self.term)));
+                        return Err(Corrupt::new(format!(
+                            "an entry of {:?} is out of order: the previous entry is of {:?} and the current term is {:?}",
+                            entry.term, last, self.term
+                        )));
                     }
                     self.log.push(entry);
                 }
             }
             Record::Base { position } => {
                 if position.length < self.log.base() || position.term > self.term {
-                    return Err(Corrupt::new(format!("a base {position:?} after base {} in {:?}", self.log.base(), self.term)));
+                    return Err(Corrupt::new(format!(
+                        "the recorded base {position:?} is below the earlier base {} or after the current term {:?}",
+                        self.log.base(),
+                        self.term
+                    )));
                 }
                 self.log.reset(position);
             }
@@ -103,9 +113,9 @@ impl Raft {
     /// short or conflicts, so none of its later entries can be committed (§5.3), and it restarts at the position. Returns true if the log
     /// was reset.
     fn advance_to_applied(&mut self, applied: LogPosition, cx: &mut Context<Self>) -> bool {
-        if applied.length <= self.committed {
-            let agrees = applied.length < self.log.base() || self.log.contains(applied);
-            assert!(agrees, "the installed state must agree with the decided entries");
+        if applied.length <= self.commit_length {
+            let agrees_with_log = applied.length < self.log.base() || self.log.contains(applied);
+            assert!(agrees_with_log, "the installed state must agree with the decided entries");
             return false;
         }
         let log_matches = self.log.contains(applied);
@@ -116,20 +126,20 @@ impl Raft {
             self.log.reset(applied);
             cx.persist(Record::Base { position: applied });
         }
-        self.committed = applied.length;
+        self.commit_length = applied.length;
         !log_matches
     }
 
     /// Enters an epoch by voting for the first leader in term 1, as every voter does. No older term exists, so that leader needs no
     /// election. It may lead this way only until its process restarts, because afterwards it cannot know what it sent.
-    fn enter_epoch(&mut self, first: ReplicaId, fresh: bool, cx: &mut Context<Self>) {
+    fn enter_epoch(&mut self, first_leader: ReplicaId, is_first_boot: bool, cx: &mut Context<Self>) {
         let me = cx.config.me;
-        self.persist_hard_state(Term(1), Some(first), cx);
-        if first == me && fresh && self.log.length() == 0 {
+        self.persist_hard_state(Term(1), Some(first_leader), cx);
+        if first_leader == me && is_first_boot && self.log.length() == 0 {
             return self.become_leader(cx);
         }
         let timeout = random_election_timeout(cx);
-        self.reset_follower(Some(first).filter(|&first| first != me), timeout, cx);
+        self.reset_follower(Some(first_leader).filter(|&first_leader| first_leader != me), timeout, cx);
     }
 
     /// Handles a peer's snapshot that is now installed and durable.
@@ -142,18 +152,18 @@ impl Raft {
             assert!(!was_leader || self.term > term, "a leader must hold everything decided up to its term");
         }
         if let Role::Leader(leader) = &mut self.role {
-            leader.proposed = self.log.iter_from(self.committed).filter_map(|entry| entry.value.id()).collect();
+            leader.proposed_ids = self.log.iter_from(self.commit_length).filter_map(|entry| entry.value.id()).collect();
         }
         if self.term > term && cx.config.voters().contains(cx.config.me) {
             self.become_follower(cx);
         }
         if let Some(leader) = self.leader() {
-            cx.send(ReplicaSet::one(leader), Message::AppendResponse { term: self.term, length: self.committed });
+            cx.send(ReplicaSet::one(leader), Message::AppendResponse { term: self.term, length: self.commit_length });
         }
     }
 
     /// Fetches a snapshot if execution is blocked on a compacted entry.
-    pub(super) fn handle_wanted(&mut self, instance: Instance, cx: &mut Context<Self>) {
+    pub(super) fn handle_missing_decision(&mut self, instance: Instance, cx: &mut Context<Self>) {
         self.needs_snapshot |= instance.number < self.log.base();
         self.fetch_snapshot(cx);
     }
@@ -164,7 +174,7 @@ impl Raft {
             return;
         }
         let from = match &self.role {
-            Role::Leader(leader) => Self::most_advanced(leader, cx.config.me),
+            Role::Leader(leader) => Self::most_advanced_peer(leader, cx.config.me),
             _ => self.leader(),
         };
         if let Some(from) = from {
@@ -173,18 +183,18 @@ impl Raft {
     }
 
     /// The records of a checkpoint: the term and vote, the base and the retained entries.
-    pub(super) fn records(&self) -> Vec<Record> {
-        let mut records = vec![Record::HardState { term: self.term, vote: self.vote }];
+    pub(super) fn checkpoint_records(&self) -> Vec<Record> {
+        let mut records = vec![Record::HardState { term: self.term, voted_for: self.voted_for }];
         let base = self.log.base_position();
         if base.length > 0 {
             records.push(Record::Base { position: base });
         }
-        let mut at = base.length;
-        while at < self.log.length() {
-            let entries: Vec<Entry> = self.log.entries_from(at, RECORD_BYTES_MAX);
-            let next = at + entries.len() as u64;
-            records.push(Record::Append { at, entries });
-            at = next;
+        let mut first_position = base.length;
+        while first_position < self.log.length() {
+            let entries: Vec<Entry> = self.log.entries_from(first_position, RECORD_BYTES_MAX);
+            let next = first_position + entries.len() as u64;
+            records.push(Record::Append { first_position, entries });
+            first_position = next;
         }
         records
     }
@@ -202,7 +212,7 @@ fn applied_position(mark: &Mark<Term>) -> Option<LogPosition> {
 /// committed entries.
 fn check_quorums(config: &Config) -> Result<(), Corrupt> {
     for phase in [Phase::Prepare, Phase::Accept] {
-        if let Some((a, b)) = config.quorums.disjoint(Phase::Prepare, phase) {
+        if let Some((a, b)) = config.quorums.find_disjoint_quorums(Phase::Prepare, phase) {
             return Err(Corrupt::new(format!("the quorums {a:?} (election) and {b:?} ({phase:?}) share no voter")));
         }
     }

@@ -22,18 +22,18 @@ pub struct Raft {
     /// The latest term that this replica knows.
     pub(super) term: Term,
     /// Its vote in that term.
-    pub(super) vote: Option<ReplicaId>,
+    pub(super) voted_for: Option<ReplicaId>,
     /// The ticket of the record that holds the term and the vote.
     pub(super) hard_state_ticket: Ticket,
     /// The entries from the base on.
     pub(super) log: Log,
     /// The number of entries known to be committed: the paper's commit index. Never below the log's base.
-    pub(super) committed: u64,
+    pub(super) commit_length: u64,
     /// Whether the applied state ends before the log's base, so that a snapshot from a peer is needed.
     pub(super) needs_snapshot: bool,
     pub(super) role: Role,
     /// The reads forwarded to the leader, oldest first.
-    pub(super) forwarded: ForwardedReads,
+    pub(super) forwarded_reads: ForwardedReads,
 }
 
 /// A replica's role in its term.
@@ -52,9 +52,9 @@ pub(super) struct Follower {
     /// The time of the last message from the leader, the last granted vote, or the start of the wait.
     pub(super) last_contact: Time,
     /// The election timeout, counted from `last_contact`.
-    pub(super) timeout: Duration,
+    pub(super) election_timeout: Duration,
     /// Whether the connection to the leader went down after `last_contact`.
-    pub(super) down: bool,
+    pub(super) is_leader_down: bool,
 }
 
 /// A replica that leads its term.
@@ -65,7 +65,7 @@ pub(super) struct Leader {
     /// The progress of each voter, including this replica, ordered by replica id.
     pub(super) peers: Vec<Progress>,
     /// The ids of the uncommitted values in the log.
-    pub(super) proposed: BTreeSet<BatchId>,
+    pub(super) proposed_ids: BTreeSet<BatchId>,
     /// The pending reads.
     pub(super) reads: LeaderReads<LogPosition>,
     /// The leadership transfer in progress.
@@ -75,8 +75,8 @@ pub(super) struct Leader {
 /// A leadership transfer, with its target and start time.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Transfer {
-    pub(super) to: ReplicaId,
-    pub(super) since: Time,
+    pub(super) successor: ReplicaId,
+    pub(super) started_at: Time,
 }
 
 impl Leader {
@@ -94,9 +94,9 @@ impl Leader {
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Candidate {
     /// Whether this is the pre-vote phase, before the new term has begun.
-    pub(super) pre_vote: bool,
+    pub(super) is_pre_vote: bool,
     /// The voters that granted their vote.
     pub(super) votes: ReplicaSet,
     /// Whether this election is a leadership transfer.
-    pub(super) transfer: bool,
+    pub(super) is_transfer: bool,
 }

@@ -19,7 +19,7 @@ pub enum StoredSlot {
     /// The slot is undecided, as far as the replica knows.
     Open {
         /// The highest ballot promised for this slot.
-        promised: Ballot,
+        promised_ballot: Ballot,
         /// The last vote, if there is one.
         vote: Option<Vote>,
     },
@@ -31,7 +31,7 @@ pub enum StoredSlot {
 }
 
 wire_struct!(Vote { ballot, value });
-wire_enum!(StoredSlot { 0 => Open { promised, vote }, 1 => Decided { value } });
+wire_enum!(StoredSlot { 0 => Open { promised_ballot, vote }, 1 => Decided { value } });
 
 /// One slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,7 +39,7 @@ pub(crate) enum Slot {
     /// Undecided, as far as this replica knows.
     Open {
         /// The highest ballot promised for this slot, in protocols that promise slot by slot.
-        promised: Ballot,
+        promised_ballot: Ballot,
         /// The last vote.
         vote: Option<(Ballot, Arc<Value>)>,
     },
@@ -49,7 +49,7 @@ pub(crate) enum Slot {
 
 impl Default for Slot {
     fn default() -> Self {
-        Self::Open { promised: Ballot::default(), vote: None }
+        Self::Open { promised_ballot: Ballot::default(), vote: None }
     }
 }
 
@@ -71,9 +71,9 @@ pub(crate) struct Slots {
     base: u64,
     entries: BTreeMap<u64, Slot>,
     /// Every slot below this one is decided.
-    decided: u64,
+    decided_below: u64,
     /// This replica knows of no slot from this one on.
-    known: u64,
+    known_below: u64,
     /// The size of all retained values, in bytes.
     bytes: u64,
     /// The slots below this one are no longer needed locally, and retained only for lagging replicas. Never below the base.
@@ -89,28 +89,28 @@ impl Slots {
     }
 
     /// The first slot that is not known to be decided.
-    pub(crate) fn decided(&self) -> u64 {
-        self.decided
+    pub(crate) fn decided_below(&self) -> u64 {
+        self.decided_below
     }
 
     /// One past the highest slot known to this replica.
-    pub(crate) fn known(&self) -> u64 {
-        self.known
+    pub(crate) fn known_below(&self) -> u64 {
+        self.known_below
     }
 
-    /// Learns that the slots below `known` exist, because some replica has used or is waiting for the last of them.
-    pub(crate) fn observe_slots_below(&mut self, known: u64) {
-        self.known = self.known.max(known);
+    /// Learns that the slots below `known_below` exist, because some replica has used or is waiting for the last of them.
+    pub(crate) fn observe_slots_below(&mut self, known_below: u64) {
+        self.known_below = self.known_below.max(known_below);
     }
 
     /// The number of retained slots and the size of their values in bytes.
-    pub(crate) fn retained(&self) -> (u64, u64) {
+    pub(crate) fn retained_count_and_bytes(&self) -> (u64, u64) {
         (self.entries.len() as u64, self.bytes)
     }
 
     /// Whether the slot is known to be decided, whether compacted or not.
     pub(crate) fn is_decided(&self, slot: u64) -> bool {
-        slot < self.decided || matches!(self.entries.get(&slot), Some(Slot::Decided(_)))
+        slot < self.decided_below || matches!(self.entries.get(&slot), Some(Slot::Decided(_)))
     }
 
     /// The decided value, if it is known and not compacted.
@@ -135,9 +135,9 @@ impl Slots {
     }
 
     /// The highest ballot promised for an undecided slot.
-    pub(crate) fn promised(&self, slot: u64) -> Ballot {
+    pub(crate) fn promised_ballot(&self, slot: u64) -> Ballot {
         match self.entries.get(&slot) {
-            Some(Slot::Open { promised, .. }) => *promised,
+            Some(Slot::Open { promised_ballot, .. }) => *promised_ballot,
             _ => Ballot::default(),
         }
     }
@@ -146,9 +146,9 @@ impl Slots {
     pub(crate) fn promise(&mut self, slot: u64, ballot: Ballot) {
         assert!(!self.is_decided(slot), "a decided slot needs no ballot");
         self.observe_slots_below(slot + 1);
-        if let Slot::Open { promised, .. } = self.entries.entry(slot).or_default() {
-            assert!(ballot >= *promised, "the promised ballot must not fall");
-            *promised = ballot;
+        if let Slot::Open { promised_ballot, .. } = self.entries.entry(slot).or_default() {
+            assert!(ballot >= *promised_ballot, "the promised ballot must not fall");
+            *promised_ballot = ballot;
         }
     }
 
@@ -158,7 +158,7 @@ impl Slots {
         let entry = self.entries.entry(slot).or_default();
         self.bytes -= entry.size_bytes();
         if let Slot::Open { vote, .. } = entry {
-            assert!(vote.as_ref().is_none_or(|(before, _)| *before <= ballot), "a vote must not go back to a lower ballot");
+            assert!(vote.as_ref().is_none_or(|(previous, _)| *previous <= ballot), "a vote must not go back to a lower ballot");
             *vote = Some((ballot, value));
         }
         self.bytes += entry.size_bytes();
@@ -171,35 +171,35 @@ impl Slots {
             return false;
         }
         let entry = self.entries.entry(slot).or_default();
-        if let Slot::Decided(before) = entry {
-            assert_eq!(*before, value, "slot {slot} must not be decided twice, differently");
+        if let Slot::Decided(previous) = entry {
+            assert_eq!(*previous, value, "slot {slot} must not be decided twice, differently");
             return false;
         }
         self.bytes -= entry.size_bytes();
         *entry = Slot::Decided(value);
         self.bytes += entry.size_bytes();
-        self.advance();
+        self.advance_decided_prefix();
         true
     }
 
-    fn advance(&mut self) {
-        while matches!(self.entries.get(&self.decided), Some(Slot::Decided(_))) {
-            self.decided += 1;
+    fn advance_decided_prefix(&mut self) {
+        while matches!(self.entries.get(&self.decided_below), Some(Slot::Decided(_))) {
+            self.decided_below += 1;
         }
     }
 
     /// Records that the applied state covers every slot below `below`, so all of them are decided. If that extends the decided prefix,
     /// drops those slots and returns true; otherwise the known decisions stay for lagging replicas.
     pub(crate) fn mark_applied(&mut self, below: u64) -> bool {
-        if below <= self.decided {
+        if below <= self.decided_below {
             return false;
         }
         self.observe_slots_below(below);
-        let rest = self.entries.split_off(&below);
-        self.bytes = rest.values().map(Slot::size_bytes).sum();
-        self.entries = rest;
-        (self.base, self.floor, self.floor_bytes, self.decided) = (below, below, 0, below);
-        self.advance();
+        let remaining_entries = self.entries.split_off(&below);
+        self.bytes = remaining_entries.values().map(Slot::size_bytes).sum();
+        self.entries = remaining_entries;
+        (self.base, self.floor, self.floor_bytes, self.decided_below) = (below, below, 0, below);
+        self.advance_decided_prefix();
         true
     }
 
@@ -217,7 +217,7 @@ impl Slots {
         [needed_by_any, needed_by_live]: [u64; 2],
         live_bytes_max: usize,
     ) {
-        while self.floor < floor.min(self.decided) {
+        while self.floor < floor.min(self.decided_below) {
             self.floor_bytes += self.entries.get(&self.floor).map_or(0, Slot::size_bytes);
             self.floor += 1;
         }
@@ -234,27 +234,27 @@ impl Slots {
     }
 
     /// The decisions starting at `slot`, up to the first gap or `bytes_max`, but at least one if any exist.
-    pub(crate) fn decided_from(&self, slot: u64, bytes_max: usize) -> Vec<Value> {
-        let (mut out, mut bytes) = (Vec::new(), 0);
+    pub(crate) fn decisions_from(&self, slot: u64, bytes_max: usize) -> Vec<Value> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
         for (offset, (&number, state)) in self.entries.range(slot..).enumerate() {
             let Slot::Decided(value) = state else { break };
             bytes += value.size_bytes();
             if number != slot + offset as u64 || (offset > 0 && bytes > bytes_max) {
                 break;
             }
-            out.push(Value::clone(value));
+            values.push(Value::clone(value));
         }
-        out
+        values
     }
 
-    /// The undecided slots below `known`, in order, including those with no stored state.
+    /// The undecided slots below `known_below`, in order, including those with no stored state.
     pub(crate) fn holes(&self) -> impl Iterator<Item = u64> + '_ {
-        (self.decided..self.known).filter(|&slot| !self.is_decided(slot))
+        (self.decided_below..self.known_below).filter(|&slot| !self.is_decided(slot))
     }
 
     /// The undecided slots from `slot` on.
     pub(crate) fn holes_from(&self, slot: u64) -> impl Iterator<Item = u64> + '_ {
-        (self.decided.max(slot)..self.known).filter(|&slot| !self.is_decided(slot))
+        (self.decided_below.max(slot)..self.known_below).filter(|&slot| !self.is_decided(slot))
     }
 
     /// All retained slots, in order.
@@ -268,12 +268,12 @@ impl Slots {
     }
 
     /// The retained slots in checkpoint form.
-    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, StoredSlot)> + '_ {
+    pub(crate) fn stored_slots(&self) -> impl Iterator<Item = (u64, StoredSlot)> + '_ {
         self.iter().map(|(slot, state)| {
             let state = match state {
-                Slot::Open { promised, vote } => {
+                Slot::Open { promised_ballot, vote } => {
                     let vote = vote.as_ref().map(|(ballot, value)| Vote { ballot: *ballot, value: Value::clone(value) });
-                    StoredSlot::Open { promised: *promised, vote }
+                    StoredSlot::Open { promised_ballot: *promised_ballot, vote }
                 }
                 Slot::Decided(value) => StoredSlot::Decided { value: Value::clone(value) },
             };
@@ -284,22 +284,22 @@ impl Slots {
     /// Restores a slot from a checkpoint. Returns false if the record is inconsistent.
     pub(crate) fn restore(&mut self, slot: u64, state: StoredSlot) -> bool {
         match state {
-            StoredSlot::Open { promised, vote } => {
-                let valid = vote.as_ref().is_none_or(|vote| vote.ballot <= promised) && !self.is_decided(slot);
-                if valid {
+            StoredSlot::Open { promised_ballot, vote } => {
+                let is_valid = vote.as_ref().is_none_or(|vote| vote.ballot <= promised_ballot) && !self.is_decided(slot);
+                if is_valid {
                     if let Some(Vote { ballot, value }) = vote {
                         self.accept(slot, ballot, Arc::new(value));
                     }
-                    self.promise(slot, promised);
+                    self.promise(slot, promised_ballot);
                 }
-                valid
+                is_valid
             }
             StoredSlot::Decided { value } => {
-                let valid = self.value(slot).is_none_or(|before| **before == value);
-                if valid {
+                let is_valid = self.value(slot).is_none_or(|previous| **previous == value);
+                if is_valid {
                     self.decide(slot, Arc::new(value));
                 }
-                valid
+                is_valid
             }
         }
     }
@@ -319,13 +319,13 @@ mod tests {
         let mut slots = Slots::default();
         slots.accept(0, ballot(1), Arc::new(Value::Noop));
         assert!(slots.decide(1, Arc::new(Value::Noop)));
-        assert_eq!((slots.decided(), slots.known()), (0, 2));
+        assert_eq!((slots.decided_below(), slots.known_below()), (0, 2));
         assert_eq!(slots.holes().collect::<Vec<_>>(), [0]);
         assert!(slots.decide(0, Arc::new(Value::Noop)));
         assert!(!slots.decide(0, Arc::new(Value::Noop)));
-        assert_eq!(slots.decided(), 2);
-        assert_eq!(slots.decided_from(0, 1 << 20).len(), 2);
-        assert_eq!(slots.decided_from(0, 1).len(), 1);
+        assert_eq!(slots.decided_below(), 2);
+        assert_eq!(slots.decisions_from(0, 1 << 20).len(), 2);
+        assert_eq!(slots.decisions_from(0, 1).len(), 1);
     }
 
     #[test]
@@ -336,11 +336,11 @@ mod tests {
         slots.decide(3, Arc::new(Value::Noop));
         assert!(slots.mark_applied(3));
         assert!(!slots.mark_applied(2));
-        assert_eq!((slots.base(), slots.decided(), slots.known()), (3, 4, 6));
+        assert_eq!((slots.base(), slots.decided_below(), slots.known_below()), (3, 4, 6));
         assert_eq!(slots.vote(5).map(|(ballot, _)| ballot), Some(ballot(2)));
         slots.compact(9, 0);
-        assert_eq!((slots.base(), slots.decided()), (4, 4));
-        assert_eq!(slots.retained(), (1, 1));
+        assert_eq!((slots.base(), slots.decided_below()), (4, 4));
+        assert_eq!(slots.retained_count_and_bytes(), (1, 1));
     }
 
     #[test]
@@ -362,10 +362,10 @@ mod tests {
         slots.promise(1, ballot(4));
         slots.decide(0, Arc::new(Value::Noop));
         let mut restored = Slots::default();
-        for (slot, state) in slots.records() {
+        for (slot, state) in slots.stored_slots() {
             assert!(restored.restore(slot, state));
         }
         assert_eq!(restored, slots);
-        assert!(!restored.restore(0, StoredSlot::Open { promised: ballot(1), vote: None }));
+        assert!(!restored.restore(0, StoredSlot::Open { promised_ballot: ballot(1), vote: None }));
     }
 }

@@ -23,8 +23,8 @@ pub(crate) struct QuorumReads {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ReadRound {
     responders: ReplicaSet,
-    known: u64,
-    ticks: u32,
+    known_below: u64,
+    elapsed_ticks: u32,
 }
 
 impl QuorumReads {
@@ -32,21 +32,21 @@ impl QuorumReads {
         self.rounds.is_empty()
     }
 
-    /// Begins a round, counting this replica's `known` as its own response. The caller sends the request to all other voters. Returns false
-    /// if too many rounds are pending.
-    pub(crate) fn begin(&mut self, id: ReadId, me: ReplicaId, known: u64) -> bool {
+    /// Begins a round, counting this replica's `known_below` as its own response. The caller sends the request to all other voters. Returns
+    /// false if too many rounds are pending.
+    pub(crate) fn begin_round(&mut self, id: ReadId, me: ReplicaId, known_below: u64) -> bool {
         let has_capacity = self.rounds.len() < READS_MAX;
         if has_capacity {
-            self.rounds.insert(id, ReadRound { responders: ReplicaSet::one(me), known, ticks: 0 });
+            self.rounds.insert(id, ReadRound { responders: ReplicaSet::one(me), known_below, elapsed_ticks: 0 });
         }
         has_capacity
     }
 
-    /// Records a voter's response that it knows of no slot from `known` on.
-    pub(crate) fn record_response(&mut self, from: ReplicaId, id: ReadId, known: u64) {
+    /// Records a voter's response that it knows of no slot from `known_below` on.
+    pub(crate) fn record_response(&mut self, from: ReplicaId, id: ReadId, known_below: u64) {
         if let Some(round) = self.rounds.get_mut(&id) {
             round.responders.insert(from);
-            round.known = round.known.max(known);
+            round.known_below = round.known_below.max(known_below);
         }
     }
 
@@ -54,18 +54,19 @@ impl QuorumReads {
     /// That quorum intersects every quorum that could have decided a write.
     pub(crate) fn pop_granted(&mut self, config: &Config) -> Option<(ReadId, u64)> {
         let has_quorum = |round: &ReadRound| config.quorums.is_quorum(Phase::Prepare, round.responders);
-        let (&id, known) = self.rounds.iter().find(|(_, round)| has_quorum(round)).map(|(id, round)| (id, round.known))?;
+        let (&id, known_below) = self.rounds.iter().find(|(_, round)| has_quorum(round)).map(|(id, round)| (id, round.known_below))?;
         self.rounds.remove(&id);
-        Some((id, known))
+        Some((id, known_below))
     }
 
-    /// Advances one tick. Returns the reads that have expired after `limit` ticks, and the reads due for a retry with the voters that have
-    /// not responded.
-    pub(crate) fn tick(&mut self, limit: u32, voters: ReplicaSet) -> (Vec<ReadId>, Vec<(ReadId, ReplicaSet)>) {
-        self.rounds.values_mut().for_each(|round| round.ticks += 1);
-        let expired: Vec<ReadId> = self.rounds.iter().filter(|(_, round)| round.ticks > limit).map(|(&id, _)| id).collect();
-        self.rounds.retain(|_, round| round.ticks <= limit);
-        let due = self.rounds.iter().filter(|(_, round)| round.ticks.is_power_of_two());
-        (expired, due.map(|(&id, round)| (id, voters.minus(round.responders))).collect())
+    /// Advances one tick. Returns the reads that have expired after `timeout_ticks` ticks, and the reads due for a retry with the voters
+    /// that have not responded.
+    pub(crate) fn tick(&mut self, timeout_ticks: u32, voters: ReplicaSet) -> (Vec<ReadId>, Vec<(ReadId, ReplicaSet)>) {
+        self.rounds.values_mut().for_each(|round| round.elapsed_ticks += 1);
+        let expired_reads: Vec<ReadId> =
+            self.rounds.iter().filter(|(_, round)| round.elapsed_ticks > timeout_ticks).map(|(&id, _)| id).collect();
+        self.rounds.retain(|_, round| round.elapsed_ticks <= timeout_ticks);
+        let due_rounds = self.rounds.iter().filter(|(_, round)| round.elapsed_ticks.is_power_of_two());
+        (expired_reads, due_rounds.map(|(&id, round)| (id, voters.minus(round.responders))).collect())
     }
 }

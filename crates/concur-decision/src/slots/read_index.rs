@@ -26,14 +26,14 @@ pub(crate) struct LeaderReads<D> {
     /// The latest round; heartbeats carry its number.
     pub(crate) round: u64,
     /// The reads not yet assigned to a round.
-    waiting: Vec<PendingRead>,
+    waiting_reads: Vec<PendingRead>,
     /// The rounds not yet confirmed by a quorum, oldest first.
     rounds: VecDeque<ReadRound<D>>,
 }
 
 impl<D> Default for LeaderReads<D> {
     fn default() -> Self {
-        Self { round: 0, waiting: Vec::new(), rounds: VecDeque::new() }
+        Self { round: 0, waiting_reads: Vec::new(), rounds: VecDeque::new() }
     }
 }
 
@@ -47,7 +47,7 @@ struct PendingRead {
 #[derive(Debug, Clone, Hash)]
 struct ReadRound<D> {
     number: u64,
-    decided: D,
+    decided_prefix: D,
     reads: Vec<PendingRead>,
 }
 
@@ -59,36 +59,36 @@ impl ForwardedReads {
     /// Removes a read after a response; returns false if it is no longer pending. The response may be to an earlier request, even from an
     /// earlier leader: that leader confirmed its leadership after the read arrived, so the response is valid.
     pub(crate) fn remove(&mut self, id: ReadId) -> bool {
-        let found = self.0.iter().position(|(forwarded, _)| *forwarded == id);
-        found.and_then(|index| self.0.remove(index)).is_some()
+        let position = self.0.iter().position(|(forwarded_id, _)| *forwarded_id == id);
+        position.and_then(|index| self.0.remove(index)).is_some()
     }
 }
 
 /// A protocol whose leader serves reads by read index.
 pub(crate) trait ReadIndex: Protocol {
     /// The decided prefix, as the leader reports it.
-    type Decided: Copy + Debug + Hash;
+    type DecidedPrefix: Copy + Debug + Hash;
     /// The timer for resending forwarded reads.
     const RETRY_TIMER: Self::Timer;
 
     /// The pending reads, if this replica is the leader.
-    fn leader_reads(&mut self) -> Option<&mut LeaderReads<Self::Decided>>;
+    fn leader_reads(&mut self) -> Option<&mut LeaderReads<Self::DecidedPrefix>>;
     /// The reads forwarded to the leader.
-    fn forwarded(&mut self) -> &mut ForwardedReads;
+    fn forwarded_reads(&mut self) -> &mut ForwardedReads;
     /// The leader, if it is another replica.
     fn remote_leader(&self) -> Option<ReplicaId>;
     /// The decided prefix, once this leader knows all decisions made before its term.
-    fn read_index(&self) -> Option<Self::Decided>;
+    fn read_index(&self) -> Option<Self::DecidedPrefix>;
     /// Whether the voters that acknowledged this round prove that there was no other leader when it began.
     fn is_leadership_confirmed(&self, round: u64, cx: &Context<Self>) -> bool;
     /// Sends the heartbeat of a new round.
     fn send_round(&mut self, cx: &mut Context<Self>);
-    /// The frontier that covers `decided`.
-    fn frontier(decided: Self::Decided, cx: &Context<Self>) -> Frontier;
+    /// The frontier that covers `decided_prefix`.
+    fn frontier(decided_prefix: Self::DecidedPrefix, cx: &Context<Self>) -> Frontier;
     /// Builds a follower's request.
     fn read_request(id: ReadId) -> Self::Message;
     /// Builds the leader's response.
-    fn read_response(&self, id: ReadId, decided: Self::Decided) -> Self::Message;
+    fn read_response(&self, id: ReadId, decided_prefix: Self::DecidedPrefix) -> Self::Message;
     /// Builds the response of a replica that is not the leader.
     fn read_rejection(id: ReadId) -> Self::Message;
 
@@ -99,14 +99,14 @@ pub(crate) trait ReadIndex: Protocol {
         }
         let Some(leader) = self.remote_leader() else { return cx.refuse_read(id, Refusal::Redirect(None)) };
         let now = cx.now;
-        let forwarded = &mut self.forwarded().0;
-        if forwarded.len() >= READS_MAX {
+        let forwarded_reads = &mut self.forwarded_reads().0;
+        if forwarded_reads.len() >= READS_MAX {
             return cx.refuse_read(id, Refusal::Busy);
         }
-        if forwarded.is_empty() {
+        if forwarded_reads.is_empty() {
             cx.arm(Self::RETRY_TIMER, cx.config.heartbeat * 2);
         }
-        forwarded.push_back((id, now));
+        forwarded_reads.push_back((id, now));
         cx.note(READ_FORWARDED, None);
         // A request makes no promise, so it waits for no record.
         cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));
@@ -124,25 +124,25 @@ pub(crate) trait ReadIndex: Protocol {
     /// Queues a read at the leader.
     fn enqueue_read(&mut self, (origin, id): (ReplicaId, ReadId), cx: &mut Context<Self>) {
         let (read, Some(reads)) = (PendingRead { origin, id }, self.leader_reads()) else { return };
-        if reads.waiting.contains(&read) {
+        if reads.waiting_reads.contains(&read) {
             return;
         }
-        if reads.waiting.len() >= READS_MAX {
+        if reads.waiting_reads.len() >= READS_MAX {
             return fail_read(read, Refusal::Busy, cx);
         }
-        reads.waiting.push(read);
+        reads.waiting_reads.push(read);
         self.begin_read_round(cx);
     }
 
     /// Begins a round for the waiting reads, if this leader is up to date.
     fn begin_read_round(&mut self, cx: &mut Context<Self>) {
-        let can_begin = |reads: &mut LeaderReads<_>| !reads.waiting.is_empty() && reads.rounds.len() < ROUNDS_MAX;
+        let can_begin = |reads: &mut LeaderReads<_>| !reads.waiting_reads.is_empty() && reads.rounds.len() < ROUNDS_MAX;
         if !self.leader_reads().is_some_and(can_begin) {
             return;
         }
-        let (Some(decided), Some(reads)) = (self.read_index(), self.leader_reads()) else { return };
+        let (Some(decided_prefix), Some(reads)) = (self.read_index(), self.leader_reads()) else { return };
         reads.round += 1;
-        reads.rounds.push_back(ReadRound { number: reads.round, decided, reads: std::mem::take(&mut reads.waiting) });
+        reads.rounds.push_back(ReadRound { number: reads.round, decided_prefix, reads: std::mem::take(&mut reads.waiting_reads) });
         self.send_round(cx);
         self.confirm_reads(cx);
     }
@@ -157,10 +157,10 @@ pub(crate) trait ReadIndex: Protocol {
             for PendingRead { origin, id } in round.reads {
                 cx.note(READ_SERVED, None);
                 if origin == cx.config.me {
-                    cx.read_at(id, Self::frontier(round.decided, cx));
+                    cx.read_at(id, Self::frontier(round.decided_prefix, cx));
                 } else {
                     // A quorum holds these decisions durably, so they stay decided whatever this replica loses in a crash.
-                    cx.send_after(Ticket(0), ReplicaSet::one(origin), self.read_response(id, round.decided));
+                    cx.send_after(Ticket(0), ReplicaSet::one(origin), self.read_response(id, round.decided_prefix));
                 }
             }
             self.begin_read_round(cx);
@@ -169,23 +169,23 @@ pub(crate) trait ReadIndex: Protocol {
 
     /// Fails a forwarded read, because its receiver is not the leader or is overloaded.
     fn handle_read_index_rejected(&mut self, id: ReadId, cx: &mut Context<Self>) {
-        if self.forwarded().remove(id) {
+        if self.forwarded_reads().remove(id) {
             cx.refuse_read(id, Refusal::Lost);
         }
     }
 
     /// Resends the forwarded reads, and fails those that have waited for an election timeout.
     fn retry_forwarded_reads(&mut self, cx: &mut Context<Self>) {
-        while let Some(&(id, since)) = self.forwarded().0.front()
-            && cx.now.since(since) >= cx.config.election
+        while let Some(&(id, forwarded_at)) = self.forwarded_reads().0.front()
+            && cx.now.since(forwarded_at) >= cx.config.election
         {
-            self.forwarded().0.pop_front();
+            self.forwarded_reads().0.pop_front();
             cx.refuse_read(id, Refusal::Lost);
         }
         let leader = self.remote_leader();
-        let forwarded = &self.forwarded().0;
-        let Some(leader) = leader.filter(|_| !forwarded.is_empty()) else { return };
-        for &(id, _) in forwarded {
+        let forwarded_reads = &self.forwarded_reads().0;
+        let Some(leader) = leader.filter(|_| !forwarded_reads.is_empty()) else { return };
+        for &(id, _) in forwarded_reads {
             // A request makes no promise, so it waits for no record.
             cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));
         }
@@ -194,15 +194,15 @@ pub(crate) trait ReadIndex: Protocol {
 
     /// Fails the forwarded reads, because their leader is gone.
     fn fail_forwarded_reads(&mut self, cx: &mut Context<Self>) {
-        for (id, _) in self.forwarded().0.drain(..) {
+        for (id, _) in self.forwarded_reads().0.drain(..) {
             cx.refuse_read(id, Refusal::Lost);
         }
     }
 
     /// Fails the pending reads, because this replica is no longer the leader.
     fn fail_pending_reads(&mut self, cx: &mut Context<Self>) {
-        let LeaderReads { waiting, rounds, .. } = self.leader_reads().map(std::mem::take).unwrap_or_default();
-        for read in rounds.into_iter().flat_map(|round| round.reads).chain(waiting) {
+        let LeaderReads { waiting_reads, rounds, .. } = self.leader_reads().map(std::mem::take).unwrap_or_default();
+        for read in rounds.into_iter().flat_map(|round| round.reads).chain(waiting_reads) {
             fail_read(read, Refusal::Lost, cx);
         }
     }

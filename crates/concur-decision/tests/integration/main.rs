@@ -2,9 +2,9 @@
 
 mod common;
 mod epaxos;
-mod explore;
 mod fastpaxos;
 mod mencius;
 mod multipaxos;
 mod paxos;
 mod raft;
+mod state_space_search;

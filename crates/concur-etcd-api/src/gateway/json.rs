@@ -12,20 +12,20 @@ pub(super) fn parse_message(descriptor: &MessageDescriptor, json: &[u8]) -> Resu
     }
     let mut reader = serde_json::Deserializer::from_slice(json);
     let message = deserialize(descriptor, &mut reader)?;
-    reader.end().map_err(|error| malformed(&error))?;
+    reader.end().map_err(|error| invalid_json_status(&error))?;
     Ok(message.encode_to_vec())
 }
 
 /// Removes and parses the first JSON object in the buffer. Returns `None` if it is incomplete.
 pub(super) fn take_next_message(descriptor: &MessageDescriptor, buffer: &mut BytesMut) -> Result<Option<Vec<u8>>, Status> {
     let mut values = serde_json::Deserializer::from_slice(buffer).into_iter::<serde_json::Value>();
-    let consumed = match values.next() {
+    let consumed_bytes = match values.next() {
         None => return Ok(None),
         Some(Err(error)) if error.is_eof() => return Ok(None),
-        Some(Err(error)) => return Err(malformed(&error)),
+        Some(Err(error)) => return Err(invalid_json_status(&error)),
         Some(Ok(_)) => values.byte_offset(),
     };
-    parse_message(descriptor, &buffer.split_to(consumed)).map(Some)
+    parse_message(descriptor, &buffer.split_to(consumed_bytes)).map(Some)
 }
 
 fn deserialize(
@@ -33,10 +33,10 @@ fn deserialize(
     reader: &mut serde_json::Deserializer<serde_json::de::SliceRead<'_>>,
 ) -> Result<DynamicMessage, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| malformed(&error))
+    DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| invalid_json_status(&error))
 }
 
-fn malformed(error: &serde_json::Error) -> Status {
+fn invalid_json_status(error: &serde_json::Error) -> Status {
     Status::invalid_argument(format!("the request is not valid JSON for this call: {error}"))
 }
 
@@ -60,7 +60,7 @@ mod tests {
         DescriptorPool::decode(concur_proto::DESCRIPTORS).unwrap().get_message_by_name(&format!("etcdserverpb.{name}")).unwrap()
     }
 
-    fn range(json: &str) -> pb::RangeRequest {
+    fn parse_range(json: &str) -> pb::RangeRequest {
         pb::RangeRequest::decode(&parse_message(&descriptor_of("RangeRequest"), json.as_bytes()).unwrap()[..]).unwrap()
     }
 
@@ -71,15 +71,15 @@ mod tests {
             r#"{"key":"Zm9v","range_end":"Zm9w","revision":"7","sort_order":"DESCEND"}"#,
             r#"{"key":"Zm9v","rangeEnd":"Zm9w","revision":7,"sortOrder":2,"unknown":[1]}"#,
         ] {
-            assert_eq!(range(json), expected, "{json}");
+            assert_eq!(parse_range(json), expected, "{json}");
         }
-        assert_eq!(range(""), pb::RangeRequest::default());
-        for invalid in ["{", "[]", r#"{"key":"*"}"#, r#"{"revision":"x"}"#, "{} {}", r#"{"revision":"99999999999999999999"}"#] {
-            let error = parse_message(&descriptor_of("RangeRequest"), invalid.as_bytes()).unwrap_err();
-            assert_eq!(error.code(), tonic::Code::InvalidArgument, "{invalid}");
+        assert_eq!(parse_range(""), pb::RangeRequest::default());
+        for invalid_json in ["{", "[]", r#"{"key":"*"}"#, r#"{"revision":"x"}"#, "{} {}", r#"{"revision":"99999999999999999999"}"#] {
+            let error = parse_message(&descriptor_of("RangeRequest"), invalid_json.as_bytes()).unwrap_err();
+            assert_eq!(error.code(), tonic::Code::InvalidArgument, "{invalid_json}");
         }
-        let deep = format!("{}1{}", r#"{"success":[{"request_txn":"#.repeat(1000), "}]}".repeat(1000));
-        assert!(parse_message(&descriptor_of("TxnRequest"), deep.as_bytes()).is_err());
+        let deeply_nested_json = format!("{}1{}", r#"{"success":[{"request_txn":"#.repeat(1000), "}]}".repeat(1000));
+        assert!(parse_message(&descriptor_of("TxnRequest"), deeply_nested_json.as_bytes()).is_err());
     }
 
     #[test]
@@ -110,8 +110,11 @@ mod tests {
             json,
             r#"{"header":{"cluster_id":"18446744073709551615","member_id":"2","revision":"3","raft_term":"4"},"kvs":[{"key":"Zm9v","create_revision":"2","mod_revision":"3","version":"2","value":"YmFy"}],"count":"1"}"#
         );
-        let granted = pb::LeaseGrantResponse { header: None, id: 5, ttl: 60, error: String::new() };
-        assert_eq!(to_json(&descriptor_of("LeaseGrantResponse"), granted.encode_to_vec().into()).unwrap(), r#"{"ID":"5","TTL":"60"}"#);
+        let grant_response = pb::LeaseGrantResponse { header: None, id: 5, ttl: 60, error: String::new() };
+        assert_eq!(
+            to_json(&descriptor_of("LeaseGrantResponse"), grant_response.encode_to_vec().into()).unwrap(),
+            r#"{"ID":"5","TTL":"60"}"#
+        );
         let alarm = pb::AlarmResponse { header: None, alarms: vec![pb::AlarmMember { member_id: 1, alarm: 1 }] };
         assert_eq!(
             to_json(&descriptor_of("AlarmResponse"), alarm.encode_to_vec().into()).unwrap(),

@@ -4,28 +4,28 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::sync::LazyLock;
 
 /// The descriptors of all services.
-static POOL: LazyLock<Option<DescriptorPool>> = LazyLock::new(|| DescriptorPool::decode(concur_proto::DESCRIPTORS).ok());
+static DESCRIPTOR_POOL: LazyLock<Option<DescriptorPool>> = LazyLock::new(|| DescriptorPool::decode(concur_proto::DESCRIPTORS).ok());
 
 /// A gRPC method's path and message types.
 pub(super) struct Route {
     pub(super) path: String,
     pub(super) input: MessageDescriptor,
     pub(super) output: MessageDescriptor,
-    pub(super) client_streams: bool,
-    pub(super) server_streams: bool,
+    pub(super) is_client_streaming: bool,
+    pub(super) is_server_streaming: bool,
 }
 
 /// Looks up the method for a gateway path.
 pub(super) fn find_route(path: &str) -> Option<Route> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     let (_, service, method) = PATHS.iter().find(|(candidate, ..)| *candidate == path)?;
-    let found = POOL.as_ref()?.get_service_by_name(service)?.methods().find(|found| found.name() == *method)?;
+    let descriptor = DESCRIPTOR_POOL.as_ref()?.get_service_by_name(service)?.methods().find(|descriptor| descriptor.name() == *method)?;
     Some(Route {
         path: format!("/{service}/{method}"),
-        input: found.input(),
-        output: found.output(),
-        client_streams: found.is_client_streaming(),
-        server_streams: found.is_server_streaming(),
+        input: descriptor.input(),
+        output: descriptor.output(),
+        is_client_streaming: descriptor.is_client_streaming(),
+        is_server_streaming: descriptor.is_server_streaming(),
     })
 }
 
@@ -100,15 +100,15 @@ mod tests {
     #[test]
     fn every_call_has_a_path_and_every_path_a_call() {
         for (path, service, method) in PATHS {
-            assert!(find_route(&format!("/v3/{path}")).is_some_and(|call| call.path == format!("/{service}/{method}")), "{path}");
+            assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
-        let routed: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
+        let routed_methods: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
         let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, ELECTION, "etcdserverpb.Watch"];
         for service in services {
-            let service = POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
+            let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {
                 let name = format!("{}/{}", service.full_name(), method.name());
-                assert!(routed.contains(&name), "{name}");
+                assert!(routed_methods.contains(&name), "{name}");
             }
         }
         assert!(find_route("/v3/kv/nothing").is_none() && find_route("/v2/keys").is_none());

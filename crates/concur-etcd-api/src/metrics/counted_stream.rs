@@ -28,13 +28,13 @@ impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for CountedStream<S>
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        let polled = Pin::new(&mut self.inner).poll_next(cx);
-        match &polled {
+        let poll_result = Pin::new(&mut self.inner).poll_next(cx);
+        match &poll_result {
             Poll::Ready(None) => self.status_code = Code::Ok,
             Poll::Ready(Some(Err(status))) => self.status_code = status.code(),
             _ => {}
         }
-        polled
+        poll_result
     }
 }
 

@@ -7,7 +7,7 @@
 use super::wal::{Effect, Entry, LogError, LogTail, Position, read_tail};
 use super::{LEASE, MEMBERS, META};
 use concur_bolt::{BoltError, Reader, Trailer};
-use concur_node::etcd_guard::{ETCD_DATABASE_PATH, ETCD_WAL_PATH, is_etcd};
+use concur_node::etcd_guard::{ETCD_DATABASE_PATH, ETCD_WAL_PATH, is_etcd_data_dir};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -54,9 +54,9 @@ pub(crate) struct DataDirectory {
     pub(crate) path: PathBuf,
     pub(crate) database: PathBuf,
     /// The database's `consistent_index`.
-    pub(crate) applied: u64,
-    /// Whether more entries than `applied` may have been applied, as in etcd 3.4.
-    pub(crate) applied_may_lag: bool,
+    pub(crate) applied_index: u64,
+    /// Whether more entries than `applied_index` may have been applied, as in etcd 3.4.
+    pub(crate) applied_index_may_lag: bool,
     /// All members, by id.
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) log: LogTail,
@@ -74,53 +74,54 @@ impl DataDirectory {
     /// Opens and reads a directory without modifying it.
     pub(crate) fn open(path: &Path) -> Result<Self, DirectoryError> {
         let database = path.join(ETCD_DATABASE_PATH);
-        if !is_etcd(path) || !database.is_file() {
+        if !is_etcd_data_dir(path) || !database.is_file() {
             return Err(DirectoryError::Other { path: path.to_owned() });
         }
-        let io = |source| DirectoryError::Io { path: database.clone(), source };
-        let file = File::open(&database).map_err(io)?;
+        let io_error = |source| DirectoryError::Io { path: database.clone(), source };
+        let file = File::open(&database).map_err(io_error)?;
         // A running etcd holds the lock exclusively; a starting one waits until this file is closed.
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(DirectoryError::Running { path: path.to_owned() }),
-            Err(TryLockError::Error(error)) => return Err(io(error)),
+            Err(TryLockError::Error(error)) => return Err(io_error(error)),
         }
-        let lock = file.try_clone().map_err(io)?;
-        let bytes = file.metadata().map_err(io)?.len();
+        let lock = file.try_clone().map_err(io_error)?;
+        let bytes = file.metadata().map_err(io_error)?.len();
         let metadata = DatabaseMetadata::read(file, bytes).map_err(|error| DirectoryError::Database { path: database.clone(), error })?;
-        let log = read_tail(&path.join(ETCD_WAL_PATH), metadata.applied)?;
-        let DatabaseMetadata { applied, applied_may_lag, members, leases } = metadata;
-        Ok(Self { path: path.to_owned(), database, applied, applied_may_lag, members, log, leases, _lock: lock })
+        let log = read_tail(&path.join(ETCD_WAL_PATH), metadata.applied_index)?;
+        let DatabaseMetadata { applied_index, applied_index_may_lag, members, leases } = metadata;
+        Ok(Self { path: path.to_owned(), database, applied_index, applied_index_may_lag, members, log, leases, _lock: lock })
     }
 
     /// Whether this member has persisted an entry, and so counts towards its quorum.
     pub(crate) fn has_entry(&self, position: Position) -> bool {
-        let found = self.log.unapplied.binary_search_by_key(&position.index, |entry| entry.position.index);
-        position.index <= self.applied || found.is_ok_and(|found| self.log.unapplied[found].position == position)
+        let search_result = self.log.unapplied_entries.binary_search_by_key(&position.index, |entry| entry.position.index);
+        position.index <= self.applied_index
+            || search_result.is_ok_and(|search_result| self.log.unapplied_entries[search_result].position == position)
     }
 
     /// Selects the entries that change imported data and are missing from the database.
     pub(crate) fn unapplied_entries<'e>(&self, entries: &'e [Entry]) -> Vec<&'e Entry> {
         let mut last_entry_by_lease = BTreeMap::new();
-        let mut unapplied: Vec<&Entry> = Vec::new();
-        for entry in entries.iter().filter(|entry| entry.position.index > self.applied) {
+        let mut unapplied_entries: Vec<&Entry> = Vec::new();
+        for entry in entries.iter().filter(|entry| entry.position.index > self.applied_index) {
             match entry.effect {
                 Effect::GrantLease(id) | Effect::RevokeLease(id) => drop(last_entry_by_lease.insert(id, entry)),
-                Effect::ChangeStore | Effect::Snapshot => unapplied.push(entry),
+                Effect::ChangeStore | Effect::Snapshot => unapplied_entries.push(entry),
                 Effect::NoChange | Effect::AddVoter(_) | Effect::RemoveVoter(_) => {}
             }
         }
-        let differs = |(id, entry): &(i64, &Entry)| self.leases.contains(id) != matches!(entry.effect, Effect::GrantLease(_));
-        unapplied.extend(last_entry_by_lease.into_iter().filter(differs).map(|(_, entry)| entry));
-        unapplied
+        let differs_from_database = |(id, entry): &(i64, &Entry)| self.leases.contains(id) != matches!(entry.effect, Effect::GrantLease(_));
+        unapplied_entries.extend(last_entry_by_lease.into_iter().filter(differs_from_database).map(|(_, entry)| entry));
+        unapplied_entries
     }
 }
 
 /// The applied index and the membership that a database records.
 #[derive(Default)]
 struct DatabaseMetadata {
-    applied: u64,
-    applied_may_lag: bool,
+    applied_index: u64,
+    applied_index_may_lag: bool,
     members: BTreeMap<u64, Member>,
     leases: BTreeSet<i64>,
 }
@@ -128,13 +129,13 @@ struct DatabaseMetadata {
 impl DatabaseMetadata {
     fn read(file: File, bytes: u64) -> Result<Self, BoltError> {
         let mut reader = Reader::open(file, Trailer::from_file_size(bytes).database_bytes)?;
-        let mut metadata = Self { applied_may_lag: true, ..Self::default() };
+        let mut metadata = Self { applied_index_may_lag: true, ..Self::default() };
         for entry in reader.bucket(META)?.into_iter().flatten() {
             let (key, value) = entry?;
             match &key[..] {
-                b"consistent_index" => metadata.applied = value[..].try_into().map_or(0, u64::from_be_bytes),
+                b"consistent_index" => metadata.applied_index = value[..].try_into().map_or(0, u64::from_be_bytes),
                 // etcd 3.5 introduced this key, and updates it and the index on every change.
-                b"term" => metadata.applied_may_lag = false,
+                b"term" => metadata.applied_index_may_lag = false,
                 _ => {}
             }
         }

@@ -30,7 +30,7 @@ pub(crate) struct ExportMetadata {
     /// The leader's term.
     pub(crate) term: u64,
     /// The applied index.
-    pub(crate) index: u64,
+    pub(crate) applied_index: u64,
     /// The time from which remaining lease TTLs are computed.
     pub(crate) now_ms: u64,
 }
@@ -64,15 +64,15 @@ impl Exporter {
     }
 
     /// The size of the database.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.layout.bytes()
     }
 
     /// Writes the database, and returns the hash to append to it.
     pub(crate) fn write(&self, out: impl Write) -> Result<[u8; HASH_BYTES], ExportError> {
         let writer = Writer::new(HashingWriter::new(out), self.layout)?;
-        let (_, hashing) = write_buckets(writer, &self.view, &self.metadata)?;
-        Ok(hashing.finish().0)
+        let (_, hashing_writer) = write_buckets(writer, &self.view, &self.metadata)?;
+        Ok(hashing_writer.finish().0)
     }
 }
 
@@ -85,7 +85,7 @@ fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &E
         match PortableEntry::read(&key, &value)? {
             PortableEntry::Auth(entry) => auth.push(entry),
             PortableEntry::Lease(lease) => leases.push(lease),
-            PortableEntry::Summary(found) => summary = Some(found),
+            PortableEntry::Summary(store_summary) => summary = Some(store_summary),
             PortableEntry::Version(version) => {
                 let (key, value) = version_entry(version);
                 keys.put(&key, &value)?;
@@ -131,22 +131,22 @@ fn put_leases<W: Write>(
 }
 
 fn put_meta<W: Write>(writer: &mut Writer<W>, summary: &PortableSummary, metadata: &ExportMetadata) -> Result<(), BoltError> {
-    let voters: Vec<u64> = metadata.members.iter().filter(|member| !member.observer).map(|member| member.id).collect();
-    let learners: Vec<u64> = metadata.members.iter().filter(|member| member.observer).map(|member| member.id).collect();
+    let voters: Vec<u64> = metadata.members.iter().filter(|member| !member.is_observer).map(|member| member.id).collect();
+    let learners: Vec<u64> = metadata.members.iter().filter(|member| member.is_observer).map(|member| member.id).collect();
     let mut state = json!({ "voters": voters, "auto_leave": false });
     if !learners.is_empty() {
         state["learners"] = learners.into();
     }
-    let compacted = revision_key(summary.compacted, 0);
+    let compacted_key = revision_key(summary.compacted, 0);
     let mut bucket = writer.bucket(META);
     bucket.put(b"confState", state.to_string().as_bytes())?;
-    bucket.put(b"consistent_index", &metadata.index.to_be_bytes())?;
+    bucket.put(b"consistent_index", &metadata.applied_index.to_be_bytes())?;
     if summary.compacted.0 > 0 {
         // etcd finishes an unfinished compaction when it starts.
         if !summary.compacting {
-            bucket.put(FINISHED_COMPACTION, &compacted)?;
+            bucket.put(FINISHED_COMPACTION, &compacted_key)?;
         }
-        bucket.put(SCHEDULED_COMPACTION, &compacted)?;
+        bucket.put(SCHEDULED_COMPACTION, &compacted_key)?;
     }
     bucket.put(b"storageVersion", STORAGE_VERSION.as_bytes())?;
     bucket.put(b"term", &metadata.term.to_be_bytes())?;
@@ -174,9 +174,9 @@ fn put_members<W: Write>(writer: &mut Writer<W>, metadata: &ExportMetadata) -> R
     let mut members: Vec<_> = metadata.members.iter().map(|member| (format!("{:x}", member.id), member)).collect();
     members.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut bucket = writer.bucket(MEMBERS);
-    for (id, Member { id: number, name, peer_urls, client_urls, observer, .. }) in members {
-        let mut value = json!({ "id": number, "peerURLs": peer_urls, "name": name, "clientURLs": client_urls });
-        if *observer {
+    for (id, Member { id: member_id, name, peer_urls, client_urls, is_observer, .. }) in members {
+        let mut value = json!({ "id": member_id, "peerURLs": peer_urls, "name": name, "clientURLs": client_urls });
+        if *is_observer {
             value["isLearner"] = true.into();
         }
         bucket.put(id.as_bytes(), value.to_string().as_bytes())?;

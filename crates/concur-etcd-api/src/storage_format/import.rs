@@ -103,12 +103,12 @@ struct ImportedLease {
     remaining_s: i64,
 }
 
-/// A key's latest version (`last`), and its latest version at or below the compacted revision (`base`).
+/// A key's latest version, and its base version: the latest at or below the compacted revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct KeyHistory {
-    last: (Revision, u64),
-    exists: bool,
-    base: Option<(Revision, u64)>,
+    latest_version: (Revision, u64),
+    is_live: bool,
+    base_version: Option<(Revision, u64)>,
 }
 
 /// Whether a file that starts with these bytes is a bbolt database.
@@ -118,29 +118,29 @@ pub fn is_bbolt_file(prefix: &[u8]) -> bool {
 
 /// Validates a whole file and summarises its contents.
 pub fn inspect<R: Read + Seek>(mut file: R, options: FileOptions) -> Result<Summary, FileError> {
-    let sealed = Trailer::from_file_size(file.seek(SeekFrom::End(0))?);
+    let trailer = Trailer::from_file_size(file.seek(SeekFrom::End(0))?);
     if !options.skip_hash {
-        sealed.verify(&mut file).map_err(|error| match error {
+        trailer.verify(&mut file).map_err(|error| match error {
             BoltError::HashMismatch | BoltError::HashMissing => FileError::Hash(error),
             error => FileError::Bolt(error),
         })?;
     }
-    let mut reader = Reader::open(file, sealed.database_bytes)?;
+    let mut reader = Reader::open(file, trailer.database_bytes)?;
     let auth = read_auth(&mut reader)?;
     let meta = read_meta(&mut reader)?;
     let leases_by_id = read_leases(&mut reader)?;
     let alarms = read_alarms(&mut reader)?;
     let mut summary = Summary {
-        revision: Revision::EMPTY.0.max(meta.compacted.0),
-        compacted: meta.compacted.0,
+        revision: Revision::EMPTY.0.max(meta.compacted_revision.0),
+        compacted: meta.compacted_revision.0,
         keys: 0,
         versions: 0,
         leases: leases_by_id.len() as u64,
         storage_version: meta.storage_version,
         term: meta.term,
-        bytes: sealed.database_bytes,
+        bytes: trailer.database_bytes,
         hash_checked: !options.skip_hash,
-        hash: HASH_START,
+        hash: FNV_OFFSET_BASIS,
         auth,
         alarms,
         leases_by_id,
@@ -148,11 +148,12 @@ pub fn inspect<R: Read + Seek>(mut file: R, options: FileOptions) -> Result<Summ
     };
     index_keys(&mut reader, &mut summary)?;
     if options.raise > 0 {
-        let raised = i64::try_from(options.raise).ok().and_then(|by| summary.revision.checked_add(by));
-        summary.revision =
-            raised.filter(|&revision| revision < i64::MAX / 2).ok_or_else(|| corruption_error("the revision bump is too large"))?;
+        let bumped_revision = i64::try_from(options.raise).ok().and_then(|bump| summary.revision.checked_add(bump));
+        summary.revision = bumped_revision
+            .filter(|&revision| revision < i64::MAX / 2)
+            .ok_or_else(|| corruption_error("the revision bump is too large"))?;
         summary.compacted = summary.revision;
-        summary.key_histories.values_mut().for_each(|history| history.base = Some(history.last));
+        summary.key_histories.values_mut().for_each(|history| history.base_version = Some(history.latest_version));
     }
     verify_and_hash(&mut reader, &mut summary)?;
     Ok(summary)
@@ -180,9 +181,9 @@ impl<'a, R: Read + Seek> Importer<'a, R> {
         for entry in &summary.auth {
             put(&PortableEntry::Auth(entry.clone()))?;
         }
-        for (&id, granted) in &summary.leases_by_id {
-            let left_ms = u64::try_from(granted.remaining_s).unwrap_or(0).saturating_mul(1000);
-            put(&PortableEntry::Lease(PortableLease { id, ttl_s: granted.ttl_s, deadline_ms: from_ms.saturating_add(left_ms) }))?;
+        for (&id, lease) in &summary.leases_by_id {
+            let remaining_ms = u64::try_from(lease.remaining_s).unwrap_or(0).saturating_mul(1000);
+            put(&PortableEntry::Lease(PortableLease { id, ttl_s: lease.ttl_s, deadline_ms: from_ms.saturating_add(remaining_ms) }))?;
         }
         put(&PortableEntry::Summary(PortableSummary {
             revision: Revision(summary.revision),
@@ -193,7 +194,7 @@ impl<'a, R: Read + Seek> Importer<'a, R> {
             quota_bytes: QUOTA_BYTES,
             alarms: summary.alarms.clone(),
         }))?;
-        for version in versions(&mut self.reader)? {
+        for version in read_versions(&mut self.reader)? {
             if let Some(version) = summary.filter_version(version?) {
                 put(&PortableEntry::Version(version))?;
             }
@@ -208,10 +209,10 @@ impl Summary {
         let position = (version.kv.mod_revision, version.sub);
         let history = self.key_histories.get(&version.kv.key[..])?;
         let compacted = Revision(self.compacted);
-        let is_base = history.base == Some(position);
+        let is_base = history.base_version == Some(position);
         let is_retained = position.0 >= compacted || (is_base && !version.deleted);
         // Detach a key from a missing lease: etcd tolerates a dangling lease id, but this store would fail to load.
-        if history.last == position && !self.leases_by_id.contains_key(&version.kv.lease) {
+        if history.latest_version == position && !self.leases_by_id.contains_key(&version.kv.lease) {
             version.kv.lease = LeaseId::NONE;
         }
         is_retained.then_some(version)
@@ -219,13 +220,13 @@ impl Summary {
 }
 
 struct Meta {
-    compacted: Revision,
+    compacted_revision: Revision,
     storage_version: String,
     term: u64,
 }
 
 fn read_meta<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Meta, FileError> {
-    let mut meta = Meta { compacted: Revision(-1), storage_version: String::new(), term: 0 };
+    let mut meta = Meta { compacted_revision: Revision(-1), storage_version: String::new(), term: 0 };
     let Some(entries) = reader.bucket(META)? else { return Ok(meta) };
     for entry in entries {
         let (key, value) = entry?;
@@ -233,15 +234,15 @@ fn read_meta<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Meta, FileError> 
             // A scheduled compaction counts as finished: the import skips what it would remove.
             SCHEDULED_COMPACTION | FINISHED_COMPACTION => {
                 let (revision, ..) = parse_revision_key(&value).ok_or_else(|| corruption_error("invalid compaction revision"))?;
-                meta.compacted = meta.compacted.max(revision);
+                meta.compacted_revision = meta.compacted_revision.max(revision);
             }
             b"storageVersion" => meta.storage_version = String::from_utf8_lossy(&value[..value.len().min(64)]).into_owned(),
             b"term" => meta.term = value[..].try_into().map_or(0, u64::from_be_bytes),
             _ => {}
         }
     }
-    if meta.compacted.0 == 0 {
-        meta.compacted = Revision(-1);
+    if meta.compacted_revision.0 == 0 {
+        meta.compacted_revision = Revision(-1);
     }
     Ok(meta)
 }
@@ -259,8 +260,8 @@ fn read_auth<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<PortableAuth>
     }
     for entry in reader.bucket(AUTH_ROLES)?.into_iter().flatten() {
         let (key, value) = entry?;
-        let read = authpb::Role::decode(value).map_err(|_| corruption_error("malformed role"))?;
-        let permissions = read.key_permission.into_iter().map(read_permission).collect::<Option<_>>();
+        let message = authpb::Role::decode(value).map_err(|_| corruption_error("malformed role"))?;
+        let permissions = message.key_permission.into_iter().map(read_permission).collect::<Option<_>>();
         let role = Role { permissions: permissions.ok_or_else(|| corruption_error("invalid permission in a role"))? };
         entries.push(PortableAuth::Role { name: parse_name(&key)?, role });
     }
@@ -280,30 +281,30 @@ fn parse_name(key: &[u8]) -> Result<String, FileError> {
     String::from_utf8(key.to_vec()).map_err(|_| corruption_error("a user or role name is not UTF-8"))
 }
 
-fn read_permission(read: authpb::Permission) -> Option<Permission> {
-    let access = match authpb::permission::Type::try_from(read.perm_type) {
+fn read_permission(message: authpb::Permission) -> Option<Permission> {
+    let access = match authpb::permission::Type::try_from(message.perm_type) {
         Ok(authpb::permission::Type::Read) => Access::Read,
         Ok(authpb::permission::Type::Write) => Access::Write,
         Ok(authpb::permission::Type::Readwrite) => Access::ReadWrite,
         Err(_) => return None,
     };
-    Some(Permission { access, key: read.key, range_end: read.range_end }).filter(|permission| !permission.key.is_empty())
+    Some(Permission { access, key: message.key, range_end: message.range_end }).filter(|permission| !permission.key.is_empty())
 }
 
 fn read_leases<R: Read + Seek>(reader: &mut Reader<R>) -> Result<BTreeMap<LeaseId, ImportedLease>, FileError> {
-    let mut granted = BTreeMap::new();
-    let Some(entries) = reader.bucket(LEASE)? else { return Ok(granted) };
+    let mut leases = BTreeMap::new();
+    let Some(entries) = reader.bucket(LEASE)? else { return Ok(leases) };
     for entry in entries {
         let (key, value) = entry?;
         let lease = leasepb::Lease::decode(value).map_err(|_| corruption_error("malformed lease"))?;
-        let in_range = lease.id != 0 && (1..=LEASE_TTL_MAX_S).contains(&lease.ttl) && lease.remaining_ttl >= 0;
-        if key[..] != lease.id.to_be_bytes() || !in_range {
+        let is_in_range = lease.id != 0 && (1..=LEASE_TTL_MAX_S).contains(&lease.ttl) && lease.remaining_ttl >= 0;
+        if key[..] != lease.id.to_be_bytes() || !is_in_range {
             return Err(corruption_error("invalid lease id or TTL"));
         }
         let remaining_s = if lease.remaining_ttl == 0 { lease.ttl } else { lease.remaining_ttl.min(lease.ttl) };
-        granted.insert(LeaseId(lease.id), ImportedLease { ttl_s: lease.ttl, remaining_s });
+        leases.insert(LeaseId(lease.id), ImportedLease { ttl_s: lease.ttl, remaining_s });
     }
-    Ok(granted)
+    Ok(leases)
 }
 
 fn read_alarms<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<Alarm>, FileError> {
@@ -324,7 +325,7 @@ fn read_alarms<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<Alarm>, Fil
 /// Finds the store's revision, and builds the [`KeyHistory`] of each key.
 fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
     let (compacted, mut previous) = (Revision(summary.compacted), None);
-    for version in versions(reader)? {
+    for version in read_versions(reader)? {
         let PortableVersion { kv, sub, deleted } = version?;
         let position = (kv.mod_revision, sub);
         // A tombstone's key has a suffix, so the bucket's unique keys do not rule out this duplicate.
@@ -335,10 +336,14 @@ fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> 
         if kv.key.is_empty() {
             continue;
         }
-        let base = Some(position).filter(|_| position.0 <= compacted);
+        let base_version = Some(position).filter(|_| position.0 <= compacted);
         match summary.key_histories.get_mut(&kv.key[..]) {
-            Some(history) => *history = KeyHistory { last: position, exists: !deleted, base: base.or(history.base) },
-            None => drop(summary.key_histories.insert(kv.key[..].into(), KeyHistory { last: position, exists: !deleted, base })),
+            Some(history) => {
+                *history = KeyHistory { latest_version: position, is_live: !deleted, base_version: base_version.or(history.base_version) }
+            }
+            None => drop(
+                summary.key_histories.insert(kv.key[..].into(), KeyHistory { latest_version: position, is_live: !deleted, base_version }),
+            ),
         }
     }
     Ok(())
@@ -346,8 +351,8 @@ fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> 
 
 /// Counts and hashes the retained data, and checks that no revision after the compacted one is missing.
 fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
-    summary.keys = summary.key_histories.values().filter(|history| history.exists).count() as u64;
-    let (mut count, mut hash) = (0, summary.hash);
+    summary.keys = summary.key_histories.values().filter(|history| history.is_live).count() as u64;
+    let (mut version_count, mut hash) = (0, summary.hash);
     for number in [summary.revision, summary.compacted] {
         hash = hash_bytes(hash, &number.to_le_bytes());
     }
@@ -355,15 +360,15 @@ fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary
         let (key, value) = PortableEntry::Auth(entry.clone()).to_entry()?;
         hash = hash_bytes(hash_bytes(hash, &key), &value);
     }
-    for (id, granted) in &summary.leases_by_id {
-        for number in [id.0, granted.ttl_s, granted.remaining_s] {
+    for (id, lease) in &summary.leases_by_id {
+        for number in [id.0, lease.ttl_s, lease.remaining_s] {
             hash = hash_bytes(hash, &number.to_le_bytes());
         }
     }
     let mut previous = Revision(summary.compacted).max(Revision::EMPTY);
-    for version in versions(reader)? {
+    for version in read_versions(reader)? {
         let Some(PortableVersion { kv, sub, deleted }) = summary.filter_version(version?) else { continue };
-        count += 1;
+        version_count += 1;
         for number in [kv.mod_revision.0, kv.create_revision.0, kv.version, kv.lease.0, sub as i64, i64::from(deleted)] {
             hash = hash_bytes(hash, &number.to_le_bytes());
         }
@@ -378,12 +383,14 @@ fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary
     if previous < Revision(summary.revision) {
         return Err(corruption_error(format!("revision {} is missing", previous.next())));
     }
-    (summary.versions, summary.hash) = (count, hash);
+    (summary.versions, summary.hash) = (version_count, hash);
     Ok(())
 }
 
 /// Iterates over the versions and tombstones in the `key` bucket, validating each. A bumped revision has a version with an empty key.
-fn versions<R: Read + Seek>(reader: &mut Reader<R>) -> Result<impl Iterator<Item = Result<PortableVersion, FileError>> + '_, FileError> {
+fn read_versions<R: Read + Seek>(
+    reader: &mut Reader<R>,
+) -> Result<impl Iterator<Item = Result<PortableVersion, FileError>> + '_, FileError> {
     let entries = reader.bucket(KEY)?.ok_or_else(|| corruption_error("it has no `key` bucket, so it is not an etcd database"))?;
     Ok(entries.map(|entry| {
         let (key, value) = entry?;
@@ -393,17 +400,21 @@ fn versions<R: Read + Seek>(reader: &mut Reader<R>) -> Result<impl Iterator<Item
 
 fn read_version(key: &[u8], value: Bytes) -> Result<PortableVersion, FileError> {
     let (revision, sub, deleted) = parse_revision_key(key).ok_or_else(|| corruption_error("a key is not a valid revision"))?;
-    let corrupt = |what: &str| corruption_error(format!("{what} at revision {revision}.{sub}"));
-    let kv = mvccpb::KeyValue::decode(value).map_err(|_| corrupt("malformed version"))?;
+    let corruption_at_revision = |reason: &str| corruption_error(format!("{reason} at revision {revision}.{sub}"));
+    let kv = mvccpb::KeyValue::decode(value).map_err(|_| corruption_at_revision("malformed version"))?;
     let mod_revision = revision;
     if deleted {
         let kv = KeyValue { key: kv.key, mod_revision, ..KeyValue::default() };
-        return if kv.key.is_empty() { Err(corrupt("a deletion with an empty key")) } else { Ok(PortableVersion { kv, sub, deleted }) };
+        return if kv.key.is_empty() {
+            Err(corruption_at_revision("a deletion with an empty key"))
+        } else {
+            Ok(PortableVersion { kv, sub, deleted })
+        };
     }
-    let raised = kv == mvccpb::KeyValue::default();
+    let is_bump_marker = kv == mvccpb::KeyValue::default();
     let is_valid = kv.mod_revision == revision.0 && (1..=revision.0).contains(&kv.create_revision) && kv.version > 0 && !kv.key.is_empty();
-    if !raised && !is_valid {
-        return Err(corrupt("inconsistent version"));
+    if !is_bump_marker && !is_valid {
+        return Err(corruption_at_revision("inconsistent version"));
     }
     let kv = KeyValue {
         key: kv.key,
@@ -416,11 +427,11 @@ fn read_version(key: &[u8], value: Bytes) -> Result<PortableVersion, FileError> 
     Ok(PortableVersion { kv, sub, deleted })
 }
 
-fn corruption_error(what: impl Into<String>) -> FileError {
-    FileError::Damaged { what: what.into() }
+fn corruption_error(reason: impl Into<String>) -> FileError {
+    FileError::Damaged { what: reason.into() }
 }
 
-const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// FNV-1a over the length and then the bytes.
 fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {

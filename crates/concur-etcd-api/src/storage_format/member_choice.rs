@@ -108,55 +108,57 @@ pub enum EtcdImportError {
 /// Fails if a directory cannot be read, or if the directories belong to different clusters or to the same member. Without `accept_loss`,
 /// also fails if they cover only a minority of the voters, or if the database lacks entries that may have been acknowledged.
 pub fn choose_etcd(directories: &[PathBuf], accept_loss: bool) -> Result<EtcdChoice, EtcdImportError> {
-    let all = directories.iter().map(|path| DataDirectory::open(path)).collect::<Result<Vec<_>, _>>()?;
-    let (Some(highest), Some(chosen)) =
-        (all.iter().max_by_key(|directory| directory.log.last), all.iter().max_by_key(|directory| (directory.applied, directory.log.last)))
-    else {
+    let data_dirs = directories.iter().map(|path| DataDirectory::open(path)).collect::<Result<Vec<_>, _>>()?;
+    let (Some(longest_log_dir), Some(chosen_dir)) = (
+        data_dirs.iter().max_by_key(|directory| directory.log.last_position),
+        data_dirs.iter().max_by_key(|directory| (directory.applied_index, directory.log.last_position)),
+    ) else {
         return Err(DirectoryError::Other { path: PathBuf::new() }.into());
     };
-    check_same_cluster(&all, chosen)?;
-    let voters = voters(chosen, highest);
-    let voter_directories: Vec<&DataDirectory> = all.iter().filter(|directory| voters.contains(&directory.log.member)).collect();
+    check_same_cluster(&data_dirs, chosen_dir)?;
+    let voters = current_voters(chosen_dir, longest_log_dir);
+    let voter_directories: Vec<&DataDirectory> = data_dirs.iter().filter(|directory| voters.contains(&directory.log.member_id)).collect();
     if voter_directories.len() <= voters.len() / 2 && !accept_loss {
-        let names = voters.iter().map(|&id| member_name(chosen, id)).collect::<Vec<_>>().join(", ");
+        let names = voters.iter().map(|&id| member_name(chosen_dir, id)).collect::<Vec<_>>().join(", ");
         return Err(EtcdImportError::Minority { given: voter_directories.len(), voters: voters.len(), names });
     }
-    let missing_voters = voters.len() - voter_directories.len();
-    let mut unapplied = chosen.unapplied_entries(&highest.log.unapplied);
-    let may_be_acknowledged =
-        |position| voter_directories.iter().filter(|directory| directory.has_entry(position)).count() + missing_voters > voters.len() / 2;
-    unapplied.retain(|entry| entry.effect == Effect::Snapshot || may_be_acknowledged(entry.position));
-    if !unapplied.is_empty() && !accept_loss {
-        let (log, database) = (highest.path.clone(), chosen.path.clone());
-        return Err(EtcdImportError::Behind { log, database, entries: unapplied.len(), lags: chosen.applied_may_lag });
+    let missing_voter_count = voters.len() - voter_directories.len();
+    let mut unapplied_entries = chosen_dir.unapplied_entries(&longest_log_dir.log.unapplied_entries);
+    let may_be_acknowledged = |position| {
+        voter_directories.iter().filter(|directory| directory.has_entry(position)).count() + missing_voter_count > voters.len() / 2
+    };
+    unapplied_entries.retain(|entry| entry.effect == Effect::Snapshot || may_be_acknowledged(entry.position));
+    if !unapplied_entries.is_empty() && !accept_loss {
+        let (log, database) = (longest_log_dir.path.clone(), chosen_dir.path.clone());
+        return Err(EtcdImportError::Behind { log, database, entries: unapplied_entries.len(), lags: chosen_dir.applied_index_may_lag });
     }
-    let compared = all.iter().map(|directory| EtcdMember {
+    let compared_members = data_dirs.iter().map(|directory| EtcdMember {
         directory: directory.path.clone(),
-        name: member_name(chosen, directory.log.member),
-        term: directory.log.last.term,
-        index: directory.log.last.index,
-        applied: directory.applied,
+        name: member_name(chosen_dir, directory.log.member_id),
+        term: directory.log.last_position.term,
+        index: directory.log.last_position.index,
+        applied: directory.applied_index,
     });
     Ok(EtcdChoice {
-        directory: chosen.path.clone(),
-        database: chosen.database.clone(),
-        compared: compared.collect(),
+        directory: chosen_dir.path.clone(),
+        database: chosen_dir.database.clone(),
+        compared: compared_members.collect(),
         voters: voters.len(),
-        lost: unapplied.len(),
-        _locks: all,
+        lost: unapplied_entries.len(),
+        _locks: data_dirs,
     })
 }
 
-fn check_same_cluster(all: &[DataDirectory], chosen: &DataDirectory) -> Result<(), EtcdImportError> {
-    for (i, second) in all.iter().enumerate() {
-        for first in &all[..i] {
+fn check_same_cluster(data_dirs: &[DataDirectory], chosen_dir: &DataDirectory) -> Result<(), EtcdImportError> {
+    for (i, second) in data_dirs.iter().enumerate() {
+        for first in &data_dirs[..i] {
             let paths = || -> (PathBuf, PathBuf) { (first.path.clone(), second.path.clone()) };
-            if first.log.cluster != second.log.cluster {
+            if first.log.cluster_id != second.log.cluster_id {
                 let (first, second) = paths();
                 return Err(EtcdImportError::OtherCluster { first, second });
             }
-            if first.log.member == second.log.member {
-                let ((first, second), name) = (paths(), member_name(chosen, first.log.member));
+            if first.log.member_id == second.log.member_id {
+                let ((first, second), name) = (paths(), member_name(chosen_dir, first.log.member_id));
                 return Err(EtcdImportError::Twice { first, second, name });
             }
         }
@@ -165,9 +167,9 @@ fn check_same_cluster(all: &[DataDirectory], chosen: &DataDirectory) -> Result<(
 }
 
 /// The voters recorded in the database, updated by later log entries.
-fn voters(chosen: &DataDirectory, highest: &DataDirectory) -> BTreeSet<u64> {
-    let mut voters: BTreeSet<u64> = chosen.members.iter().filter(|(_, member)| member.is_voter).map(|(&id, _)| id).collect();
-    for entry in &highest.log.unapplied {
+fn current_voters(chosen_dir: &DataDirectory, longest_log_dir: &DataDirectory) -> BTreeSet<u64> {
+    let mut voters: BTreeSet<u64> = chosen_dir.members.iter().filter(|(_, member)| member.is_voter).map(|(&id, _)| id).collect();
+    for entry in &longest_log_dir.log.unapplied_entries {
         match entry.effect {
             Effect::AddVoter(id) => drop(voters.insert(id)),
             Effect::RemoveVoter(id) => drop(voters.remove(&id)),
@@ -177,6 +179,6 @@ fn voters(chosen: &DataDirectory, highest: &DataDirectory) -> BTreeSet<u64> {
     voters
 }
 
-fn member_name(chosen: &DataDirectory, id: u64) -> String {
-    chosen.members.get(&id).map(|member| member.name.clone()).filter(|name| !name.is_empty()).unwrap_or_else(|| format!("{id:x}"))
+fn member_name(chosen_dir: &DataDirectory, id: u64) -> String {
+    chosen_dir.members.get(&id).map(|member| member.name.clone()).filter(|name| !name.is_empty()).unwrap_or_else(|| format!("{id:x}"))
 }

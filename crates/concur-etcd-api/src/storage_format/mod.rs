@@ -53,21 +53,21 @@ const TOMBSTONE: u8 = b't';
 const REVISION_BYTES: usize = 17;
 
 /// Encodes a revision and a sub-revision as a key.
-fn revision_key(revision: Revision, sub: u64) -> [u8; REVISION_BYTES] {
+fn revision_key(revision: Revision, sub_revision: u64) -> [u8; REVISION_BYTES] {
     let mut key = [b'_'; REVISION_BYTES];
     key[..8].copy_from_slice(&revision.0.to_be_bytes());
-    key[9..].copy_from_slice(&sub.to_be_bytes());
+    key[9..].copy_from_slice(&sub_revision.to_be_bytes());
     key
 }
 
 /// Decodes a key into its revision, its sub-revision and whether it is a tombstone.
 fn parse_revision_key(key: &[u8]) -> Option<(Revision, u64, bool)> {
-    let (key, deleted) = match key {
+    let (key, is_tombstone) = match key {
         [key @ .., TOMBSTONE] if key.len() == REVISION_BYTES => (key, true),
         key => (key, false),
     };
     let [revision @ .., b'_', _, _, _, _, _, _, _, _] = key else { return None };
     let revision = i64::from_be_bytes(revision.try_into().ok()?);
-    let sub = i64::from_be_bytes(key[9..].try_into().ok()?);
-    Some((Revision(revision), u64::try_from(sub).ok()?, deleted)).filter(|(revision, ..)| revision.0 >= 0)
+    let sub_revision = i64::from_be_bytes(key[9..].try_into().ok()?);
+    Some((Revision(revision), u64::try_from(sub_revision).ok()?, is_tombstone)).filter(|(revision, ..)| revision.0 >= 0)
 }

@@ -42,11 +42,11 @@ fn engine_view(entries: impl Iterator<Item = (Bytes, Bytes)>) -> StateView {
 
 fn export_file(entries: impl Iterator<Item = (Bytes, Bytes)>) -> Vec<u8> {
     let member = concur_kv_service::Member { id: 7, name: "n\"1".into(), peer_urls: vec!["http://a:1".into()], ..Default::default() };
-    let origin = ExportMetadata { members: vec![member], term: 5, index: 9, now_ms: NOW_MS };
-    let export = Exporter::measure(engine_view(entries), origin).unwrap();
+    let metadata = ExportMetadata { members: vec![member], term: 5, applied_index: 9, now_ms: NOW_MS };
+    let exporter = Exporter::measure(engine_view(entries), metadata).unwrap();
     let mut file = Vec::new();
-    let hash = export.write(&mut file).unwrap();
-    assert_eq!(file.len() as u64, export.bytes());
+    let hash = exporter.write(&mut file).unwrap();
+    assert_eq!(file.len() as u64, exporter.size_bytes());
     file.extend(hash);
     file
 }
@@ -72,13 +72,13 @@ fn real_etcd_snapshot_imports() {
     assert_eq!(key_summaries(&kv, 8), [summary_of("a", 1, [2, 3, 2])]);
     assert_eq!(key_summaries(&kv, 10), [summary_of("a", 1, [2, 9, 3]), summary_of("b", 5, [10, 10, 1])]);
     assert_eq!(key_summaries(&kv, 11), [summary_of("b", 5, [10, 10, 1]), summary_of("d", 1, [11, 11, 1]), summary_of("e", 1, [11, 11, 1])]);
-    let last = [
+    let final_keys = [
         summary_of("b", 5, [10, 10, 1]),
         summary_of("e", 1, [11, 11, 1]),
         summary_of("large", 20_000, [13, 13, 1]),
         summary_of("leased", 1, [12, 12, 1]),
     ];
-    assert_eq!(key_summaries(&kv, 14), last);
+    assert_eq!(key_summaries(&kv, 14), final_keys);
     // The deletion at the compacted revision is part of the history.
     let changes = kv.history(Revision(8), Revision(8)).unwrap().next().unwrap();
     assert_eq!((changes.records[0].key(), changes.records[0].is_delete()), (&b"c"[..], true));
@@ -101,8 +101,8 @@ fn imported_store_continues_at_the_next_revision() {
 fn exported_file_round_trips() {
     let (_, entries) = import_store(ETCD_SNAPSHOT, default_options()).unwrap();
     let file = export_file(entries.iter().cloned());
-    let (_, reimported) = import_store(&file, default_options()).unwrap();
-    assert_eq!(reimported, entries);
+    let (_, reimported_state) = import_store(&file, default_options()).unwrap();
+    assert_eq!(reimported_state, entries);
 }
 
 /// Covers deletions, transactions, a partly expired lease, an alarm and an unfinished compaction.
@@ -127,20 +127,20 @@ fn whole_history_round_trips() {
     }
     let alarm = concur_kv::Alarm { member: 3, kind: concur_kv::AlarmKind::NoSpace };
     kv.execute(&Command::AlarmArm { alarm }, NOW_MS);
-    let uncompacted = kv.revision();
-    kv.execute(&Command::Compact { revision: Revision(uncompacted.0 - 7) }, NOW_MS);
-    for compacting in [true, false] {
+    let latest_revision = kv.revision();
+    kv.execute(&Command::Compact { revision: Revision(latest_revision.0 - 7) }, NOW_MS);
+    for is_compacting in [true, false] {
         let file = export_file(kv.state_entries());
-        let (read, _) = import_store(&file, default_options()).unwrap();
-        assert_eq!((read.revision(), read.compacted()), (kv.revision(), kv.compacted()), "{compacting}");
-        for at in [kv.compacted().0, kv.revision().0 - 1, kv.revision().0] {
-            assert_eq!(key_summaries(&read, at), key_summaries(&kv, at), "{compacting}, at {at}");
-            assert_eq!(read.hash_at(Revision(at)), kv.hash_at(Revision(at)), "{compacting}, at {at}");
+        let (imported, _) = import_store(&file, default_options()).unwrap();
+        assert_eq!((imported.revision(), imported.compacted()), (kv.revision(), kv.compacted()), "{is_compacting}");
+        for revision in [kv.compacted().0, kv.revision().0 - 1, kv.revision().0] {
+            assert_eq!(key_summaries(&imported, revision), key_summaries(&kv, revision), "{is_compacting}, at {revision}");
+            assert_eq!(imported.hash_at(Revision(revision)), kv.hash_at(Revision(revision)), "{is_compacting}, at {revision}");
         }
-        let (expected, found) = (kv.lease_time_to_live(lease, true, NOW_MS), read.lease_time_to_live(lease, true, NOW_MS));
-        assert_eq!((found.granted_ttl_s, found.keys), (100, expected.keys));
-        assert!((found.ttl_s - expected.ttl_s).abs() <= 1, "TTL {}, expected {}", found.ttl_s, expected.ttl_s);
-        assert_eq!(read.alarms().collect::<Vec<_>>(), [alarm]);
+        let (expected, actual) = (kv.lease_time_to_live(lease, true, NOW_MS), imported.lease_time_to_live(lease, true, NOW_MS));
+        assert_eq!((actual.granted_ttl_s, actual.keys), (100, expected.keys));
+        assert!((actual.ttl_s - expected.ttl_s).abs() <= 1, "TTL {}, expected {}", actual.ttl_s, expected.ttl_s);
+        assert_eq!(imported.alarms().collect::<Vec<_>>(), [alarm]);
         // Each command advances the compaction a little.
         (0..2000).for_each(|_| drop(kv.execute(&Command::LeaseRenew { ids: vec![] }, NOW_MS)));
     }
@@ -155,20 +155,20 @@ fn revision_bump_compacts_earlier_history() {
     assert_eq!(all[0].2, [10, 10, 1]);
     assert!(inspect(Cursor::new(ETCD_SNAPSHOT), FileOptions { raise: u64::MAX, ..default_options() }).is_err());
     // The bumped revision survives an export.
-    let (reimported, _) = import_store(&export_file(kv.state_entries()), default_options()).unwrap();
-    assert_eq!(reimported.revision(), Revision(1014));
+    let (reimported_state, _) = import_store(&export_file(kv.state_entries()), default_options()).unwrap();
+    assert_eq!(reimported_state.revision(), Revision(1014));
 }
 
 #[test]
 fn hash_is_verified_unless_skipped() {
     let without_hash = &ETCD_SNAPSHOT[..ETCD_SNAPSHOT.len() - 32];
     assert!(matches!(inspect(Cursor::new(without_hash), default_options()), Err(FileError::Hash(BoltError::HashMissing))));
-    let skip = FileOptions { skip_hash: true, ..default_options() };
-    assert_eq!(inspect(Cursor::new(without_hash), skip).unwrap().revision, 14);
-    let mut corrupted = ETCD_SNAPSHOT.to_vec();
-    corrupted[ETCD_SNAPSHOT.len() - 1] ^= 1;
-    assert!(matches!(inspect(Cursor::new(&corrupted), default_options()), Err(FileError::Hash(BoltError::HashMismatch))));
-    assert_eq!(inspect(Cursor::new(&corrupted), skip).unwrap().revision, 14);
+    let skip_hash_options = FileOptions { skip_hash: true, ..default_options() };
+    assert_eq!(inspect(Cursor::new(without_hash), skip_hash_options).unwrap().revision, 14);
+    let mut corrupted_file = ETCD_SNAPSHOT.to_vec();
+    corrupted_file[ETCD_SNAPSHOT.len() - 1] ^= 1;
+    assert!(matches!(inspect(Cursor::new(&corrupted_file), default_options()), Err(FileError::Hash(BoltError::HashMismatch))));
+    assert_eq!(inspect(Cursor::new(&corrupted_file), skip_hash_options).unwrap().revision, 14);
 }
 
 /// A bucket and its entries.
@@ -194,89 +194,94 @@ fn build_file(buckets: &[Bucket<'_>]) -> Vec<u8> {
 fn users_and_roles_round_trip_and_are_enforced() {
     let mut kv = Kv::new(Config::default());
     let permission = Permission { access: Access::Read, key: "a".into(), range_end: Bytes::from_static(&[0]) };
-    let change = |kv: &mut Kv, command| assert!(!matches!(kv.execute(&Command::Auth(command), 0), Reply::Refused(_)));
+    let execute_auth = |kv: &mut Kv, command| assert!(!matches!(kv.execute(&Command::Auth(command), 0), Reply::Refused(_)));
     for name in ["root", "alice"] {
         let password = Bytes::from_static(b"$2b$04$hash");
-        change(&mut kv, AuthCommand::UserAdd { name: name.into(), password, no_password: false });
+        execute_auth(&mut kv, AuthCommand::UserAdd { name: name.into(), password, no_password: false });
     }
-    change(&mut kv, AuthCommand::UserAdd { name: "bob".into(), password: Bytes::new(), no_password: true });
+    execute_auth(&mut kv, AuthCommand::UserAdd { name: "bob".into(), password: Bytes::new(), no_password: true });
     for name in ["root", "readers"] {
-        change(&mut kv, AuthCommand::RoleAdd { name: name.into() });
+        execute_auth(&mut kv, AuthCommand::RoleAdd { name: name.into() });
     }
-    change(&mut kv, AuthCommand::RoleGrantPermission { name: "readers".into(), permission: Some(permission.clone()) });
-    change(&mut kv, AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() });
-    change(&mut kv, AuthCommand::UserGrantRole { name: "alice".into(), role: "readers".into() });
-    change(&mut kv, AuthCommand::Enable);
-    let (reimported, entries) = import_store(&export_file(kv.state_entries()), default_options()).unwrap();
-    assert!(reimported.auth().is_enabled());
-    assert_eq!(reimported.auth().revision(), kv.auth().revision());
-    assert_eq!(reimported.auth().permissions_of("readers").unwrap(), [permission]);
-    let alice = reimported.auth().user("alice").unwrap();
+    execute_auth(&mut kv, AuthCommand::RoleGrantPermission { name: "readers".into(), permission: Some(permission.clone()) });
+    execute_auth(&mut kv, AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() });
+    execute_auth(&mut kv, AuthCommand::UserGrantRole { name: "alice".into(), role: "readers".into() });
+    execute_auth(&mut kv, AuthCommand::Enable);
+    let (reimported_state, entries) = import_store(&export_file(kv.state_entries()), default_options()).unwrap();
+    assert!(reimported_state.auth().is_enabled());
+    assert_eq!(reimported_state.auth().revision(), kv.auth().revision());
+    assert_eq!(reimported_state.auth().permissions_of("readers").unwrap(), [permission]);
+    let alice = reimported_state.auth().user("alice").unwrap();
     assert_eq!((&alice.password[..], alice.no_password, alice.roles.len()), (&b"$2b$04$hash"[..], false, 1));
-    assert!(reimported.auth().user("bob").unwrap().no_password);
-    let asker = |name: &str| Account::User { name: name.into(), revision: kv.auth().revision() };
-    assert!(reimported.auth().check_read(&asker("alice"), b"b", b"").is_ok());
-    assert_eq!(reimported.auth().check_read(&asker("bob"), b"b", b""), Err(KvError::PermissionDenied));
+    assert!(reimported_state.auth().user("bob").unwrap().no_password);
+    let account = |name: &str| Account::User { name: name.into(), revision: kv.auth().revision() };
+    assert!(reimported_state.auth().check_read(&account("alice"), b"b", b"").is_ok());
+    assert_eq!(reimported_state.auth().check_read(&account("bob"), b"b", b""), Err(KvError::PermissionDenied));
     assert!(entries.is_sorted_by(|before, after| before.0 < after.0));
     // A second round trip loses nothing either.
-    assert_eq!(import_store(&export_file(reimported.state_entries()), default_options()).unwrap().1, entries);
+    assert_eq!(import_store(&export_file(reimported_state.state_entries()), default_options()).unwrap().1, entries);
 }
 
 #[test]
 fn unsupported_or_inconsistent_files_are_rejected() {
-    let rejected = |buckets: &[Bucket<'_>]| inspect(Cursor::new(build_file(buckets)), default_options()).unwrap_err().to_string();
-    let empty: Bucket<'_> = (KEY, &[]);
-    let (put, later) = (revision_key(Revision(2), 0), revision_key(Revision(4), 0));
+    let error_for = |buckets: &[Bucket<'_>]| inspect(Cursor::new(build_file(buckets)), default_options()).unwrap_err().to_string();
+    let empty_bucket: Bucket<'_> = (KEY, &[]);
+    let (put_key, later_key) = (revision_key(Revision(2), 0), revision_key(Revision(4), 0));
     // A key `k`, created and modified at revision 2, and the same at revision 4.
-    let (two, four): (&[u8], &[u8]) = (&[10, 1, b'k', 16, 2, 24, 2, 32, 1], &[10, 1, b'k', 16, 4, 24, 4, 32, 1]);
-    assert_eq!(inspect(Cursor::new(build_file(&[empty])), default_options()).unwrap().revision, 1);
-    assert_eq!(inspect(Cursor::new(build_file(&[(KEY, &[(&put, two)])])), default_options()).unwrap().revision, 2);
-    assert!(rejected(&[(b"other", &[])]).contains("no `key` bucket"));
-    assert!(rejected(&[empty, (AUTH_USERS, &[(b"root", &[0xff])])]).contains("malformed user"));
-    assert!(rejected(&[empty, (AUTH_ROLES, &[(&[0xff], &[])])]).contains("not UTF-8"));
-    assert!(rejected(&[(KEY, &[(&put, two), (&later, four)])]).contains("revision 3 is missing"));
-    assert!(rejected(&[(KEY, &[(&put, four)])]).contains("inconsistent version at revision 2.0"));
-    let deletion = [&put[..], &[TOMBSTONE]].concat();
-    assert!(rejected(&[(KEY, &[(&put, two), (&deletion, &[10, 1, b'b'])])]).contains("a version and a deletion at revision 2.0"));
-    assert!(rejected(&[(KEY, &[(b"short", two)])]).contains("not a valid revision"));
-    assert!(rejected(&[(KEY, &[(&put, b"\xff")])]).contains("malformed version"));
-    assert!(rejected(&[empty, (LEASE, &[(&[0; 8], b"")])]).contains("invalid lease"));
-    assert!(rejected(&[empty, (META, &[(FINISHED_COMPACTION, b"x")])]).contains("compaction"));
+    let (value_at_2, value_at_4): (&[u8], &[u8]) = (&[10, 1, b'k', 16, 2, 24, 2, 32, 1], &[10, 1, b'k', 16, 4, 24, 4, 32, 1]);
+    assert_eq!(inspect(Cursor::new(build_file(&[empty_bucket])), default_options()).unwrap().revision, 1);
+    assert_eq!(inspect(Cursor::new(build_file(&[(KEY, &[(&put_key, value_at_2)])])), default_options()).unwrap().revision, 2);
+    assert!(error_for(&[(b"other", &[])]).contains("no `key` bucket"));
+    assert!(error_for(&[empty_bucket, (AUTH_USERS, &[(b"root", &[0xff])])]).contains("malformed user"));
+    assert!(error_for(&[empty_bucket, (AUTH_ROLES, &[(&[0xff], &[])])]).contains("not UTF-8"));
+    assert!(error_for(&[(KEY, &[(&put_key, value_at_2), (&later_key, value_at_4)])]).contains("revision 3 is missing"));
+    assert!(error_for(&[(KEY, &[(&put_key, value_at_4)])]).contains("inconsistent version at revision 2.0"));
+    let deletion = [&put_key[..], &[TOMBSTONE]].concat();
+    assert!(
+        error_for(&[(KEY, &[(&put_key, value_at_2), (&deletion, &[10, 1, b'b'])])]).contains("a version and a deletion at revision 2.0")
+    );
+    assert!(error_for(&[(KEY, &[(b"short", value_at_2)])]).contains("not a valid revision"));
+    assert!(error_for(&[(KEY, &[(&put_key, b"\xff")])]).contains("malformed version"));
+    assert!(error_for(&[empty_bucket, (LEASE, &[(&[0; 8], b"")])]).contains("invalid lease"));
+    assert!(error_for(&[empty_bucket, (META, &[(FINISHED_COMPACTION, b"x")])]).contains("compaction"));
     // A compaction above all retained versions: the revision never decreases.
     let compaction_key = revision_key(Revision(9), 0);
-    let (kv, _) =
-        import_store(&build_file(&[(KEY, &[(&put, two)]), (META, &[(SCHEDULED_COMPACTION, &compaction_key)])]), default_options()).unwrap();
+    let (kv, _) = import_store(
+        &build_file(&[(KEY, &[(&put_key, value_at_2)]), (META, &[(SCHEDULED_COMPACTION, &compaction_key)])]),
+        default_options(),
+    )
+    .unwrap();
     assert_eq!((kv.revision(), kv.compacted()), (Revision(9), Revision(9)));
     // A key whose lease is missing is detached from it.
-    let leased: &[u8] = &[10, 1, b'k', 16, 2, 24, 2, 32, 1, 48, 7];
-    let (kv, _) = import_store(&build_file(&[(KEY, &[(&put, leased)])]), default_options()).unwrap();
+    let leased_value: &[u8] = &[10, 1, b'k', 16, 2, 24, 2, 32, 1, 48, 7];
+    let (kv, _) = import_store(&build_file(&[(KEY, &[(&put_key, leased_value)])]), default_options()).unwrap();
     assert_eq!(kv.range(&RangeQuery { key: "k".into(), ..Default::default() }).unwrap().kvs[0].lease, LeaseId::NONE);
 }
 
 /// After any mutation of a file, the import either rejects it or produces a store that loads.
 #[test]
 fn a_damaged_file_never_panics() {
-    let mut number = 7u64;
+    let mut rng_state = 7u64;
     let mut random_below = |bound: usize| {
-        number = number.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (number >> 33) as usize % bound
+        rng_state = rng_state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        (rng_state >> 33) as usize % bound
     };
-    let skip = FileOptions { skip_hash: true, ..default_options() };
-    let mut rejected = 0;
+    let skip_hash_options = FileOptions { skip_hash: true, ..default_options() };
+    let mut rejected_count = 0;
     for _ in 0..600 {
         let mut file = ETCD_SNAPSHOT.to_vec();
         for _ in 0..=random_below(3) {
             // The page headers are at the start of each page.
-            let at = random_below(ETCD_SNAPSHOT.len() / 4096) * 4096 + random_below(200);
+            let offset = random_below(ETCD_SNAPSHOT.len() / 4096) * 4096 + random_below(200);
             match random_below(3) {
-                0 => file[at] ^= 1 << random_below(8),
-                1 => file[at] = random_below(256) as u8,
-                _ => file[at..at + 4].fill(0xff),
+                0 => file[offset] ^= 1 << random_below(8),
+                1 => file[offset] = random_below(256) as u8,
+                _ => file[offset..offset + 4].fill(0xff),
             }
         }
-        rejected += usize::from(import_store(&file, skip).is_err());
+        rejected_count += usize::from(import_store(&file, skip_hash_options).is_err());
     }
-    assert!(rejected > 100, "{rejected} rejected");
+    assert!(rejected_count > 100, "only {rejected_count} damaged files were rejected");
 }
 
 #[test]

@@ -88,48 +88,48 @@ pub(crate) enum Effect {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogTail {
     /// The id of the member that wrote the log.
-    pub(crate) member: u64,
-    pub(crate) cluster: u64,
-    pub(crate) last: Position,
+    pub(crate) member_id: u64,
+    pub(crate) cluster_id: u64,
+    pub(crate) last_position: Position,
     /// The entries after the applied one, in order.
-    pub(crate) unapplied: Vec<Entry>,
+    pub(crate) unapplied_entries: Vec<Entry>,
 }
 
 /// Reads the log in a directory, starting at the segment that holds the applied entry.
-pub(crate) fn read_tail(directory: &Path, applied: u64) -> Result<LogTail, LogError> {
-    let paths = list_segments(directory, applied)?;
+pub(crate) fn read_tail(directory: &Path, applied_index: u64) -> Result<LogTail, LogError> {
+    let paths = list_segments(directory, applied_index)?;
     let (mut tail, mut crc) = (LogTail::default(), 0);
     for (i, path) in paths.iter().enumerate() {
         let mut segment = Segment::open(path, i + 1 == paths.len())?;
         while let Some(record) = segment.next_record(&mut crc)? {
-            tail.apply_record(&record, applied).ok_or_else(|| segment.corruption_error("malformed record"))?;
+            tail.apply_record(&record, applied_index).ok_or_else(|| segment.corruption_error("malformed record"))?;
         }
     }
     Ok(tail)
 }
 
 /// Lists the segments in order, from the one that holds the applied entry. Older ones may have been purged.
-fn list_segments(directory: &Path, applied: u64) -> Result<Vec<PathBuf>, LogError> {
+fn list_segments(directory: &Path, applied_index: u64) -> Result<Vec<PathBuf>, LogError> {
     let io_error = |source| LogError::Io { path: directory.to_owned(), source };
-    let missing = || LogError::Missing { path: directory.to_owned() };
+    let missing_log_error = || LogError::Missing { path: directory.to_owned() };
     let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(missing()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(missing_log_error()),
         entries => entries.map_err(io_error)?,
     };
-    let mut found = Vec::new();
+    let mut segments = Vec::new();
     for entry in entries {
         let path = entry.map_err(io_error)?.path();
         if let Some((sequence, index)) = path.file_name().and_then(|name| parse_segment_name(name.to_str()?)) {
-            found.push((sequence, index, path));
+            segments.push((sequence, index, path));
         }
     }
-    found.sort();
-    let first = found.iter().rposition(|&(_, index, _)| index <= applied).unwrap_or(0);
-    let found = found.split_off(first);
-    if let Some(pair) = found.windows(2).find(|pair| pair[0].0 + 1 != pair[1].0) {
+    segments.sort();
+    let first_needed = segments.iter().rposition(|&(_, index, _)| index <= applied_index).unwrap_or(0);
+    let segments = segments.split_off(first_needed);
+    if let Some(pair) = segments.windows(2).find(|pair| pair[0].0 + 1 != pair[1].0) {
         return Err(LogError::Damaged { path: pair[1].2.clone(), at: 0, what: "the previous segment is missing" });
     }
-    if found.is_empty() { Err(missing()) } else { Ok(found.into_iter().map(|(.., path)| path).collect()) }
+    if segments.is_empty() { Err(missing_log_error()) } else { Ok(segments.into_iter().map(|(.., path)| path).collect()) }
 }
 
 fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
@@ -140,7 +140,7 @@ fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
 struct Segment<'a> {
     path: &'a Path,
     file: BufReader<File>,
-    bytes: u64,
+    size_bytes: u64,
     remaining_bytes: u64,
     /// The offset of the most recently read record.
     record_offset: u64,
@@ -163,8 +163,8 @@ impl<'a> Segment<'a> {
     fn open(path: &'a Path, is_last: bool) -> Result<Self, LogError> {
         let io_error = |source| LogError::Io { path: path.to_owned(), source };
         let file = File::open(path).map_err(io_error)?;
-        let bytes = file.metadata().map_err(io_error)?.len();
-        Ok(Self { path, file: BufReader::new(file), bytes, remaining_bytes: bytes, record_offset: 0, is_last })
+        let size_bytes = file.metadata().map_err(io_error)?.len();
+        Ok(Self { path, file: BufReader::new(file), size_bytes, remaining_bytes: size_bytes, record_offset: 0, is_last })
     }
 
     /// Returns the next record, or `None` at the end.
@@ -172,7 +172,7 @@ impl<'a> Segment<'a> {
         if self.remaining_bytes < LENGTH_BYTES {
             return Ok(None);
         }
-        self.record_offset = self.bytes - self.remaining_bytes;
+        self.record_offset = self.size_bytes - self.remaining_bytes;
         let mut field = [0; LENGTH_BYTES as usize];
         self.read(&mut field)?;
         let field = u64::from_le_bytes(field);
@@ -186,22 +186,22 @@ impl<'a> Segment<'a> {
         }
         let mut bytes = vec![0; (length + padding) as usize];
         self.read(&mut bytes)?;
-        let torn = has_empty_sector(&bytes, self.record_offset + LENGTH_BYTES);
-        let Some((record, expected)) = read_record(&bytes[..length as usize]) else {
-            return self.end_if_torn(torn, "malformed record");
+        let is_torn = has_empty_sector(&bytes, self.record_offset + LENGTH_BYTES);
+        let Some((record, stored_crc)) = read_record(&bytes[..length as usize]) else {
+            return self.end_if_torn(is_torn, "malformed record");
         };
         if record.kind == CHECKSUM {
             // The first segment's checksum continues from a segment that is not read.
-            if *crc != 0 && *crc != expected {
+            if *crc != 0 && *crc != stored_crc {
                 return Err(self.corruption_error("its checksum does not continue from the previous segment"));
             }
-            *crc = expected;
+            *crc = stored_crc;
         } else {
-            let next = crc32c(*crc, &record.data);
-            if next != expected {
-                return self.end_if_torn(torn, "checksum mismatch");
+            let computed_crc = crc32c(*crc, &record.data);
+            if computed_crc != stored_crc {
+                return self.end_if_torn(is_torn, "checksum mismatch");
             }
-            *crc = next;
+            *crc = computed_crc;
         }
         Ok(Some(record))
     }
@@ -212,8 +212,8 @@ impl<'a> Segment<'a> {
     }
 
     /// A torn record in the last segment ends the log. Any other invalid record is corruption.
-    fn end_if_torn(&self, torn: bool, reason: &'static str) -> Result<Option<Record>, LogError> {
-        if torn && self.is_last { Ok(None) } else { Err(self.corruption_error(reason)) }
+    fn end_if_torn(&self, is_torn: bool, reason: &'static str) -> Result<Option<Record>, LogError> {
+        if is_torn && self.is_last { Ok(None) } else { Err(self.corruption_error(reason)) }
     }
 
     fn corruption_error(&self, reason: &'static str) -> LogError {
@@ -221,9 +221,9 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// Whether `bytes`, which start at file offset `at`, include a sector that was never written.
-fn has_empty_sector(bytes: &[u8], at: u64) -> bool {
-    let first = ((SECTOR_BYTES - at % SECTOR_BYTES) as usize).min(bytes.len());
+/// Whether `bytes`, which start at file offset `offset`, include a sector that was never written.
+fn has_empty_sector(bytes: &[u8], offset: u64) -> bool {
+    let first = ((SECTOR_BYTES - offset % SECTOR_BYTES) as usize).min(bytes.len());
     let (first, rest) = bytes.split_at(first);
     std::iter::once(first).chain(rest.chunks(SECTOR_BYTES as usize)).any(|sector| sector.iter().all(|&byte| byte == 0))
 }
@@ -242,25 +242,26 @@ fn read_record(bytes: &[u8]) -> Option<(Record, u32)> {
 
 impl LogTail {
     /// Processes one record. Returns `None` if it is malformed.
-    fn apply_record(&mut self, record: &Record, applied: u64) -> Option<()> {
+    fn apply_record(&mut self, record: &Record, applied_index: u64) -> Option<()> {
         match record.kind {
             METADATA => for_each_field(&record.data, |field| match field {
-                (1, Value::Number(member)) => self.member = member,
-                (2, Value::Number(cluster)) => self.cluster = cluster,
+                (1, Value::Number(member)) => self.member_id = member,
+                (2, Value::Number(cluster)) => self.cluster_id = cluster,
                 _ => {}
             }),
             ENTRY => {
                 let (position, effect) = read_entry(&record.data)?;
                 // A new leader's entries overwrite uncommitted ones.
-                while self.unapplied.pop_if(|entry| entry.position.index >= position.index).is_some() {}
-                let before = self.unapplied.last().map_or(applied, |entry| entry.position.index);
-                if position.index > before.saturating_add(1) {
-                    self.unapplied.push(Entry { position: Position { index: position.index - 1, ..position }, effect: Effect::Snapshot });
+                while self.unapplied_entries.pop_if(|entry| entry.position.index >= position.index).is_some() {}
+                let previous_index = self.unapplied_entries.last().map_or(applied_index, |entry| entry.position.index);
+                if position.index > previous_index.saturating_add(1) {
+                    self.unapplied_entries
+                        .push(Entry { position: Position { index: position.index - 1, ..position }, effect: Effect::Snapshot });
                 }
-                if position.index > applied {
-                    self.unapplied.push(Entry { position, effect });
+                if position.index > applied_index {
+                    self.unapplied_entries.push(Entry { position, effect });
                 }
-                self.last = position;
+                self.last_position = position;
                 Some(())
             }
             SNAPSHOT => {
@@ -271,11 +272,11 @@ impl LogTail {
                     _ => {}
                 })?;
                 // A leader's snapshot replaces the log, but may not have replaced the database yet.
-                if position.index > self.last.index {
-                    self.last = position;
-                    self.unapplied.clear();
-                    if position.index > applied {
-                        self.unapplied.push(Entry { position, effect: Effect::Snapshot });
+                if position.index > self.last_position.index {
+                    self.last_position = position;
+                    self.unapplied_entries.clear();
+                    if position.index > applied_index {
+                        self.unapplied_entries.push(Entry { position, effect: Effect::Snapshot });
                     }
                 }
                 Some(())
@@ -287,11 +288,11 @@ impl LogTail {
 }
 
 fn read_entry(bytes: &[u8]) -> Option<(Position, Effect)> {
-    let (mut at, mut kind, mut data) = (Position::default(), 0, &[][..]);
+    let (mut position, mut kind, mut data) = (Position::default(), 0, &[][..]);
     for_each_field(bytes, |field| match field {
         (1, Value::Number(number)) => kind = number,
-        (2, Value::Number(term)) => at.term = term,
-        (3, Value::Number(index)) => at.index = index,
+        (2, Value::Number(term)) => position.term = term,
+        (3, Value::Number(index)) => position.index = index,
         (4, Value::Bytes(bytes)) => data = bytes,
         _ => {}
     })?;
@@ -300,14 +301,14 @@ fn read_entry(bytes: &[u8]) -> Option<(Position, Effect)> {
         1 => conf_change_effect(data),
         _ => None,
     };
-    Some((at, effect.unwrap_or(Effect::ChangeStore)))
+    Some((position, effect.unwrap_or(Effect::ChangeStore)))
 }
 
 /// The effect of an `InternalRaftRequest`, or of a v2 API request, whose keys are not imported.
 fn request_effect(bytes: &[u8]) -> Option<Effect> {
     let (mut effect, mut is_v2) = (Effect::NoChange, false);
     for_each_field(bytes, |(number, value)| {
-        let found = match (number, value) {
+        let field_effect = match (number, value) {
             // Field 2 is the method of a v2 request, or an embedded v2 request.
             (2, _) => {
                 is_v2 = true;
@@ -325,8 +326,8 @@ fn request_effect(bytes: &[u8]) -> Option<Effect> {
             (10, Value::Bytes(alarm)) if varint_field(alarm, 1).is_none_or(|action| action == 0) => Effect::NoChange,
             _ => Effect::ChangeStore,
         };
-        if found != Effect::NoChange {
-            effect = found;
+        if field_effect != Effect::NoChange {
+            effect = field_effect;
         }
     })?;
     Some(if is_v2 { Effect::NoChange } else { effect })
@@ -368,17 +369,17 @@ fn for_each_field<'a>(mut bytes: &'a [u8], mut visit: impl FnMut((u32, Value<'a>
 }
 
 fn varint_field(bytes: &[u8], field_number: u32) -> Option<u64> {
-    let mut found = None;
+    let mut result = None;
     for_each_field(bytes, |field| match field {
-        (number, Value::Number(value)) if number == field_number => found = Some(value),
+        (number, Value::Number(value)) if number == field_number => result = Some(value),
         _ => {}
     })?;
-    found
+    result
 }
 
-/// Extends the running CRC-32C `before` over `bytes`.
-fn crc32c(before: u32, bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!before, |crc, &byte| CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8))
+/// Extends the running CRC-32C `previous_crc` over `bytes`.
+fn crc32c(previous_crc: u32, bytes: &[u8]) -> u32 {
+    !bytes.iter().fold(!previous_crc, |crc, &byte| CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8))
 }
 
 const CRC_TABLE: [u32; 256] = {

@@ -54,25 +54,33 @@ impl std::fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Takes keys in PEM. For HMAC, the private key file's raw contents are the secret. The error describes the problem with the keys.
-    pub(super) fn new(algorithm: Algorithm, public: Option<Vec<u8>>, private: Option<Vec<u8>>, ttl: Duration) -> Result<Self, String> {
+    /// Creates a verifier from keys in PEM. For HMAC, the private key file's raw contents are the secret. The error describes the problem
+    /// with the keys.
+    pub(super) fn new(
+        algorithm: Algorithm,
+        public_pem: Option<Vec<u8>>,
+        private_pem: Option<Vec<u8>>,
+        ttl: Duration,
+    ) -> Result<Self, String> {
         ring_provider::install();
-        let signs = private.as_deref().map(|pem| parse_signing_key(algorithm, pem)).transpose()?;
-        let derived = signs.as_ref().map(|key| ring_provider::derive_verifying_key(algorithm, key)).transpose()?;
-        let configured = public.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
-        let configured = configured.map(|pem| parse_verifying_key(algorithm, pem)).transpose()?;
-        let public_key = match (derived, configured) {
+        let signing_key = private_pem.as_deref().map(|pem| parse_signing_key(algorithm, pem)).transpose()?;
+        let derived_key = signing_key.as_ref().map(|key| ring_provider::derive_verifying_key(algorithm, key)).transpose()?;
+        let configured_key = public_pem.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
+        let configured_key = configured_key.map(|pem| parse_verifying_key(algorithm, pem)).transpose()?;
+        let public_key = match (derived_key, configured_key) {
             (None, None) => return Err("no priv-key or pub-key is configured".into()),
-            (None, Some(configured)) => configured,
-            (Some(derived), None) => derived,
-            (Some(derived), Some(configured)) if derived.try_get_as_bytes().ok() == configured.try_get_as_bytes().ok() => derived,
+            (None, Some(configured_key)) => configured_key,
+            (Some(derived_key), None) => derived_key,
+            (Some(derived_key), Some(configured_key)) if derived_key.try_get_as_bytes().ok() == configured_key.try_get_as_bytes().ok() => {
+                derived_key
+            }
             (Some(_), Some(_)) => return Err("the public key does not match the private key".into()),
         };
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
         // `verify` checks the times itself, and no option configures an audience.
         (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
-        let jwt = Self { algorithm, validation, public_key, private_key: signs.map(Arc::new), ttl };
+        let jwt = Self { algorithm, validation, public_key, private_key: signing_key.map(Arc::new), ttl };
         jwt.self_test()?;
         Ok(jwt)
     }
@@ -88,11 +96,11 @@ impl Jwt {
 
     /// Issues a token for a user.
     pub(super) async fn sign(&self, user: &str, revision: AuthRevision) -> Result<String, AuthError> {
-        let verify_only = || AuthError::VerifyOnlyKey;
-        let key = self.private_key.clone().ok_or_else(verify_only)?;
+        let verify_only_error = || AuthError::VerifyOnlyKey;
+        let key = self.private_key.clone().ok_or_else(verify_only_error)?;
         let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision));
-        let signed = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
-        signed.ok().and_then(Result::ok).ok_or_else(|| AuthError::Internal("cannot sign the token".into()))
+        let sign_result = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
+        sign_result.ok().and_then(Result::ok).ok_or_else(|| AuthError::Internal("cannot sign the token".into()))
     }
 
     fn claims(&self, user: &str, revision: AuthRevision) -> IssuedClaims {
@@ -104,8 +112,8 @@ impl Jwt {
         let Some(key) = &self.private_key else { return Ok(()) };
         let claims = self.claims("nobody", AuthRevision::FIRST);
         let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
-        let decoded = self.verify(&token).is_some();
-        if decoded { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
+        let is_verified = self.verify(&token).is_some();
+        if is_verified { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
     }
 }
 
@@ -113,7 +121,7 @@ fn parse_signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, St
     if algorithm.family() == AlgorithmFamily::Hmac {
         return if pem.is_empty() { Err("the secret is empty".into()) } else { Ok(EncodingKey::from_secret(pem)) };
     }
-    let key = concur_tls::private_key(pem).map_err(|found| format!("the private key cannot be read: {found}"))?;
+    let key = concur_tls::private_key(pem).map_err(|reason| format!("the private key cannot be read: {reason}"))?;
     let der = key.secret_der();
     Ok(match algorithm.family() {
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_der(der),
@@ -133,7 +141,7 @@ fn parse_verifying_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, 
 }
 
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since_epoch| since_epoch.as_secs())
 }
 
 #[cfg(test)]
@@ -153,7 +161,7 @@ mod tests {
     #[tokio::test]
     async fn tokens_round_trip_with_every_sign_method() {
         let (hour, secret) = (Duration::from_secs(3600), Some(b"a secret of some length".to_vec()));
-        for (algorithm, public, private) in [
+        for (algorithm, public_pem, private_pem) in [
             (Algorithm::HS256, None, secret.clone()),
             (Algorithm::HS384, None, secret.clone()),
             (Algorithm::HS512, None, secret),
@@ -172,17 +180,17 @@ mod tests {
             (Algorithm::ES256, key!("ec.crt"), key!("ec.sec1.pem")),
             (Algorithm::ES384, None, key!("ec384.sec1.pem")),
         ] {
-            let jwt = Jwt::new(algorithm, public.clone(), private, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
-            let token = jwt.sign("alice", AuthRevision(7)).await.expect("a token");
+            let jwt = Jwt::new(algorithm, public_pem.clone(), private_pem, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
+            let token = jwt.sign("alice", AuthRevision(7)).await.expect("a private key can sign");
             assert_eq!(jwt.verify(&token), Some(alice(7)), "{algorithm:?}");
-            let (signed, signature) = token.rsplit_once('.').expect("three parts");
-            let other = if signature.starts_with('A') { "B" } else { "A" };
-            assert_eq!(jwt.verify(&format!("{signed}.{other}{}", &signature[1..])), None, "{algorithm:?}");
-            if public.is_some() {
-                let verify_only = Jwt::new(algorithm, public, None, hour).expect("a key");
-                assert_eq!(verify_only.verify(&token), Some(alice(7)), "{algorithm:?}");
-                let refused = verify_only.sign("alice", AuthRevision(7)).await.expect_err("an error");
-                assert_eq!(refused.to_string(), "auth: token signing attempted with verify-only key");
+            let (signed_content, signature) = token.rsplit_once('.').expect("a JWT ends in its signature");
+            let other_character = if signature.starts_with('A') { "B" } else { "A" };
+            assert_eq!(jwt.verify(&format!("{signed_content}.{other_character}{}", &signature[1..])), None, "{algorithm:?}");
+            if public_pem.is_some() {
+                let verifier = Jwt::new(algorithm, public_pem, None, hour).expect("the public key is valid");
+                assert_eq!(verifier.verify(&token), Some(alice(7)), "{algorithm:?}");
+                let sign_error = verifier.sign("alice", AuthRevision(7)).await.expect_err("a public key cannot sign");
+                assert_eq!(sign_error.to_string(), "auth: token signing attempted with verify-only key");
             }
         }
     }
@@ -190,7 +198,7 @@ mod tests {
     #[test]
     fn invalid_keys_are_rejected_at_startup() {
         let hour = Duration::from_secs(3600);
-        for (algorithm, public, private, fragment) in [
+        for (algorithm, public_pem, private_pem, fragment) in [
             (Algorithm::RS256, None, None, "no priv-key"),
             (Algorithm::RS256, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
             (Algorithm::ES384, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
@@ -204,7 +212,7 @@ mod tests {
             (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.other.pem"), "does not match the private key"),
             (Algorithm::HS256, None, Some(Vec::new()), "secret is empty"),
         ] {
-            let error = Jwt::new(algorithm, public, private, hour).expect_err("an error");
+            let error = Jwt::new(algorithm, public_pem, private_pem, hour).expect_err("the keys are invalid");
             assert!(error.contains(fragment), "{algorithm:?}: {error}");
         }
     }
@@ -213,20 +221,20 @@ mod tests {
     fn forged_and_expired_tokens_are_rejected() {
         let hour = Duration::from_secs(3600);
         let secret = b"a secret of some length";
-        let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), hour).expect("a key");
-        let signed = |algorithm, claims: &str, secret: &[u8]| {
-            let claims: serde_json::Value = serde_json::from_str(claims).expect("claims");
-            jsonwebtoken::encode(&Header::new(algorithm), &claims, &EncodingKey::from_secret(secret)).expect("a token")
+        let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), hour).expect("the secret is valid");
+        let sign_claims = |algorithm, claims: &str, secret: &[u8]| {
+            let claims: serde_json::Value = serde_json::from_str(claims).expect("the claims are valid JSON");
+            jsonwebtoken::encode(&Header::new(algorithm), &claims, &EncodingKey::from_secret(secret)).expect("the claims can be signed")
         };
-        let (earlier, later) = (now_s() - 60, now_s() + 60);
-        for (algorithm, claims, secret, reads) in [
-            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"exp":{later}}}"#), &secret[..], Some(alice(3))),
+        let (past_s, future_s) = (now_s() - 60, now_s() + 60);
+        for (algorithm, claims, secret, expected_account) in [
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"exp":{future_s}}}"#), &secret[..], Some(alice(3))),
             (Algorithm::HS256, r#"{"username":"alice","revision":3.0}"#.to_owned(), secret, Some(alice(3))),
             (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":1}"#.to_owned(), secret, None),
             (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":0,"nbf":0}"#.to_owned(), secret, Some(alice(3))),
             (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":"later"}"#.to_owned(), secret, None),
-            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{earlier}.5}}"#), secret, Some(alice(3))),
-            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{later}}}"#), secret, None),
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{past_s}.5}}"#), secret, Some(alice(3))),
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{future_s}}}"#), secret, None),
             (Algorithm::HS256, r#"{"username":"alice","revision":3,"aud":"etcd"}"#.to_owned(), secret, Some(alice(3))),
             (Algorithm::HS256, r#"{"username":"alice","revision":3,"aud":["etcd","others"]}"#.to_owned(), secret, Some(alice(3))),
             (Algorithm::HS256, r#"{"username":"alice"}"#.to_owned(), secret, None),
@@ -234,14 +242,15 @@ mod tests {
             (Algorithm::HS512, r#"{"username":"alice","revision":3}"#.to_owned(), secret, None),
             (Algorithm::HS256, r#"{"username":"alice","revision":3}"#.to_owned(), b"another", None),
         ] {
-            assert_eq!(jwt.verify(&signed(algorithm, &claims, secret)), reads, "{algorithm:?} {claims}");
+            assert_eq!(jwt.verify(&sign_claims(algorithm, &claims, secret)), expected_account, "{algorithm:?} {claims}");
         }
-        let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
-        assert_eq!(jwt.verify(unsigned), None);
+        let unsigned_token = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
+        assert_eq!(jwt.verify(unsigned_token), None);
         // Algorithm confusion: a public key used as an HMAC's secret.
-        let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("a key");
-        let forged = signed(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
-        assert_eq!(rsa.verify(&forged), None);
+        let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("the public key is valid");
+        let forged_token =
+            sign_claims(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
+        assert_eq!(rsa.verify(&forged_token), None);
         for text in ["", ".", "..", "a.b.c", "a.1"] {
             assert_eq!(jwt.verify(text), None, "{text:?}");
         }

@@ -62,13 +62,13 @@ enum TokenProvider {
 /// Identifies the user of a request, and authenticates users.
 #[derive(Debug)]
 pub struct Authenticator {
-    tokens: TokenProvider,
-    passwords: PasswordHasher,
+    token_provider: TokenProvider,
+    password_hasher: PasswordHasher,
 }
 
 impl Default for Authenticator {
     fn default() -> Self {
-        Self { tokens: TokenProvider::Simple, passwords: PasswordHasher::new(options::BCRYPT_COST) }
+        Self { token_provider: TokenProvider::Simple, password_hasher: PasswordHasher::new(options::BCRYPT_COST) }
     }
 }
 
@@ -77,7 +77,7 @@ pub struct IssuedToken {
     /// The token.
     pub token: String,
     /// The digest to replicate. Only simple tokens have one.
-    pub digest: Option<[u8; 32]>,
+    pub token_digest: Option<[u8; 32]>,
 }
 
 impl Authenticator {
@@ -87,15 +87,15 @@ impl Authenticator {
     ///
     /// Fails if the options are malformed or a key is unreadable or invalid.
     pub fn new(options: &AuthOptions) -> Result<Self, AuthOptionsError> {
-        let tokens = options.load_jwt()?.map_or(TokenProvider::Simple, |jwt| TokenProvider::Jwt(Box::new(jwt)));
-        Ok(Self { tokens, passwords: PasswordHasher::new(options.bcrypt_cost) })
+        let token_provider = options.load_jwt()?.map_or(TokenProvider::Simple, |jwt| TokenProvider::Jwt(Box::new(jwt)));
+        Ok(Self { token_provider, password_hasher: PasswordHasher::new(options.bcrypt_cost) })
     }
 
     /// Resolves credentials to a user. Called only while auth is enabled on this node.
     pub async fn identify(&self, store: &StoreHandle, credentials: &Credentials, deadline: Instant) -> Result<Account, AuthError> {
         let cache = store.serving_state().auth();
         let user = |name: String| Account::User { name, revision: cache.revision() };
-        match (&credentials.token, &credentials.common_name, &self.tokens) {
+        match (&credentials.token, &credentials.common_name, &self.token_provider) {
             (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token).ok_or(AuthError::InvalidToken),
             (Some(token), _, TokenProvider::Simple) => resolve_simple_token(store, token, deadline).await.map(user),
             (None, Some(ClientName(name)), _) => Ok(user(name.to_string())),
@@ -105,43 +105,43 @@ impl Authenticator {
 
     /// Issues a token for a user whose password was verified at `revision`.
     pub async fn issue_token(&self, user: &str, revision: AuthRevision) -> Result<IssuedToken, AuthError> {
-        match &self.tokens {
-            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision).await?, digest: None }),
+        match &self.token_provider {
+            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision).await?, token_digest: None }),
             TokenProvider::Simple => {
                 let token = format!("{}.{revision}", random_prefix()?);
-                let digest = digest(&token);
-                Ok(IssuedToken { token, digest: Some(digest) })
+                let digest = token_digest(&token);
+                Ok(IssuedToken { token, token_digest: Some(digest) })
             }
         }
     }
 
     /// Hashes and verifies passwords.
-    pub fn passwords(&self) -> &PasswordHasher {
-        &self.passwords
+    pub fn password_hasher(&self) -> &PasswordHasher {
+        &self.password_hasher
     }
 }
 
 /// Resolves a simple token to its user. An unknown token is checked again with a strong read, because this node may lag behind the issuer.
 async fn resolve_simple_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, AuthError> {
-    let is_well_formed = token.rsplit_once('.').is_some_and(|(letters, number)| !letters.is_empty() && number.parse::<u64>().is_ok());
+    let is_well_formed = token.rsplit_once('.').is_some_and(|(prefix, number)| !prefix.is_empty() && number.parse::<u64>().is_ok());
     if !is_well_formed {
         return Err(AuthError::InvalidToken);
     }
-    let digest = digest(token);
+    let digest = token_digest(token);
     if let Some(user) = store.serving_state().auth().user_of(&digest) {
         return Ok(user);
     }
     let state = store.serving_state().clone();
-    let lookup = move |kv: &concur_kv::Kv| {
-        state.auth().observe(kv.auth());
+    let look_up_user = move |kv: &concur_kv::Kv| {
+        state.auth().update_from(kv.auth());
         state.auth().user_of(&digest)
     };
-    let user = store.read(Level::Strong, full_read_footprint(), deadline, lookup).await?;
+    let user = store.read(Level::Strong, full_read_footprint(), deadline, look_up_user).await?;
     user.ok_or(AuthError::InvalidToken)
 }
 
 /// The SHA-256 of a token, which nodes store instead of the token itself.
-fn digest(token: &str) -> [u8; 32] {
+fn token_digest(token: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
     let mut bytes = [0; 32];
     bytes.copy_from_slice(digest.as_ref());
@@ -149,16 +149,18 @@ fn digest(token: &str) -> [u8; 32] {
 }
 
 fn random_prefix() -> Result<String, AuthError> {
-    const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    let (random, mut letters) = (SystemRandom::new(), String::with_capacity(TOKEN_PREFIX_LEN));
-    while letters.len() < TOKEN_PREFIX_LEN {
+    const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let (random, mut prefix) = (SystemRandom::new(), String::with_capacity(TOKEN_PREFIX_LEN));
+    while prefix.len() < TOKEN_PREFIX_LEN {
         let mut bytes = [0; TOKEN_PREFIX_LEN];
         random.fill(&mut bytes).map_err(|_| AuthError::Internal("the operating system's random number generator failed".into()))?;
         // Skip bytes above the largest multiple of the alphabet's size, to avoid modulo bias.
-        let unbiased = bytes.iter().filter(|&&byte| usize::from(byte) < LETTERS.len() * 4);
-        letters.extend(unbiased.take(TOKEN_PREFIX_LEN - letters.len()).map(|&byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()])));
+        let unbiased_bytes = bytes.iter().filter(|&&byte| usize::from(byte) < ALPHABET.len() * 4);
+        prefix.extend(
+            unbiased_bytes.take(TOKEN_PREFIX_LEN - prefix.len()).map(|&byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()])),
+        );
     }
-    Ok(letters)
+    Ok(prefix)
 }
 #[cfg(test)]
 mod tests {
@@ -166,7 +168,8 @@ mod tests {
 
     #[test]
     fn token_prefix_is_alphabetic_and_random() {
-        let (a, b) = (random_prefix().expect("letters"), random_prefix().expect("letters"));
+        let (a, b) =
+            (random_prefix().expect("the random number generator works"), random_prefix().expect("the random number generator works"));
         assert!(a.len() == TOKEN_PREFIX_LEN && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
         assert_ne!(a, b);
     }

@@ -38,10 +38,10 @@ impl Default for AuthOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum AuthOptionsError {
     /// The value of `--auth-token` is malformed.
-    #[error("--auth-token: {what}. Use `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`")]
+    #[error("--auth-token: {reason}. Use `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`")]
     Syntax {
         /// A description of the problem.
-        what: String,
+        reason: String,
     },
     /// A key file cannot be read.
     #[error("--auth-token: {}: {source}", path.display())]
@@ -52,20 +52,22 @@ pub enum AuthOptionsError {
         source: std::io::Error,
     },
     /// A key is invalid.
-    #[error("--auth-token: {what}. Keys must be unencrypted PEM: an RSA, EC or Ed25519 key as written by `openssl pkey -in FILE -out NEW`")]
+    #[error(
+        "--auth-token: {reason}. Keys must be unencrypted PEM: an RSA, EC or Ed25519 key as written by `openssl pkey -in FILE -out NEW`"
+    )]
     Key {
         /// A description of the problem.
-        what: String,
+        reason: String,
     },
 }
 
 impl AuthOptions {
     /// Loads the JWT keys. Returns `None` for simple tokens.
     pub(super) fn load_jwt(&self) -> Result<Option<Jwt>, AuthOptionsError> {
-        let mut parts = self.auth_token.split(',');
-        match parts.next() {
+        let mut fields = self.auth_token.split(',');
+        match fields.next() {
             Some("simple") => Ok(None),
-            Some("jwt") => JwtOptions::parse(parts)?.load().map(Some),
+            Some("jwt") => JwtOptions::parse(fields)?.load().map(Some),
             kind => Err(syntax_error(format!("unknown token type `{}`", kind.unwrap_or_default()))),
         }
     }
@@ -74,24 +76,24 @@ impl AuthOptions {
 /// The options after `jwt`.
 #[derive(Default)]
 struct JwtOptions {
-    method: Option<String>,
-    public: Option<PathBuf>,
-    private: Option<PathBuf>,
+    sign_method: Option<String>,
+    public_key_file: Option<PathBuf>,
+    private_key_file: Option<PathBuf>,
     ttl: Option<Duration>,
 }
 
 impl JwtOptions {
-    fn parse<'t>(parts: impl Iterator<Item = &'t str>) -> Result<Self, AuthOptionsError> {
+    fn parse<'t>(fields: impl Iterator<Item = &'t str>) -> Result<Self, AuthOptionsError> {
         let mut options = Self::default();
-        for part in parts {
+        for field in fields {
             let (name, value) =
-                part.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or_else(|| syntax_error(format!("`{part}`")))?;
+                field.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or_else(|| syntax_error(format!("`{field}`")))?;
             let is_duplicate = match name {
                 // An empty value counts as absent.
                 "pub-key" | "priv-key" | "ttl" if value.is_empty() => false,
-                "sign-method" => options.method.replace(value.to_owned()).is_some(),
-                "pub-key" => options.public.replace(value.into()).is_some(),
-                "priv-key" => options.private.replace(value.into()).is_some(),
+                "sign-method" => options.sign_method.replace(value.to_owned()).is_some(),
+                "pub-key" => options.public_key_file.replace(value.into()).is_some(),
+                "priv-key" => options.private_key_file.replace(value.into()).is_some(),
                 "ttl" => options
                     .ttl
                     .replace(parse_ttl(value).ok_or_else(|| syntax_error(format!("`{value}` is not a valid duration")))?)
@@ -106,18 +108,18 @@ impl JwtOptions {
     }
 
     fn load(&self) -> Result<Jwt, AuthOptionsError> {
-        let method = self.method.as_deref().ok_or_else(|| syntax_error("sign-method is missing".into()))?;
+        let method = self.sign_method.as_deref().ok_or_else(|| syntax_error("sign-method is missing".into()))?;
         let algorithm: Algorithm = method
             .parse()
             .map_err(|_| syntax_error(format!("the sign-method `{method}` is not supported; the supported ones are {SIGN_METHODS}")))?;
-        let read = |path: &Option<PathBuf>| path.as_deref().map(read_key_file).transpose();
-        Jwt::new(algorithm, read(&self.public)?, read(&self.private)?, self.ttl.unwrap_or(JWT_TTL))
-            .map_err(|what| AuthOptionsError::Key { what })
+        let read_key = |path: &Option<PathBuf>| path.as_deref().map(read_key_file).transpose();
+        Jwt::new(algorithm, read_key(&self.public_key_file)?, read_key(&self.private_key_file)?, self.ttl.unwrap_or(JWT_TTL))
+            .map_err(|reason| AuthOptionsError::Key { reason })
     }
 }
 
-fn syntax_error(what: String) -> AuthOptionsError {
-    AuthOptionsError::Syntax { what }
+fn syntax_error(reason: String) -> AuthOptionsError {
+    AuthOptionsError::Syntax { reason }
 }
 
 fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthOptionsError> {
@@ -152,6 +154,6 @@ mod tests {
             let error = options.load_jwt().expect_err(text).to_string();
             assert!(error.contains(fragment), "{text}: {error}");
         }
-        assert!(AuthOptions::default().load_jwt().expect("simple tokens").is_none());
+        assert!(AuthOptions::default().load_jwt().expect("the default options are valid").is_none());
     }
 }

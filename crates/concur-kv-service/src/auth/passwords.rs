@@ -39,12 +39,12 @@ impl PasswordHasher {
             return Err(AuthError::PasswordTooLong);
         }
         let cost = self.cost;
-        let hashed = self.run_blocking(move || bcrypt::hash(password, cost)).await?;
-        hashed.map(Bytes::from).map_err(|error| AuthError::Internal(format!(" cannot hash the password: {error}")))
+        let hash_result = self.run_blocking(move || bcrypt::hash(password, cost)).await?;
+        hash_result.map(Bytes::from).map_err(|error| AuthError::Internal(format!(" cannot hash the password: {error}")))
     }
 
     /// Whether a password matches a hash. No password matches a malformed hash.
-    pub async fn matches(&self, password: String, hash: Bytes) -> Result<bool, AuthError> {
+    pub async fn verify_password(&self, password: String, hash: Bytes) -> Result<bool, AuthError> {
         let compare = move || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
         self.run_blocking(compare).await
     }
@@ -68,17 +68,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_matches_its_own_hash() {
-        let passwords = PasswordHasher::new(4);
-        let hash = passwords.hash("secret".into()).await.expect("a hash");
+        let hasher = PasswordHasher::new(4);
+        let hash = hasher.hash("secret".into()).await.expect("the password can be hashed");
         assert!(hash.starts_with(b"$2b$04$"), "{hash:?}");
-        assert_eq!(passwords.matches("secret".into(), hash.clone()).await.ok(), Some(true));
-        assert_eq!(passwords.matches("other".into(), hash).await.ok(), Some(false));
-        assert_eq!(passwords.matches(String::new(), Bytes::new()).await.ok(), Some(false));
+        assert_eq!(hasher.verify_password("secret".into(), hash.clone()).await.ok(), Some(true));
+        assert_eq!(hasher.verify_password("other".into(), hash).await.ok(), Some(false));
+        assert_eq!(hasher.verify_password(String::new(), Bytes::new()).await.ok(), Some(false));
         // The format that etcd's bcrypt library writes.
         let go_hash = Bytes::from_static(b"$2a$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy");
-        assert_eq!(passwords.matches("other".into(), go_hash).await.ok(), Some(false));
-        let error = passwords.hash("x".repeat(73)).await.expect_err("an error");
+        assert_eq!(hasher.verify_password("other".into(), go_hash).await.ok(), Some(false));
+        let error = hasher.hash("x".repeat(73)).await.expect_err("the password is too long");
         assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
-        assert!(passwords.hash("x".repeat(72)).await.is_ok());
+        assert!(hasher.hash("x".repeat(72)).await.is_ok());
     }
 }

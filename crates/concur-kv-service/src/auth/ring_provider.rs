@@ -47,13 +47,13 @@ pub(super) fn derive_verifying_key(algorithm: Algorithm, key: &EncodingKey) -> R
 /// Parses a public key. Returns `None` if its type does not match the algorithm.
 pub(super) fn parse_public_key(algorithm: Algorithm, key: &[u8]) -> Option<DecodingKey> {
     let key = SubjectPublicKeyInfoRef::try_from(key).ok()?;
-    let (kind, curve) = (key.algorithm.oid, key.algorithm.parameters_oid().ok());
+    let (key_type, curve) = (key.algorithm.oid, key.algorithm.parameters_oid().ok());
     let bytes = key.subject_public_key.raw_bytes();
     match algorithm {
-        Algorithm::ES256 => (kind == EC && curve == Some(P256)).then(|| DecodingKey::from_ec_der(bytes)),
-        Algorithm::ES384 => (kind == EC && curve == Some(P384)).then(|| DecodingKey::from_ec_der(bytes)),
-        Algorithm::EdDSA => (kind == ED25519_KEY).then(|| DecodingKey::from_ed_der(bytes)),
-        _ => (kind == RSA).then(|| DecodingKey::from_rsa_der(bytes)),
+        Algorithm::ES256 => (key_type == EC && curve == Some(P256)).then(|| DecodingKey::from_ec_der(bytes)),
+        Algorithm::ES384 => (key_type == EC && curve == Some(P384)).then(|| DecodingKey::from_ec_der(bytes)),
+        Algorithm::EdDSA => (key_type == ED25519_KEY).then(|| DecodingKey::from_ed_der(bytes)),
+        _ => (key_type == RSA).then(|| DecodingKey::from_rsa_der(bytes)),
     }
 }
 
@@ -69,12 +69,12 @@ impl PrivateKey {
         if key.family() != algorithm.family() {
             return Err("the key has the wrong type for the sign-method".into());
         }
-        let (bytes, unusable) = (key.as_bytes(), |reason| format!("the private key does not match the sign-method ({reason})"));
+        let (bytes, mismatch_error) = (key.as_bytes(), |reason| format!("the private key does not match the sign-method ({reason})"));
         Ok(match algorithm {
-            Algorithm::ES256 => Self::Ec(Box::new(parse_ec_key(&ECDSA_P256_SHA256_FIXED_SIGNING, bytes).map_err(unusable)?)),
-            Algorithm::ES384 => Self::Ec(Box::new(parse_ec_key(&ECDSA_P384_SHA384_FIXED_SIGNING, bytes).map_err(unusable)?)),
+            Algorithm::ES256 => Self::Ec(Box::new(parse_ec_key(&ECDSA_P256_SHA256_FIXED_SIGNING, bytes).map_err(mismatch_error)?)),
+            Algorithm::ES384 => Self::Ec(Box::new(parse_ec_key(&ECDSA_P384_SHA384_FIXED_SIGNING, bytes).map_err(mismatch_error)?)),
             Algorithm::EdDSA => Self::Ed(Box::new(
-                Ed25519KeyPair::from_pkcs8_maybe_unchecked(bytes).map_err(|reason| unusable(describe_rejection(reason)))?,
+                Ed25519KeyPair::from_pkcs8_maybe_unchecked(bytes).map_err(|reason| mismatch_error(describe_rejection(reason)))?,
             )),
             _ => match (hmac_algorithm(algorithm), rsa_padding(algorithm)) {
                 (Some(hash), _) => Self::Secret(hmac::Key::new(hash, bytes)),
@@ -83,7 +83,7 @@ impl PrivateKey {
                     // PKCS#1 and PKCS#8 differ from the second field on.
                     let pair = pair
                         .or_else(|reason| if reason.to_string() == "InvalidEncoding" { RsaKeyPair::from_der(bytes) } else { Err(reason) });
-                    Self::Rsa(Box::new(pair.map_err(|reason| unusable(describe_rejection(reason)))?), padding)
+                    Self::Rsa(Box::new(pair.map_err(|reason| mismatch_error(describe_rejection(reason)))?), padding)
                 }
                 _ => return Err(format!("signing with {algorithm:?} is not supported")),
             },
@@ -94,9 +94,9 @@ impl PrivateKey {
         match self {
             Self::Secret(key) => Ok(hmac::sign(key, message).as_ref().to_vec()),
             Self::Rsa(pair, padding) => {
-                let mut signed = vec![0; pair.public().modulus_len()];
-                pair.sign(*padding, &SystemRandom::new(), message, &mut signed)?;
-                Ok(signed)
+                let mut signature_bytes = vec![0; pair.public().modulus_len()];
+                pair.sign(*padding, &SystemRandom::new(), message, &mut signature_bytes)?;
+                Ok(signature_bytes)
             }
             Self::Ec(pair) => Ok(pair.sign(&SystemRandom::new(), message)?.as_ref().to_vec()),
             Self::Ed(pair) => Ok(pair.sign(message).as_ref().to_vec()),
@@ -184,16 +184,16 @@ fn new_signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSig
 
 enum VerificationKey {
     Secret(hmac::Key),
-    Key(rings::UnparsedPublicKey<Vec<u8>>),
+    Public(rings::UnparsedPublicKey<Vec<u8>>),
 }
 
 struct RingVerifier(Algorithm, VerificationKey);
 
 impl Verifier<Vec<u8>> for RingVerifier {
-    fn verify(&self, message: &[u8], signed: &Vec<u8>) -> Result<(), signature::Error> {
+    fn verify(&self, message: &[u8], signature_bytes: &Vec<u8>) -> Result<(), signature::Error> {
         let result = match &self.1 {
-            VerificationKey::Secret(key) => hmac::verify(key, message, signed),
-            VerificationKey::Key(key) => key.verify(message, signed),
+            VerificationKey::Secret(key) => hmac::verify(key, message, signature_bytes),
+            VerificationKey::Public(key) => key.verify(message, signature_bytes),
         };
         result.map_err(|_| signature::Error::new())
     }
@@ -207,15 +207,15 @@ impl JwtVerifier for RingVerifier {
 
 fn new_verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>, Error> {
     // A public key must never serve as a secret.
-    let hmac = algorithm.family() == AlgorithmFamily::Hmac;
+    let is_hmac = algorithm.family() == AlgorithmFamily::Hmac;
     if key.family() != algorithm.family() {
         return Err(ErrorKind::InvalidKeyFormat.into());
     }
     let bytes = key.try_get_as_bytes()?;
-    let public = match (hmac_algorithm(*algorithm), verification_algorithm(*algorithm)) {
-        (Some(hash), _) if hmac => VerificationKey::Secret(hmac::Key::new(hash, bytes)),
-        (_, Some(verification)) => VerificationKey::Key(UnparsedPublicKey::new(verification, bytes.to_vec())),
+    let verification_key = match (hmac_algorithm(*algorithm), verification_algorithm(*algorithm)) {
+        (Some(hash), _) if is_hmac => VerificationKey::Secret(hmac::Key::new(hash, bytes)),
+        (_, Some(verification)) => VerificationKey::Public(UnparsedPublicKey::new(verification, bytes.to_vec())),
         _ => return Err(ErrorKind::InvalidAlgorithm.into()),
     };
-    Ok(Box::new(RingVerifier(*algorithm, public)))
+    Ok(Box::new(RingVerifier(*algorithm, verification_key)))
 }

@@ -1,4 +1,6 @@
-//! The watch hub: streams, their watchers, and each watcher's progress.
+//! `WatchHub` dispatches a store's changes to its watchers. It tracks the streams, their watchers, and each watcher's progress.
+//!
+//! Lagging watchers are served in *slices*: bounded amounts of work, between which the driver handles other events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,15 +13,15 @@ use super::response::{Change, CreateError, NO_WATCH, Response, ResponseKind, Str
 use super::{ResponseSender, StreamId, WatchAction, WatchRequest, WatchSpec, WatchStats};
 use crate::serving_state::ServingState;
 
-/// The limits of a hub.
+/// The limits of a [`WatchHub`].
 #[derive(Debug, Clone)]
-pub struct HubLimits {
+pub struct WatchLimits {
     /// The maximum number of streams.
     pub streams_max: usize,
     /// The maximum number of watchers over all streams.
     pub watchers_max: usize,
-    /// The maximum number of responses to a stream's own requests that may wait for capacity in its queue. At a quarter of this the stream
-    /// is asked to pause; above it the stream is ended.
+    /// The maximum number of responses to a stream's own requests that may wait for capacity in its queue. At a quarter of this the
+    /// stream's requests are paused; above it the stream is ended.
     pub control_responses_max: usize,
     /// The maximum number of changes examined in one slice of serving lagging watchers.
     pub slice_changes_max: usize,
@@ -33,10 +35,10 @@ pub struct HubLimits {
     /// The interval of progress notifications for idle watchers that requested them.
     pub notify_interval: Duration,
     /// How long the group may be without a leader before streams that require one are ended.
-    pub leaderless_time_max: Duration,
+    pub leaderless_timeout: Duration,
 }
 
-impl Default for HubLimits {
+impl Default for WatchLimits {
     fn default() -> Self {
         Self {
             streams_max: 100_000,
@@ -47,7 +49,7 @@ impl Default for HubLimits {
             response_bytes: 1 << 20,
             fragment_bytes: 2 << 20,
             notify_interval: Duration::from_secs(10 * 60),
-            leaderless_time_max: Duration::from_secs(3),
+            leaderless_timeout: Duration::from_secs(3),
         }
     }
 }
@@ -64,8 +66,8 @@ pub(super) struct WatcherKey(pub(super) u64);
 
 /// All watches of one namespace.
 #[derive(Debug)]
-pub struct Hub {
-    limits: HubLimits,
+pub struct WatchHub {
+    limits: WatchLimits,
     serving_state: Arc<ServingState>,
     stats: Arc<WatchStats>,
     /// All changes up to this revision have been dispatched to the watchers that have caught up.
@@ -74,9 +76,9 @@ pub struct Hub {
     watchers: BTreeMap<WatcherKey, Watcher>,
     /// The watchers that have caught up.
     index: WatcherIndex,
-    lagging: BTreeSet<WatcherKey>,
+    lagging_watchers: BTreeSet<WatcherKey>,
     /// The lagging watchers whose stream may have capacity.
-    runnable: BTreeSet<WatcherKey>,
+    runnable_watchers: BTreeSet<WatcherKey>,
     /// The runnable watcher that was served last.
     last_served: WatcherKey,
     next_key: u64,
@@ -89,7 +91,7 @@ pub struct Hub {
 struct Stream {
     sender: ResponseSender,
     needs_leader: bool,
-    ids: BTreeMap<i64, WatcherKey>,
+    watchers_by_id: BTreeMap<i64, WatcherKey>,
     next_id: i64,
     /// Responses to requests that did not fit in the queue. While there are any, nothing else is pushed.
     control_responses: VecDeque<Response>,
@@ -116,21 +118,21 @@ struct Watcher {
 /// Builds a change at most once with its previous value and once without.
 struct ChangeCache<'a> {
     record: &'a Record,
-    plain: Option<Arc<Change>>,
+    without_previous: Option<Arc<Change>>,
     with_previous: Option<Arc<Change>>,
 }
 
 impl<'a> ChangeCache<'a> {
     fn new(record: &'a Record) -> Self {
-        Self { record, plain: None, with_previous: None }
+        Self { record, without_previous: None, with_previous: None }
     }
 
-    fn get(&mut self, kv: &Kv, previous: bool) -> Arc<Change> {
+    fn get(&mut self, kv: &Kv, with_previous: bool) -> Arc<Change> {
         let record = self.record;
-        if previous {
+        if with_previous {
             self.with_previous.get_or_insert_with(|| Change::new(record, kv.previous(record))).clone()
         } else {
-            self.plain.get_or_insert_with(|| Change::new(record, None)).clone()
+            self.without_previous.get_or_insert_with(|| Change::new(record, None)).clone()
         }
     }
 }
@@ -147,14 +149,14 @@ impl Watcher {
         if self.prev_kv { records.map(|record| kv.previous_bytes(record)).sum() } else { 0 }
     }
 
-    fn wants(&self, record: &Record) -> bool {
+    fn accepts_change(&self, record: &Record) -> bool {
         record.revision() >= self.next_revision && !(if record.is_delete() { self.no_delete } else { self.no_put })
     }
 }
 
-impl Hub {
+impl WatchHub {
     /// Creates a hub for a store at `revision`.
-    pub fn new(limits: HubLimits, serving_state: Arc<ServingState>, stats: Arc<WatchStats>, revision: Revision) -> Self {
+    pub fn new(limits: WatchLimits, serving_state: Arc<ServingState>, stats: Arc<WatchStats>, revision: Revision) -> Self {
         Self {
             limits,
             serving_state,
@@ -163,8 +165,8 @@ impl Hub {
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
             index: WatcherIndex::default(),
-            lagging: BTreeSet::new(),
-            runnable: BTreeSet::new(),
+            lagging_watchers: BTreeSet::new(),
+            runnable_watchers: BTreeSet::new(),
             last_served: WatcherKey(0),
             next_key: 0,
             leaderless_since: None,
@@ -173,14 +175,14 @@ impl Hub {
     }
 
     /// Handles a stream's request.
-    pub fn handle(&mut self, request: WatchRequest, kv: &Kv) {
+    pub fn handle_request(&mut self, request: WatchRequest, kv: &Kv) {
         let WatchRequest { stream, action } = request;
         match action {
-            WatchAction::Open { sender, needs_leader } => self.open(stream, sender, needs_leader),
-            WatchAction::Create(create) => self.create(stream, create, kv),
-            WatchAction::Cancel(id) => self.cancel(stream, id),
-            WatchAction::Progress => self.handle_progress_request(stream),
-            WatchAction::Drained => self.handle_drained(stream, kv),
+            WatchAction::Open { sender, needs_leader } => self.open_stream(stream, sender, needs_leader),
+            WatchAction::Create(spec) => self.create_watch(stream, spec, kv),
+            WatchAction::Cancel(id) => self.cancel_watch(stream, id),
+            WatchAction::RequestProgress => self.handle_progress_request(stream),
+            WatchAction::QueueDrained => self.handle_drained(stream, kv),
             WatchAction::Close => self.close_stream(stream),
             WatchAction::Fail(reason) => self.end_stream(stream, reason),
         }
@@ -193,30 +195,34 @@ impl Hub {
             if to.0 - from.0 >= self.limits.step_revisions_max || from < kv.compacted() {
                 self.mark_all_lagging();
             } else if !self.index.is_empty() {
-                self.dispatch(kv, from, to);
+                self.dispatch_changes(kv, from, to);
             }
             self.revision = to;
         }
-        self.catch_up(kv);
+        self.serve_lagging_watchers(kv);
     }
 
     /// Runs periodic work: sends progress notifications, ends streams that require a missing leader, and removes closed streams.
     pub fn tick(&mut self, kv: &Kv, now: Instant) {
-        let closed: Vec<StreamId> = self.streams.iter().filter(|(_, s)| s.sender.is_closed()).map(|(&id, _)| id).collect();
-        closed.into_iter().for_each(|stream| self.close_stream(stream));
-        let leaderless = if self.serving_state.leader() == 0 { Some(*self.leaderless_since.get_or_insert(now)) } else { None };
-        self.leaderless_since = leaderless;
-        let is_leader_lost = leaderless.is_some_and(|since| now.saturating_duration_since(since) >= self.limits.leaderless_time_max);
+        let closed_streams: Vec<StreamId> = self.streams.iter().filter(|(_, state)| state.sender.is_closed()).map(|(&id, _)| id).collect();
+        closed_streams.into_iter().for_each(|stream| self.close_stream(stream));
+        let leaderless_since = if self.serving_state.leader() == 0 { Some(*self.leaderless_since.get_or_insert(now)) } else { None };
+        self.leaderless_since = leaderless_since;
+        let is_leader_lost = leaderless_since.is_some_and(|since| now.saturating_duration_since(since) >= self.limits.leaderless_timeout);
         self.serving_state.set_leader_lost(is_leader_lost);
         if is_leader_lost {
-            let leader_streams: Vec<StreamId> = self.streams.iter().filter(|(_, s)| s.needs_leader).map(|(&id, _)| id).collect();
+            let leader_streams: Vec<StreamId> = self.streams.iter().filter(|(_, state)| state.needs_leader).map(|(&id, _)| id).collect();
             leader_streams.into_iter().for_each(|stream| self.end_stream(stream, StreamEndReason::NoLeader));
         }
-        let waiting: Vec<StreamId> =
-            self.streams.iter().filter(|(_, s)| !s.control_responses.is_empty() || s.is_progress_requested).map(|(&id, _)| id).collect();
-        waiting.into_iter().for_each(|stream| self.flush(stream));
+        let streams_to_flush: Vec<StreamId> = self
+            .streams
+            .iter()
+            .filter(|(_, state)| !state.control_responses.is_empty() || state.is_progress_requested)
+            .map(|(&id, _)| id)
+            .collect();
+        streams_to_flush.into_iter().for_each(|stream| self.flush_stream(stream));
         self.send_progress_notifications(now);
-        self.runnable.clone_from(&self.lagging);
+        self.runnable_watchers.clone_from(&self.lagging_watchers);
         self.advance(kv);
     }
 
@@ -225,26 +231,26 @@ impl Hub {
         !self.streams.is_empty()
     }
 
-    /// Whether [`Hub::advance`] should be called again immediately, because the last slice did not serve all runnable watchers.
+    /// Whether [`WatchHub::advance`] should be called again immediately, because the last slice did not serve all runnable watchers.
     pub fn has_pending_work(&self) -> bool {
         self.has_pending_work
     }
 
     /// Ends all streams when the node shuts down.
     pub fn close(&mut self) {
-        let all: Vec<StreamId> = self.streams.keys().copied().collect();
-        all.into_iter().for_each(|stream| self.end_stream(stream, StreamEndReason::Stopped));
+        let stream_ids: Vec<StreamId> = self.streams.keys().copied().collect();
+        stream_ids.into_iter().for_each(|stream| self.end_stream(stream, StreamEndReason::Stopped));
     }
 
-    fn open(&mut self, stream: StreamId, sender: ResponseSender, needs_leader: bool) {
+    fn open_stream(&mut self, stream: StreamId, sender: ResponseSender, needs_leader: bool) {
         if self.streams.len() >= self.limits.streams_max {
-            sender.end(StreamEndReason::TooMany);
+            sender.end(StreamEndReason::Overloaded);
             return;
         }
         let new_stream = Stream {
             sender,
             needs_leader,
-            ids: BTreeMap::new(),
+            watchers_by_id: BTreeMap::new(),
             next_id: 0,
             control_responses: VecDeque::new(),
             is_progress_requested: false,
@@ -254,77 +260,77 @@ impl Hub {
         }
     }
 
-    fn create(&mut self, stream: StreamId, create: WatchSpec, kv: &Kv) {
+    fn create_watch(&mut self, stream: StreamId, spec: WatchSpec, kv: &Kv) {
         let Some(state) = self.streams.get_mut(&stream) else { return };
-        let key = if create.key.is_empty() { &[0][..] } else { &create.key };
-        let permission = kv.auth().check_read(&create.caller, key, &create.range_end);
-        let denied = create.auth_error.map(CreateError::Unauthenticated).or_else(|| permission.err().map(CreateError::Denied));
-        let interest = WatchedRange::new(create.key, create.range_end).ok_or(CreateError::EmptyRange);
-        let interest = if create.start < 0 {
-            Err(CreateError::NoRevision)
-        } else if let Some(denied) = denied {
-            Err(denied)
+        let key = if spec.key.is_empty() { &[0][..] } else { &spec.key };
+        let permission = kv.auth().check_read(&spec.account, key, &spec.range_end);
+        let auth_error = spec.auth_error.map(CreateError::Unauthenticated).or_else(|| permission.err().map(CreateError::PermissionDenied));
+        let watched_range = WatchedRange::new(spec.key, spec.range_end).ok_or(CreateError::EmptyRange);
+        let watched_range = if spec.start_revision < 0 {
+            Err(CreateError::InvalidRevision)
+        } else if let Some(auth_error) = auth_error {
+            Err(auth_error)
         } else if kv.config().ordering == concur_kv::Ordering::PerKey {
             Err(CreateError::NoHistory(KvError::OrderedPerKey))
-        } else if interest.is_err() {
-            interest
-        } else if create.id != 0 && state.ids.contains_key(&create.id) {
+        } else if watched_range.is_err() {
+            watched_range
+        } else if spec.id != 0 && state.watchers_by_id.contains_key(&spec.id) {
             Err(CreateError::DuplicateId)
         } else if self.watchers.len() >= self.limits.watchers_max {
-            Err(CreateError::TooMany)
+            Err(CreateError::TooManyWatches)
         } else {
-            interest
+            watched_range
         };
-        let range = match interest {
-            Ok(interest) => interest,
+        let range = match watched_range {
+            Ok(watched_range) => watched_range,
             Err(reason) => return self.respond(stream, NO_WATCH, ResponseKind::CreateFailed(reason)),
         };
-        let id = if create.id != 0 { create.id } else { state.allocate_id() };
+        let id = if spec.id != 0 { spec.id } else { state.allocate_id() };
         let key = WatcherKey(self.next_key);
         self.next_key += 1;
-        state.ids.insert(id, key);
-        let next_revision = if create.start == 0 { self.revision.next() } else { Revision(create.start) };
-        let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, .. } = create;
+        state.watchers_by_id.insert(id, key);
+        let next_revision = if spec.start_revision == 0 { self.revision.next() } else { Revision(spec.start_revision) };
+        let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, .. } = spec;
         let watcher = Watcher { stream, id, range, no_put, no_delete, prev_kv, fragment, progress_notify, next_revision, idle_since: None };
         self.stats.watchers.add(1);
         if next_revision > self.revision {
             self.index.insert(&watcher.range, key);
         } else {
-            self.lagging.insert(key);
-            self.runnable.insert(key);
-            self.stats.lagging.add(1);
+            self.lagging_watchers.insert(key);
+            self.runnable_watchers.insert(key);
+            self.stats.lagging_watchers.add(1);
         }
         self.watchers.insert(key, watcher);
         // The response may release a pending progress response, so this watcher must already count as lagging.
         self.respond(stream, id, ResponseKind::Created);
-        self.catch_up(kv);
+        self.serve_lagging_watchers(kv);
     }
 
-    fn cancel(&mut self, stream: StreamId, id: i64) {
-        let Some(key) = self.streams.get_mut(&stream).and_then(|state| state.ids.remove(&id)) else { return };
+    fn cancel_watch(&mut self, stream: StreamId, id: i64) {
+        let Some(key) = self.streams.get_mut(&stream).and_then(|state| state.watchers_by_id.remove(&id)) else { return };
         self.remove_watcher(key);
         self.respond(stream, id, ResponseKind::Cancelled);
     }
 
     fn handle_progress_request(&mut self, stream: StreamId) {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.is_progress_requested = !state.ids.is_empty();
-            self.flush(stream);
+            state.is_progress_requested = !state.watchers_by_id.is_empty();
+            self.flush_stream(stream);
         }
     }
 
     fn handle_drained(&mut self, stream: StreamId, kv: &Kv) {
-        self.flush(stream);
+        self.flush_stream(stream);
         if let Some(state) = self.streams.get(&stream) {
-            self.runnable.extend(state.ids.values().filter(|key| self.lagging.contains(key)));
+            self.runnable_watchers.extend(state.watchers_by_id.values().filter(|key| self.lagging_watchers.contains(key)));
         }
-        self.catch_up(kv);
+        self.serve_lagging_watchers(kv);
     }
 
     fn close_stream(&mut self, stream: StreamId) {
         if let Some(state) = self.streams.remove(&stream) {
             self.stats.streams.add(-1);
-            state.ids.into_values().for_each(|key| self.remove_watcher(key));
+            state.watchers_by_id.into_values().for_each(|key| self.remove_watcher(key));
         }
     }
 
@@ -338,9 +344,9 @@ impl Hub {
     fn remove_watcher(&mut self, key: WatcherKey) {
         if let Some(watcher) = self.watchers.remove(&key) {
             self.stats.watchers.add(-1);
-            self.runnable.remove(&key);
-            if self.lagging.remove(&key) {
-                self.stats.lagging.add(-1);
+            self.runnable_watchers.remove(&key);
+            if self.lagging_watchers.remove(&key) {
+                self.stats.lagging_watchers.add(-1);
             } else {
                 self.index.remove(&watcher.range, key);
             }
@@ -349,23 +355,23 @@ impl Hub {
 
     /// A progress response, which also serves as the base of other responses.
     fn progress_response(&self) -> Response {
-        let kind = ResponseKind::Changes { changes: Vec::new(), more: false };
-        Response { watch: NO_WATCH, revision: self.revision, term: self.serving_state.term(), kind }
+        let kind = ResponseKind::Changes { changes: Vec::new(), has_more_fragments: false };
+        Response { watch_id: NO_WATCH, revision: self.revision, term: self.serving_state.term(), kind }
     }
 
     /// Sends the response to a request, after any that are already waiting.
-    fn respond(&mut self, stream: StreamId, watch: i64, kind: ResponseKind) {
-        let response = Response { watch, kind, ..self.progress_response() };
+    fn respond(&mut self, stream: StreamId, watch_id: i64, kind: ResponseKind) {
+        let response = Response { watch_id, kind, ..self.progress_response() };
         let Some(state) = self.streams.get_mut(&stream) else { return };
         state.control_responses.push_back(response);
         if state.control_responses.len() > self.limits.control_responses_max {
-            return self.end_stream(stream, StreamEndReason::TooMany);
+            return self.end_stream(stream, StreamEndReason::Overloaded);
         }
-        self.flush(stream);
+        self.flush_stream(stream);
     }
 
     /// Sends the responses that were waiting for capacity, then a progress response if one is due.
-    fn flush(&mut self, stream: StreamId) {
+    fn flush_stream(&mut self, stream: StreamId) {
         let progress = self.progress_response();
         let Some(state) = self.streams.get_mut(&stream) else { return };
         while !state.control_responses.is_empty() && state.sender.has_capacity() {
@@ -373,10 +379,11 @@ impl Hub {
         }
         state.sender.set_backlog(state.control_responses.len() > self.limits.control_responses_max / 4);
         if state.is_progress_requested && state.has_capacity() {
-            let (behind, watchers, next) = (&self.lagging, &self.watchers, self.revision.next());
-            let is_synced =
-                |key: &WatcherKey| !behind.contains(key) && watchers.get(key).is_none_or(|watcher| watcher.next_revision <= next);
-            if state.ids.values().all(is_synced) {
+            let (lagging_watchers, watchers, next_revision) = (&self.lagging_watchers, &self.watchers, self.revision.next());
+            let is_synced = |key: &WatcherKey| {
+                !lagging_watchers.contains(key) && watchers.get(key).is_none_or(|watcher| watcher.next_revision <= next_revision)
+            };
+            if state.watchers_by_id.values().all(is_synced) {
                 state.sender.push(progress);
                 state.is_progress_requested = false;
             }
@@ -384,15 +391,15 @@ impl Hub {
     }
 
     /// Dispatches the changes of a revision range to the matching watchers.
-    fn dispatch(&mut self, kv: &Kv, from: Revision, to: Revision) {
+    fn dispatch_changes(&mut self, kv: &Kv, from: Revision, to: Revision) {
         let Ok(history) = kv.changes_between(from, to) else { return self.mark_all_lagging() };
         let history: Vec<_> = history.collect();
-        let mut affected: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
+        let mut positions_by_watcher: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
         let mut changes = Vec::new();
         for record in history.iter().flat_map(|(_, records)| records.iter()) {
             let (position, mut is_watched) = (changes.len(), false);
-            self.index.visit(record.key(), |key| {
-                affected.entry(key).or_default().push(position);
+            self.index.for_each_watcher(record.key(), |key| {
+                positions_by_watcher.entry(key).or_default().push(position);
                 is_watched = true;
             });
             if is_watched {
@@ -400,71 +407,73 @@ impl Hub {
             }
         }
         let header = Response { revision: to, ..self.progress_response() };
-        for (key, positions) in affected {
+        for (key, positions) in positions_by_watcher {
             let Some(watcher) = self.watchers.get_mut(&key) else { continue };
-            let wanted = positions.into_iter().filter(|&position| watcher.wants(changes[position].record)).collect::<Vec<_>>();
-            let (Some(&first), Some(state)) = (wanted.first(), self.streams.get(&watcher.stream)) else { continue };
-            let unsent =
-                if watcher.previous_bytes(kv, wanted.iter().map(|&position| changes[position].record)) > 4 * self.limits.response_bytes {
-                    // Serve this watcher from the history, one response at a time.
-                    self.runnable.insert(key);
-                    Some(changes[first].record.revision())
-                } else {
-                    let selected = wanted.into_iter().map(|position| changes[position].get(kv, watcher.prev_kv)).collect();
-                    send_events(state, watcher, &header, selected, &self.limits, &self.stats)
-                };
-            if let Some(next) = unsent {
-                watcher.next_revision = next;
+            let matching_changes =
+                positions.into_iter().filter(|&position| watcher.accepts_change(changes[position].record)).collect::<Vec<_>>();
+            let (Some(&first), Some(state)) = (matching_changes.first(), self.streams.get(&watcher.stream)) else { continue };
+            let first_unsent_revision = if watcher.previous_bytes(kv, matching_changes.iter().map(|&position| changes[position].record))
+                > 4 * self.limits.response_bytes
+            {
+                // Serve this watcher from the history, one response at a time.
+                self.runnable_watchers.insert(key);
+                Some(changes[first].record.revision())
+            } else {
+                let selected_changes = matching_changes.into_iter().map(|position| changes[position].get(kv, watcher.prev_kv)).collect();
+                send_events(state, watcher, &header, selected_changes, &self.limits, &self.stats)
+            };
+            if let Some(next_revision) = first_unsent_revision {
+                watcher.next_revision = next_revision;
                 self.index.remove(&watcher.range, key);
-                self.lagging.insert(key);
-                self.stats.lagging.add(1);
+                self.lagging_watchers.insert(key);
+                self.stats.lagging_watchers.add(1);
             }
         }
     }
 
     /// Marks all watchers as lagging, so that they are served from the history from now on.
     fn mark_all_lagging(&mut self) {
-        let next = self.revision.next();
+        let next_revision = self.revision.next();
         for (&key, watcher) in &mut self.watchers {
-            if self.lagging.insert(key) {
-                watcher.next_revision = watcher.next_revision.max(next);
-                self.runnable.insert(key);
-                self.stats.lagging.add(1);
+            if self.lagging_watchers.insert(key) {
+                watcher.next_revision = watcher.next_revision.max(next_revision);
+                self.runnable_watchers.insert(key);
+                self.stats.lagging_watchers.add(1);
             }
         }
         self.index = WatcherIndex::default();
     }
 
     /// Serves one slice of the lagging watchers, beginning after the one served last.
-    fn catch_up(&mut self, kv: &Kv) {
-        let mut remaining = self.limits.slice_changes_max;
+    fn serve_lagging_watchers(&mut self, kv: &Kv) {
+        let mut remaining_budget = self.limits.slice_changes_max;
         self.has_pending_work = false;
-        if self.runnable.is_empty() {
+        if self.runnable_watchers.is_empty() {
             return;
         }
-        let after = std::ops::Bound::Excluded(self.last_served);
-        let round: Vec<WatcherKey> = self
-            .runnable
-            .range((after, std::ops::Bound::Unbounded))
-            .chain(self.runnable.range(..=self.last_served))
+        let lower_bound = std::ops::Bound::Excluded(self.last_served);
+        let watcher_keys: Vec<WatcherKey> = self
+            .runnable_watchers
+            .range((lower_bound, std::ops::Bound::Unbounded))
+            .chain(self.runnable_watchers.range(..=self.last_served))
             .take(self.limits.slice_changes_max)
             .copied()
             .collect();
-        for key in round {
-            if remaining == 0 {
+        for key in watcher_keys {
+            if remaining_budget == 0 {
                 self.has_pending_work = true;
                 return;
             }
-            remaining = remaining.saturating_sub(self.serve_lagging(kv, key, remaining).max(1));
+            remaining_budget = remaining_budget.saturating_sub(self.serve_lagging_watcher(kv, key, remaining_budget).max(1));
         }
     }
 
     /// Serves one watcher from the history, as far as its queue and the slice allow. Returns the number of changes examined.
-    fn serve_lagging(&mut self, kv: &Kv, key: WatcherKey, slice: usize) -> usize {
+    fn serve_lagging_watcher(&mut self, kv: &Kv, key: WatcherKey, changes_max: usize) -> usize {
         let header = self.progress_response();
         let Some(watcher) = self.watchers.get_mut(&key) else { return 0 };
         let Some(state) = self.streams.get(&watcher.stream).filter(|state| state.has_capacity()) else {
-            self.runnable.remove(&key);
+            self.runnable_watchers.remove(&key);
             return 0;
         };
         self.last_served = key;
@@ -472,55 +481,56 @@ impl Hub {
             self.end_watch(key, ResponseKind::Compacted(kv.compacted()));
             return 1;
         }
-        let (mut examined, mut bytes, mut selected) = (0, 0, Vec::new());
-        let mut next = self.revision.next();
+        let (mut examined_count, mut bytes, mut selected_changes) = (0, 0, Vec::new());
+        let mut next_revision = self.revision.next();
         let Ok(history) = kv.changes_between(watcher.next_revision, self.revision) else { return 1 };
         for (revision, records) in history {
-            if examined >= slice || bytes >= self.limits.response_bytes {
-                next = revision;
+            if examined_count >= changes_max || bytes >= self.limits.response_bytes {
+                next_revision = revision;
                 break;
             }
             // A large value takes as long to read from disk as many small ones.
-            examined += records.iter().map(|record| 1 + record.as_ref().len() / 4096).sum::<usize>();
-            let wanted = records.iter().filter(|r| watcher.range.covers(r.key()) && watcher.wants(r));
-            if watcher.previous_bytes(kv, wanted.clone()) > PREVIOUS_BYTES_MAX {
-                if selected.is_empty() {
+            examined_count += records.iter().map(|record| 1 + record.as_ref().len() / 4096).sum::<usize>();
+            let matching_changes =
+                records.iter().filter(|candidate| watcher.range.covers(candidate.key()) && watcher.accepts_change(candidate));
+            if watcher.previous_bytes(kv, matching_changes.clone()) > PREVIOUS_BYTES_MAX {
+                if selected_changes.is_empty() {
                     let (revision, limit) = (revision.0, PREVIOUS_BYTES_MAX >> 20);
                     let reason = format!("the previous values of revision {revision} exceed {limit} MiB: watch from there without prev_kv");
                     self.end_watch(key, ResponseKind::Aborted(reason));
-                    return examined;
+                    return examined_count;
                 }
-                next = revision;
+                next_revision = revision;
                 break;
             }
-            for record in wanted {
+            for record in matching_changes {
                 let change = ChangeCache::new(record).get(kv, watcher.prev_kv);
-                bytes += change.size();
-                selected.push(change);
+                bytes += change.size_bytes();
+                selected_changes.push(change);
             }
         }
-        if !selected.is_empty() {
-            next = send_events(state, watcher, &header, selected, &self.limits, &self.stats).unwrap_or(next);
+        if !selected_changes.is_empty() {
+            next_revision = send_events(state, watcher, &header, selected_changes, &self.limits, &self.stats).unwrap_or(next_revision);
         }
-        watcher.next_revision = next.max(watcher.next_revision);
+        watcher.next_revision = next_revision.max(watcher.next_revision);
         if watcher.next_revision > self.revision {
-            self.lagging.remove(&key);
-            self.runnable.remove(&key);
-            self.stats.lagging.add(-1);
+            self.lagging_watchers.remove(&key);
+            self.runnable_watchers.remove(&key);
+            self.stats.lagging_watchers.add(-1);
             self.index.insert(&watcher.range, key);
             let stream = watcher.stream;
-            self.flush(stream);
+            self.flush_stream(stream);
         } else {
             self.has_pending_work = true;
         }
-        examined
+        examined_count
     }
 
     fn end_watch(&mut self, key: WatcherKey, reason: ResponseKind) {
         let Some(watcher) = self.watchers.get(&key) else { return };
         let (stream, id) = (watcher.stream, watcher.id);
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.ids.remove(&id);
+            state.watchers_by_id.remove(&id);
         }
         self.remove_watcher(key);
         self.respond(stream, id, reason);
@@ -529,17 +539,20 @@ impl Hub {
     /// Sends a progress notification to each watcher that requested them and has been idle for an interval.
     fn send_progress_notifications(&mut self, now: Instant) {
         let interval = self.limits.notify_interval.max(NOTIFY_INTERVAL_MIN);
-        let (progress, next) = (self.progress_response(), self.revision.next());
+        let (progress, next_revision) = (self.progress_response(), self.revision.next());
         for (key, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.progress_notify) {
             let Some(idle_since) = watcher.idle_since else {
                 watcher.idle_since = Some(now);
                 continue;
             };
-            if now.saturating_duration_since(idle_since) < interval || watcher.next_revision > next || self.lagging.contains(key) {
+            if now.saturating_duration_since(idle_since) < interval
+                || watcher.next_revision > next_revision
+                || self.lagging_watchers.contains(key)
+            {
                 continue;
             }
             if let Some(state) = self.streams.get(&watcher.stream).filter(|state| state.has_capacity()) {
-                state.sender.push(Response { watch: watcher.id, ..progress.clone() });
+                state.sender.push(Response { watch_id: watcher.id, ..progress.clone() });
                 watcher.idle_since = Some(now);
             }
         }
@@ -548,7 +561,7 @@ impl Hub {
 
 impl Stream {
     fn allocate_id(&mut self) -> i64 {
-        while self.ids.contains_key(&self.next_id) {
+        while self.watchers_by_id.contains_key(&self.next_id) {
             self.next_id += 1;
         }
         let id = self.next_id;
@@ -562,42 +575,45 @@ fn send_events(
     state: &Stream,
     watcher: &mut Watcher,
     header: &Response,
-    selected: Vec<Arc<Change>>,
-    limits: &HubLimits,
+    selected_changes: Vec<Arc<Change>>,
+    limits: &WatchLimits,
     stats: &WatchStats,
 ) -> Option<Revision> {
-    let mut selected = selected.into_iter().peekable();
-    while let Some(first) = selected.peek() {
+    let mut selected_changes = selected_changes.into_iter().peekable();
+    while let Some(first) = selected_changes.peek() {
         if !state.has_capacity() {
             return Some(first.revision());
         }
-        let (mut changes, mut bytes, mut last) = (Vec::new(), 0, first.revision());
-        while let Some(change) = selected.next_if(|change| change.revision() == last || bytes < limits.response_bytes) {
-            bytes += change.size();
-            last = change.revision();
+        let (mut changes, mut bytes, mut last_revision) = (Vec::new(), 0, first.revision());
+        while let Some(change) = selected_changes.next_if(|change| change.revision() == last_revision || bytes < limits.response_bytes) {
+            bytes += change.size_bytes();
+            last_revision = change.revision();
             changes.push(change);
         }
         stats.events_sent.fetch_add(changes.len() as u64, std::sync::atomic::Ordering::Relaxed);
         watcher.idle_since = None;
-        let header = Response { watch: watcher.id, ..header.clone() };
+        let header = Response { watch_id: watcher.id, ..header.clone() };
         if watcher.fragment && bytes > limits.fragment_bytes {
             push_fragments(state, &header, changes, limits.fragment_bytes);
         } else {
-            state.sender.push(Response { kind: ResponseKind::Changes { changes, more: false }, ..header });
+            state.sender.push(Response { kind: ResponseKind::Changes { changes, has_more_fragments: false }, ..header });
         }
     }
     None
 }
 
-/// Pushes one response as fragments. All but the last have `more` set.
+/// Pushes one response as fragments. All but the last have `has_more_fragments` set.
 fn push_fragments(state: &Stream, header: &Response, changes: Vec<Arc<Change>>, fragment_bytes: usize) {
-    let mut remaining = changes.into_iter().peekable();
-    while remaining.peek().is_some() {
+    let mut remaining_changes = changes.into_iter().peekable();
+    while remaining_changes.peek().is_some() {
         let (mut changes, mut bytes) = (Vec::new(), 0);
-        while let Some(change) = remaining.next_if(|change| changes.is_empty() || bytes + change.size() <= fragment_bytes) {
-            bytes += change.size();
+        while let Some(change) = remaining_changes.next_if(|change| changes.is_empty() || bytes + change.size_bytes() <= fragment_bytes) {
+            bytes += change.size_bytes();
             changes.push(change);
         }
-        state.sender.push(Response { kind: ResponseKind::Changes { changes, more: remaining.peek().is_some() }, ..header.clone() });
+        state.sender.push(Response {
+            kind: ResponseKind::Changes { changes, has_more_fragments: remaining_changes.peek().is_some() },
+            ..header.clone()
+        });
     }
 }

@@ -34,7 +34,7 @@ impl WatchedRange {
 
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         match self {
-            Self::Key(watched) => watched == key,
+            Self::Key(watched_key) => watched_key == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Range { start, end } => start <= key && key < &end[..],
             Self::From(start) => start <= key,
@@ -44,9 +44,9 @@ impl WatchedRange {
 
 /// The first key after every key with this prefix, if there is one.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
+    let last_index = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
+    let mut end = prefix[..=last_index].to_vec();
+    end[last_index] += 1;
     Some(end)
 }
 
@@ -99,14 +99,14 @@ impl WatcherIndex {
         }
     }
 
-    /// Calls `found` with each watcher of `key`.
-    pub(super) fn visit(&self, key: &[u8], mut found: impl FnMut(WatcherKey)) {
+    /// Calls `visit` with each watcher of `key`.
+    pub(super) fn for_each_watcher(&self, key: &[u8], mut visit: impl FnMut(WatcherKey)) {
         if let Some(watchers) = self.keys.get(key) {
-            watchers.iter().for_each(|&watcher| found(watcher));
+            watchers.iter().for_each(|&watcher| visit(watcher));
         }
         for (&length, _) in self.prefix_lengths.range(..=key.len()) {
             if let Some(watchers) = self.prefixes.get(&key[..length]) {
-                watchers.iter().for_each(|&watcher| found(watcher));
+                watchers.iter().for_each(|&watcher| visit(watcher));
             }
         }
         for ((start, watcher), end) in &self.ranges {
@@ -114,7 +114,7 @@ impl WatcherIndex {
                 break;
             }
             if end.as_ref().is_none_or(|end| key < &end[..]) {
-                found(*watcher);
+                visit(*watcher);
             }
         }
     }
@@ -122,7 +122,7 @@ impl WatcherIndex {
 
 fn remove_watcher(map: &mut HashMap<Bytes, Vec<WatcherKey>>, key: &Bytes, watcher: WatcherKey) {
     if let Some(watchers) = map.get_mut(key) {
-        watchers.retain(|&other| other != watcher);
+        watchers.retain(|&other_watcher| other_watcher != watcher);
         if watchers.is_empty() {
             map.remove(key);
         }
@@ -153,25 +153,26 @@ mod tests {
     #[test]
     fn index_finds_exactly_the_covering_watchers() {
         let ranges = [("a", ""), ("a", "b"), ("a", "c"), ("ab", "\0"), ("ab", "ac"), ("b", ""), ("", "\0"), ("abc", "abd")];
-        let ranges = ranges.map(|(key, end)| WatchedRange::new(bytes(key), bytes(end)).expect("not empty"));
+        let ranges = ranges.map(|(key, end)| WatchedRange::new(bytes(key), bytes(end)).expect("the range is not empty"));
         let mut index = WatcherIndex::default();
-        for (n, range) in ranges.iter().enumerate() {
-            index.insert(range, WatcherKey(n as u64));
+        for (index_in_list, range) in ranges.iter().enumerate() {
+            index.insert(range, WatcherKey(index_in_list as u64));
         }
-        let check = |index: &WatcherIndex, remaining: &[usize]| {
+        let check = |index: &WatcherIndex, remaining_ranges: &[usize]| {
             for key in ["a", "ab", "abc", "abcd", "ac", "b", "ba", "c", "\0", "z"] {
-                let mut found = Vec::new();
-                index.visit(key.as_bytes(), |watcher| found.push(watcher.0 as usize));
-                found.sort_unstable();
-                let expected: Vec<usize> = remaining.iter().copied().filter(|&n| ranges[n].covers(key.as_bytes())).collect();
-                assert_eq!(found, expected, "{key:?}");
+                let mut found_watchers = Vec::new();
+                index.for_each_watcher(key.as_bytes(), |watcher| found_watchers.push(watcher.0 as usize));
+                found_watchers.sort_unstable();
+                let expected: Vec<usize> =
+                    remaining_ranges.iter().copied().filter(|&index_in_list| ranges[index_in_list].covers(key.as_bytes())).collect();
+                assert_eq!(found_watchers, expected, "{key:?}");
             }
         };
-        let mut remaining: Vec<usize> = (0..ranges.len()).collect();
-        check(&index, &remaining);
-        while let Some(n) = remaining.pop() {
-            index.remove(&ranges[n], WatcherKey(n as u64));
-            check(&index, &remaining);
+        let mut remaining_ranges: Vec<usize> = (0..ranges.len()).collect();
+        check(&index, &remaining_ranges);
+        while let Some(index_in_list) = remaining_ranges.pop() {
+            index.remove(&ranges[index_in_list], WatcherKey(index_in_list as u64));
+            check(&index, &remaining_ranges);
         }
         assert!(index.is_empty());
     }

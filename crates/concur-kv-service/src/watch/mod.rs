@@ -1,7 +1,7 @@
 //! Watches: the delivery of a store's changes to its watchers.
 //!
-//! Each namespace has one [`Hub`], which runs on the node's thread. After every step that applies commands, the driver calls
-//! [`Hub::advance`] with the state. The hub finds the watchers of the changed keys, shares each [`Change`] among them, and pushes responses
+//! Each namespace has one [`WatchHub`], which runs on the node's thread. After every step that applies commands, the driver calls
+//! [`WatchHub::advance`] with the state. The hub finds the watchers of the changed keys, shares each [`Change`] among them, and pushes responses
 //! into each stream's bounded [`queue`](ResponseSender).
 //!
 //! The hub never blocks. A watcher whose queue is full becomes *lagging*: it leaves the index and is served from the store's history in
@@ -11,19 +11,19 @@
 //! Ids and the order of responses follow etcd: `created` precedes events, all events of one revision are in one response unless the watcher
 //! accepts fragments, and a progress response is sent only after all earlier events.
 //!
-//! The hub stores no events and performs no I/O; time is an argument of [`Hub::tick`].
+//! The hub stores no events and performs no I/O; time is an argument of [`WatchHub::tick`].
 
-mod events;
 pub(crate) mod hub;
 mod index;
 mod queue;
 mod response;
+mod subscription;
 
-pub use events::{KeyChange, Subscription, WatchUpdate};
-pub use hub::{Hub, HubLimits};
+pub use hub::{WatchHub, WatchLimits};
 pub use queue::Backlog;
 pub use queue::{ResponseReceiver, ResponseSender, queue};
 pub use response::{Change, CreateError, NO_WATCH, Response, ResponseKind, StreamEndReason};
+pub use subscription::{KeyChange, Subscription, WatchUpdate};
 
 use bytes::Bytes;
 use concur_kv::Account;
@@ -44,7 +44,7 @@ impl AtomicGauge {
     }
 }
 
-/// The statistics of a hub.
+/// The statistics of a [`WatchHub`].
 #[derive(Debug, Default)]
 pub struct WatchStats {
     /// The number of open streams.
@@ -52,7 +52,7 @@ pub struct WatchStats {
     /// The number of watchers on all streams.
     pub watchers: AtomicGauge,
     /// The number of lagging watchers.
-    pub lagging: AtomicGauge,
+    pub lagging_watchers: AtomicGauge,
     /// The total number of events sent.
     pub events_sent: AtomicU64,
 }
@@ -64,8 +64,8 @@ pub struct StreamId(pub u64);
 impl StreamId {
     /// Returns an id that is unique within this process.
     pub fn next() -> Self {
-        static STREAMS: AtomicU64 = AtomicU64::new(1);
-        Self(STREAMS.fetch_add(1, Ordering::Relaxed))
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        Self(NEXT_ID.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -93,9 +93,9 @@ pub enum WatchAction {
     /// Cancels a watch.
     Cancel(i64),
     /// Requests the revision up to which all events have been sent.
-    Progress,
+    RequestProgress,
     /// Reports that the stream's queue has capacity again.
-    Drained,
+    QueueDrained,
     /// Removes the stream.
     Close,
     /// Ends the stream with this error, because its request cannot be decoded.
@@ -112,7 +112,7 @@ pub struct WatchSpec {
     /// As in a range request: empty for a single key, or one zero byte for all keys from `key` on.
     pub range_end: Bytes,
     /// The first revision to watch, or 0 for the next one.
-    pub start: i64,
+    pub start_revision: i64,
     /// Filter out put events.
     pub no_put: bool,
     /// Filter out delete events.
@@ -124,7 +124,7 @@ pub struct WatchSpec {
     /// Whether to send progress notifications while the watch is idle.
     pub progress_notify: bool,
     /// The user. As in etcd, permissions are checked only when the watch begins.
-    pub caller: Account,
+    pub account: Account,
     /// Why authentication failed, if it did.
     pub auth_error: Option<String>,
 }

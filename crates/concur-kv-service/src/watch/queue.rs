@@ -16,7 +16,7 @@ use tokio_stream::Stream;
 use super::{Response, StreamEndReason, StreamId, WatchAction, WatchRequest};
 use crate::handle::StoreHandle;
 
-/// The hub's end.
+/// The sending end of a stream's queue, which the watch hub holds.
 #[derive(Debug)]
 pub struct ResponseSender {
     sender: mpsc::UnboundedSender<Result<Response, StreamEndReason>>,
@@ -27,15 +27,15 @@ pub struct ResponseSender {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    responses: AtomicUsize,
+    response_count: AtomicUsize,
     bytes: AtomicUsize,
     /// The hub found the queue full, and must be notified when it drains.
     notify_when_drained: AtomicBool,
     /// Whether so many responses are waiting in the hub that the stream should pause its requests.
-    backlog: watch::Sender<bool>,
+    has_backlog: watch::Sender<bool>,
 }
 
-/// The stream's end: yields responses as the hub pushed them.
+/// The receiving end of a stream's queue, which yields the responses in order.
 #[derive(Debug)]
 pub struct ResponseReceiver {
     receiver: mpsc::UnboundedReceiver<Result<Response, StreamEndReason>>,
@@ -52,7 +52,7 @@ pub fn queue(store: StoreHandle, stream: StreamId, responses_max: usize, bytes_m
 }
 
 impl ResponseSender {
-    /// Whether the queue can take a response. If not, the stream sends [`WatchAction::Drained`] once it has drained.
+    /// Whether the queue can take a response. If not, the stream sends [`WatchAction::QueueDrained`] once it has drained.
     pub fn has_capacity(&self) -> bool {
         if self.is_below_limits() {
             return true;
@@ -63,20 +63,20 @@ impl ResponseSender {
     }
 
     fn is_below_limits(&self) -> bool {
-        let QueueState { responses, bytes, .. } = &*self.shared;
-        responses.load(Ordering::SeqCst) < self.responses_max && bytes.load(Ordering::Acquire) < self.bytes_max
+        let QueueState { response_count, bytes, .. } = &*self.shared;
+        response_count.load(Ordering::SeqCst) < self.responses_max && bytes.load(Ordering::Acquire) < self.bytes_max
     }
 
     /// Adds a response. Call this only after [`ResponseSender::has_capacity`] has returned true.
     pub(super) fn push(&self, response: Response) {
-        self.shared.responses.fetch_add(1, Ordering::SeqCst);
-        self.shared.bytes.fetch_add(response.size(), Ordering::SeqCst);
+        self.shared.response_count.fetch_add(1, Ordering::SeqCst);
+        self.shared.bytes.fetch_add(response.size_bytes(), Ordering::SeqCst);
         // A closed stream is detected by `is_closed`.
         let _ = self.sender.send(Ok(response));
     }
 
-    pub(super) fn set_backlog(&self, is_long: bool) {
-        self.shared.backlog.send_if_modified(|current| std::mem::replace(current, is_long) != is_long);
+    pub(super) fn set_backlog(&self, has_backlog: bool) {
+        self.shared.has_backlog.send_if_modified(|current| std::mem::replace(current, has_backlog) != has_backlog);
     }
 
     /// Ends the stream after the queued responses.
@@ -96,7 +96,7 @@ pub type Backlog = watch::Receiver<bool>;
 impl ResponseReceiver {
     /// Subscribes to the state of the stream's backlog.
     pub fn backlog(&self) -> Backlog {
-        self.shared.backlog.subscribe()
+        self.shared.has_backlog.subscribe()
     }
 }
 
@@ -104,26 +104,26 @@ impl Stream for ResponseReceiver {
     type Item = Result<Response, StreamEndReason>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let polled = self.receiver.poll_recv(cx);
-        if let Poll::Ready(Some(Ok(response))) = &polled {
-            self.shared.responses.fetch_sub(1, Ordering::SeqCst);
-            self.shared.bytes.fetch_sub(response.size(), Ordering::SeqCst);
+        let poll_result = self.receiver.poll_recv(cx);
+        if let Poll::Ready(Some(Ok(response))) = &poll_result {
+            self.shared.response_count.fetch_sub(1, Ordering::SeqCst);
+            self.shared.bytes.fetch_sub(response.size_bytes(), Ordering::SeqCst);
         }
-        let drained = self.receiver.is_empty();
-        if drained && self.shared.notify_when_drained.swap(false, Ordering::SeqCst) {
-            let request = WatchRequest { stream: self.stream, action: WatchAction::Drained };
-            if self.store.try_watch(request).is_err() {
+        let is_drained = self.receiver.is_empty();
+        if is_drained && self.shared.notify_when_drained.swap(false, Ordering::SeqCst) {
+            let request = WatchRequest { stream: self.stream, action: WatchAction::QueueDrained };
+            if self.store.try_send_watch_request(request).is_err() {
                 // The hub checks every stream at its next tick.
                 self.shared.notify_when_drained.store(true, Ordering::SeqCst);
             }
         }
-        polled
+        poll_result
     }
 }
 
 impl Drop for ResponseReceiver {
     fn drop(&mut self) {
         // If the request queue is full, the hub detects the dropped receiver at its next tick.
-        let _ = self.store.try_watch(WatchRequest { stream: self.stream, action: WatchAction::Close });
+        let _ = self.store.try_send_watch_request(WatchRequest { stream: self.stream, action: WatchAction::Close });
     }
 }

@@ -50,7 +50,7 @@ impl Change {
     }
 
     /// The approximate size in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.record.as_ref().len() + self.previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len()) + HEADER_BYTES
     }
 }
@@ -59,7 +59,7 @@ impl Change {
 #[derive(Debug, Clone)]
 pub struct Response {
     /// The watch's id, or [`NO_WATCH`].
-    pub watch: i64,
+    pub watch_id: i64,
     /// The store's revision.
     pub revision: Revision,
     /// The leader's term.
@@ -86,15 +86,15 @@ pub enum ResponseKind {
         /// The changes.
         changes: Vec<Arc<Change>>,
         /// Whether more fragments of the same revision follow.
-        more: bool,
+        has_more_fragments: bool,
     },
 }
 
 impl Response {
     /// The approximate size in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let changes = if let ResponseKind::Changes { changes, .. } = &self.kind { &changes[..] } else { &[] };
-        HEADER_BYTES + changes.iter().map(|change| change.size()).sum::<usize>()
+        HEADER_BYTES + changes.iter().map(|change| change.size_bytes()).sum::<usize>()
     }
 }
 
@@ -103,10 +103,10 @@ impl Response {
 pub enum CreateError {
     /// There is no such revision.
     #[error("there is no such revision")]
-    NoRevision,
+    InvalidRevision,
     /// The user may not read these keys.
     #[error("{0}")]
-    Denied(KvError),
+    PermissionDenied(KvError),
     /// The namespace is ordered per key, so it has no global history.
     #[error("{0}")]
     NoHistory(KvError),
@@ -118,7 +118,7 @@ pub enum CreateError {
     DuplicateId,
     /// There are too many watches.
     #[error("there are too many watches")]
-    TooMany,
+    TooManyWatches,
     /// The frontend could not authenticate the user; this is its error message.
     #[error("{0}")]
     Unauthenticated(String),
@@ -135,7 +135,7 @@ pub enum StreamEndReason {
     Stopped,
     /// There are too many streams, or this one sends requests faster than it reads responses.
     #[error("too many requests are queued")]
-    TooMany,
+    Overloaded,
     /// The stream's request cannot be decoded. The frontend chooses the code and the message.
     #[error("{message}")]
     InvalidRequest {

@@ -10,9 +10,9 @@ use concur_core::Wire;
 use concur_core::wire::encode_to_bytes;
 
 /// The tag of a command with an account.
-pub(crate) const COMMAND_AS_TAG: u8 = 15;
+pub(crate) const COMMAND_ACCOUNT_TAG: u8 = 15;
 /// The tag of a query with an account.
-pub(crate) const QUERY_AS_TAG: u8 = 12;
+pub(crate) const QUERY_ACCOUNT_TAG: u8 = 12;
 
 impl Command {
     /// Marks the command as proposed by the node itself.
@@ -23,7 +23,7 @@ impl Command {
     /// Encodes the command with an account prefix. [`Account::Nobody`] adds no prefix.
     pub fn to_bytes_as(&self, account: &Account) -> Bytes {
         encode_to_bytes(|out| {
-            put_account(COMMAND_AS_TAG, account, out);
+            put_account(COMMAND_ACCOUNT_TAG, account, out);
             self.put(out);
         })
     }
@@ -49,12 +49,12 @@ impl Query {
 
 /// Adds an account to an encoded command from a client. Returns `None` if the command already has one.
 pub fn command_with_account(account: &Account, command: &Bytes) -> Option<Bytes> {
-    prepend_account(COMMAND_AS_TAG, account, command)
+    prepend_account(COMMAND_ACCOUNT_TAG, account, command)
 }
 
 /// Adds an account to an encoded query from a client. Returns `None` if the query already has one.
 pub fn query_with_account(account: &Account, query: &Bytes) -> Option<Bytes> {
-    prepend_account(QUERY_AS_TAG, account, query)
+    prepend_account(QUERY_ACCOUNT_TAG, account, query)
 }
 
 pub(crate) fn put_account(tag: u8, account: &Account, out: &mut Vec<u8>) {
@@ -90,9 +90,9 @@ mod tests {
     #[test]
     fn account_prefix_decodes_like_a_command_with_an_account() {
         let command = Command::Auth(AuthCommand::Enable);
-        let wrapped = Command::As { asker: alice(), command: Box::new(command.clone()) };
-        assert_eq!(command.to_bytes_as(&alice()), wrapped.to_bytes());
-        assert_eq!(command_with_account(&alice(), &command.to_bytes()), Some(wrapped.to_bytes()));
+        let command_as_alice = Command::As { asker: alice(), command: Box::new(command.clone()) };
+        assert_eq!(command.to_bytes_as(&alice()), command_as_alice.to_bytes());
+        assert_eq!(command_with_account(&alice(), &command.to_bytes()), Some(command_as_alice.to_bytes()));
         assert_eq!(command.to_bytes_as(&Account::Nobody), command.to_bytes());
         let query = Query::As { asker: alice(), query: Box::new(Query::Users) };
         assert_eq!(query_with_account(&alice(), &Query::Users.to_bytes()), Some(query.to_bytes()));
@@ -101,16 +101,16 @@ mod tests {
 
     #[test]
     fn accounts_do_not_nest() {
-        let forged = Command::Forget.by_node().to_bytes();
-        assert_eq!(command_with_account(&alice(), &forged), None);
-        let mut nested = forged.to_vec();
+        let node_command = Command::Forget.by_node().to_bytes();
+        assert_eq!(command_with_account(&alice(), &node_command), None);
+        let mut nested_bytes = node_command.to_vec();
         for _ in 0..100_000 {
-            nested.splice(0..0, [FORMAT_AUTH, COMMAND_AS_TAG, 1]);
+            nested_bytes.splice(0..0, [FORMAT_AUTH, COMMAND_ACCOUNT_TAG, 1]);
         }
-        assert!(Command::from_bytes(&Bytes::from(nested)).is_err());
-        let node = Query::As { asker: Account::Node, query: Box::new(Query::Users) };
-        assert_eq!(query_with_account(&alice(), &node.to_bytes()), None);
-        let nested_read = Command::As { asker: alice(), command: Box::new(Command::Read(node)) };
+        assert!(Command::from_bytes(&Bytes::from(nested_bytes)).is_err());
+        let node_query = Query::As { asker: Account::Node, query: Box::new(Query::Users) };
+        assert_eq!(query_with_account(&alice(), &node_query.to_bytes()), None);
+        let nested_read = Command::As { asker: alice(), command: Box::new(Command::Read(node_query)) };
         assert!(Command::from_bytes(&nested_read.to_bytes()).is_err(), "a replicated read uses the account of its command");
     }
 }

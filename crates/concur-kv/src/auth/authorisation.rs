@@ -39,7 +39,7 @@ impl Auth {
     /// [`KvError::UserEmpty`] for an anonymous account, and [`KvError::PermissionDenied`] for an unknown user.
     pub fn check_user(&self, account: &Account) -> Result<(), KvError> {
         match account {
-            _ if !self.enabled => Ok(()),
+            _ if !self.is_enabled => Ok(()),
             Account::Node => Ok(()),
             Account::User { name, .. } if self.users.contains_key(name) => Ok(()),
             Account::User { name, .. } if !name.is_empty() => Err(KvError::PermissionDenied),
@@ -54,7 +54,7 @@ impl Auth {
     /// [`KvError::UserEmpty`], [`KvError::UserNotFound`] or [`KvError::PermissionDenied`].
     pub fn check_root(&self, account: &Account) -> Result<(), KvError> {
         match account {
-            _ if !self.enabled => Ok(()),
+            _ if !self.is_enabled => Ok(()),
             Account::Node => Ok(()),
             Account::User { name, .. } if !name.is_empty() => {
                 let user = self.users.get(name).ok_or(KvError::UserNotFound)?;
@@ -74,20 +74,20 @@ impl Auth {
     }
 
     fn check_node(&self, account: &Account) -> Result<(), KvError> {
-        if !self.enabled || *account == Account::Node { Ok(()) } else { Err(KvError::PermissionDenied) }
+        if !self.is_enabled || *account == Account::Node { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
 
     fn check_keys(&self, account: &Account, key: &[u8], range_end: &[u8], access: KeyAccess) -> Result<(), KvError> {
-        if !self.enabled {
+        if !self.is_enabled {
             return Ok(());
         }
         let Some(user) = self.resolve_user(account)? else { return Ok(()) };
-        let allowed = user.roles.contains(ROOT)
+        let is_allowed = user.roles.contains(ROOT)
             || match access {
                 KeyAccess::Read => user.grants.can_read(key, range_end),
                 KeyAccess::Write => user.grants.can_write(key, range_end),
             };
-        if allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
+        if is_allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
 
     /// Looks up the user of an account; `None` for a node.

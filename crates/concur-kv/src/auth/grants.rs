@@ -8,8 +8,8 @@ use bytes::Bytes;
 /// The key intervals that a user may read and write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Grants {
-    read: Vec<Interval>,
-    write: Vec<Interval>,
+    readable_intervals: Vec<Interval>,
+    writable_intervals: Vec<Interval>,
 }
 
 /// A half-open interval of keys.
@@ -22,21 +22,22 @@ struct Interval {
 
 impl Grants {
     pub(super) fn from_permissions<'p>(permissions: impl Iterator<Item = &'p Permission> + Clone) -> Self {
-        let merge = |kind: Access| {
-            let matching = permissions.clone().filter(|permission| permission.access == kind || permission.access == Access::ReadWrite);
-            merge_intervals(matching.map(|permission| Interval::new(&permission.key, &permission.range_end)).collect())
+        let intervals_for = |kind: Access| {
+            let matching_permissions =
+                permissions.clone().filter(|permission| permission.access == kind || permission.access == Access::ReadWrite);
+            merge_intervals(matching_permissions.map(|permission| Interval::new(&permission.key, &permission.range_end)).collect())
         };
-        Self { read: merge(Access::Read), write: merge(Access::Write) }
+        Self { readable_intervals: intervals_for(Access::Read), writable_intervals: intervals_for(Access::Write) }
     }
 
     /// Whether all keys of a range may be read.
     pub(super) fn can_read(&self, key: &[u8], range_end: &[u8]) -> bool {
-        is_covered(&self.read, key, range_end)
+        is_covered(&self.readable_intervals, key, range_end)
     }
 
     /// Whether all keys of a range may be written.
     pub(super) fn can_write(&self, key: &[u8], range_end: &[u8]) -> bool {
-        is_covered(&self.write, key, range_end)
+        is_covered(&self.writable_intervals, key, range_end)
     }
 }
 
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn grants_on_one_key_permit_no_range() {
         let grants = grants(&[(Access::Read, "k", "")]);
-        for (key, end, allowed) in [
+        for (key, end, is_allowed) in [
             ("k", "", true),
             ("k", "k\0", true),
             ("k", "\0", false),
@@ -122,7 +123,7 @@ mod tests {
             ("k\0", "", false),
             ("j", "k\0", false),
         ] {
-            assert_eq!(grants.can_read(key.as_bytes(), end.as_bytes()), allowed, "{key:?} {end:?}");
+            assert_eq!(grants.can_read(key.as_bytes(), end.as_bytes()), is_allowed, "{key:?} {end:?}");
             assert!(!grants.can_write(key.as_bytes(), end.as_bytes()));
         }
     }
@@ -130,19 +131,19 @@ mod tests {
     #[test]
     fn grants_with_an_open_end_permit_all_later_keys() {
         let grants = grants(&[(Access::ReadWrite, "m", "\0")]);
-        for (key, end, allowed) in [("m", "\0", true), ("z", "\0", true), ("n", "zz", true), ("l", "\0", false), ("l", "n", false)] {
-            assert_eq!(grants.can_write(key.as_bytes(), end.as_bytes()), allowed, "{key:?} {end:?}");
+        for (key, end, is_allowed) in [("m", "\0", true), ("z", "\0", true), ("n", "zz", true), ("l", "\0", false), ("l", "n", false)] {
+            assert_eq!(grants.can_write(key.as_bytes(), end.as_bytes()), is_allowed, "{key:?} {end:?}");
         }
     }
 
     #[test]
     fn grants_merge_adjacent_ranges_but_not_gaps() {
         let grants = grants(&[(Access::Read, "c", "e"), (Access::Read, "a", "c"), (Access::Write, "e", "g"), (Access::Read, "f", "g")]);
-        for (key, end, allowed) in [("a", "e", true), ("b", "d", true), ("a", "f", false), ("d", "g", false), ("f", "g", true)] {
-            assert_eq!(grants.can_read(key.as_bytes(), end.as_bytes()), allowed, "{key:?} {end:?}");
+        for (key, end, is_allowed) in [("a", "e", true), ("b", "d", true), ("a", "f", false), ("d", "g", false), ("f", "g", true)] {
+            assert_eq!(grants.can_read(key.as_bytes(), end.as_bytes()), is_allowed, "{key:?} {end:?}");
         }
         assert!(grants.can_write(b"e", b"g"));
-        let inner = self::grants(&[(Access::Read, "a", "z"), (Access::Read, "b", "c"), (Access::Read, "d", "")]);
-        assert!(inner.can_read(b"a", b"z"), "nested intervals have no effect");
+        let nested_grants = self::grants(&[(Access::Read, "a", "z"), (Access::Read, "b", "c"), (Access::Read, "d", "")]);
+        assert!(nested_grants.can_read(b"a", b"z"), "nested intervals have no effect");
     }
 }

@@ -17,7 +17,7 @@
 //! the token ([`Auth::assigned`]). [`Auth::is_token_valid`] checks that no change of user or password has invalidated a token. The store
 //! sees only a digest of each token, so the log holds no credentials that grant access.
 //!
-//! Not here: plaintext passwords, hashing, tokens and their lifetime, certificates, and which gRPC call needs which permission.
+//! Out of scope: plaintext passwords, hashing, tokens and their lifetime, certificates, and which gRPC call needs which permission.
 
 mod account;
 mod authorisation;
@@ -26,7 +26,7 @@ mod grants;
 mod mutation;
 mod stored_state;
 
-pub(crate) use account::{COMMAND_AS_TAG, QUERY_AS_TAG, put_account};
+pub(crate) use account::{COMMAND_ACCOUNT_TAG, QUERY_ACCOUNT_TAG, put_account};
 pub use account::{command_with_account, query_with_account};
 pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
 
@@ -47,17 +47,17 @@ const ASSIGNED_TOKENS_MAX: usize = 4096;
 /// The auth state: users, roles, and whether auth is enabled.
 #[derive(Debug)]
 pub struct Auth {
-    enabled: bool,
+    is_enabled: bool,
     revision: AuthRevision,
     /// The revision at which auth was last disabled. Tokens assigned before it are invalid.
-    disabled_at: AuthRevision,
+    disabled_at_revision: AuthRevision,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     /// The entries whose changes are not yet in the stored state.
-    dirty: BTreeSet<stored_state::EntryId>,
+    dirty_entries: BTreeSet<stored_state::EntryId>,
     /// Recently assigned tokens, oldest first, and how many older ones were evicted. Not part of the stored state.
     assigned: VecDeque<AssignedToken>,
-    evicted_tokens: u64,
+    evicted_token_count: u64,
     /// Counts changes to the fields above in this process.
     changes: u64,
 }
@@ -112,14 +112,14 @@ wire_struct!(Role { permissions });
 impl Default for Auth {
     fn default() -> Self {
         Self {
-            enabled: false,
+            is_enabled: false,
             revision: AuthRevision::FIRST,
-            disabled_at: AuthRevision(0),
+            disabled_at_revision: AuthRevision(0),
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            dirty_entries: BTreeSet::new(),
             assigned: VecDeque::new(),
-            evicted_tokens: 0,
+            evicted_token_count: 0,
             changes: 0,
         }
     }
@@ -128,7 +128,7 @@ impl Default for Auth {
 impl Auth {
     /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
-        self.enabled
+        self.is_enabled
     }
 
     /// The auth revision, which starts at 1.
@@ -158,8 +158,8 @@ impl Auth {
     /// [`KvError::RoleNotFound`] if there is no such role.
     pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, KvError> {
         let permissions = &self.roles.get(role).ok_or(KvError::RoleNotFound)?.permissions;
-        let everything = || Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
-        Ok(if role == ROOT { vec![everything()] } else { permissions.clone() })
+        let full_access = || Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
+        Ok(if role == ROOT { vec![full_access()] } else { permissions.clone() })
     }
 
     /// The user's password hash, and the current auth revision.
@@ -168,7 +168,7 @@ impl Auth {
     ///
     /// [`KvError::AuthNotEnabled`], [`KvError::AuthFailed`] for an unknown user, or [`KvError::NoPasswordUser`].
     pub fn password_of(&self, user: &str) -> Result<(Bytes, AuthRevision), KvError> {
-        if !self.enabled {
+        if !self.is_enabled {
             return Err(KvError::AuthNotEnabled);
         }
         let user = self.users.get(user).ok_or(KvError::AuthFailed)?;
@@ -177,7 +177,9 @@ impl Auth {
 
     /// Whether a token assigned to a user at an auth revision is still valid. Expiry is not checked.
     pub fn is_token_valid(&self, user: &str, assigned_at: AuthRevision) -> bool {
-        self.enabled && assigned_at >= self.disabled_at && self.users.get(user).is_some_and(|user| assigned_at >= user.tokens_valid_from)
+        self.is_enabled
+            && assigned_at >= self.disabled_at_revision
+            && self.users.get(user).is_some_and(|user| assigned_at >= user.tokens_valid_from)
     }
 
     /// A process-local counter that changes whenever users, roles or assigned tokens do.
@@ -185,15 +187,15 @@ impl Auth {
         self.changes
     }
 
-    /// The buffered tokens that were assigned after the first `seen`, and the total number ever assigned.
-    pub fn assigned(&self, seen: u64) -> (impl Iterator<Item = &AssignedToken>, u64) {
-        let skip = usize::try_from(seen.saturating_sub(self.evicted_tokens)).unwrap_or(usize::MAX);
-        (self.assigned.iter().skip(skip), self.evicted_tokens + self.assigned.len() as u64)
+    /// The buffered tokens that were assigned after the first `seen_count`, and the total number ever assigned.
+    pub fn assigned(&self, seen_count: u64) -> (impl Iterator<Item = &AssignedToken>, u64) {
+        let skip_count = usize::try_from(seen_count.saturating_sub(self.evicted_token_count)).unwrap_or(usize::MAX);
+        (self.assigned.iter().skip(skip_count), self.evicted_token_count + self.assigned.len() as u64)
     }
 
     /// Continues the process-local counters of the state that this one replaces.
     pub(crate) fn inherit_counters(&mut self, previous: &Self) {
-        self.evicted_tokens = previous.evicted_tokens + previous.assigned.len() as u64;
+        self.evicted_token_count = previous.evicted_token_count + previous.assigned.len() as u64;
         self.changes = previous.changes + 1;
     }
 }

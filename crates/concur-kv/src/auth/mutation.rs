@@ -29,23 +29,23 @@ impl Auth {
     }
 
     fn enable(&mut self) -> Result<(), KvError> {
-        if self.enabled {
+        if self.is_enabled {
             return Ok(());
         }
         let root = self.users.get(ROOT).ok_or(KvError::RootUserNotExist)?;
         if !root.roles.contains(ROOT) {
             return Err(KvError::RootRoleNotExist);
         }
-        self.enabled = true;
+        self.is_enabled = true;
         self.mark_dirty(EntryId::Summary);
         Ok(())
     }
 
     fn disable(&mut self) {
-        if self.enabled {
-            self.enabled = false;
+        if self.is_enabled {
+            self.is_enabled = false;
             self.bump_revision();
-            self.disabled_at = self.revision;
+            self.disabled_at_revision = self.revision;
         }
     }
 
@@ -56,7 +56,7 @@ impl Auth {
         }
         if self.assigned.len() == ASSIGNED_TOKENS_MAX {
             self.assigned.pop_front();
-            self.evicted_tokens += 1;
+            self.evicted_token_count += 1;
         }
         self.assigned.push_back(AssignedToken { token: token.clone(), user: user.to_owned(), revision });
         self.changes += 1;
@@ -78,7 +78,7 @@ impl Auth {
     }
 
     fn delete_user(&mut self, name: &str) -> Result<(), KvError> {
-        if self.enabled && name == ROOT {
+        if self.is_enabled && name == ROOT {
             return Err(KvError::InvalidAuthManagement);
         }
         self.users.remove(name).ok_or(KvError::UserNotFound)?;
@@ -88,10 +88,10 @@ impl Auth {
     }
 
     fn change_password(&mut self, name: &str, password: &Bytes) -> Result<(), KvError> {
-        let next = AuthRevision(self.revision.0 + 1);
+        let next_revision = AuthRevision(self.revision.0 + 1);
         let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
         user.password = if user.no_password { Bytes::new() } else { password.clone() };
-        user.tokens_valid_from = next;
+        user.tokens_valid_from = next_revision;
         self.bump_revision();
         self.mark_dirty(EntryId::User(name.to_owned()));
         Ok(())
@@ -104,13 +104,13 @@ impl Auth {
         }
         if user.roles.insert(role.to_owned()) {
             self.bump_revision();
-            self.on_roles_changed(name);
+            self.handle_roles_changed(name);
         }
         Ok(())
     }
 
     fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), KvError> {
-        if self.enabled && name == ROOT && role == ROOT {
+        if self.is_enabled && name == ROOT && role == ROOT {
             return Err(KvError::InvalidAuthManagement);
         }
         let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
@@ -118,7 +118,7 @@ impl Auth {
             return Err(KvError::RoleNotGranted);
         }
         self.bump_revision();
-        self.on_roles_changed(name);
+        self.handle_roles_changed(name);
         Ok(())
     }
 
@@ -136,7 +136,7 @@ impl Auth {
     }
 
     fn delete_role(&mut self, name: &str) -> Result<(), KvError> {
-        if self.enabled && name == ROOT {
+        if self.is_enabled && name == ROOT {
             return Err(KvError::InvalidAuthManagement);
         }
         self.roles.remove(name).ok_or(KvError::RoleNotFound)?;
@@ -144,7 +144,7 @@ impl Auth {
         self.mark_dirty(EntryId::Role(name.to_owned()));
         for user in self.users_with_role(name) {
             self.users.get_mut(&user).expect("the user was just listed").roles.remove(name);
-            self.on_roles_changed(&user);
+            self.handle_roles_changed(&user);
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Auth {
                 role.permissions.insert(index, permission.clone());
             }
         }
-        self.on_permissions_changed(name);
+        self.handle_permissions_changed(name);
         Ok(())
     }
 
@@ -174,11 +174,11 @@ impl Auth {
         if role.permissions.len() == count_before {
             return Err(KvError::PermissionNotGranted);
         }
-        self.on_permissions_changed(name);
+        self.handle_permissions_changed(name);
         Ok(())
     }
 
-    fn on_permissions_changed(&mut self, role: &str) {
+    fn handle_permissions_changed(&mut self, role: &str) {
         self.bump_revision();
         self.mark_dirty(EntryId::Role(role.to_owned()));
         for user in self.users_with_role(role) {
@@ -186,7 +186,7 @@ impl Auth {
         }
     }
 
-    fn on_roles_changed(&mut self, user: &str) {
+    fn handle_roles_changed(&mut self, user: &str) {
         self.merge_grants(user);
         self.mark_dirty(EntryId::User(user.to_owned()));
     }
@@ -208,7 +208,7 @@ impl Auth {
     }
 
     fn mark_dirty(&mut self, entry: EntryId) {
-        self.dirty.insert(entry);
+        self.dirty_entries.insert(entry);
         self.changes += 1;
     }
 }

@@ -42,20 +42,20 @@ struct StoredUser {
     password: Bytes,
     no_password: bool,
     roles: BTreeSet<String>,
-    since: AuthRevision,
+    tokens_valid_from: AuthRevision,
 }
 
 wire_struct!(Summary { format, enabled, revision, disabled_at });
-wire_struct!(StoredUser { password, no_password, roles, since });
+wire_struct!(StoredUser { password, no_password, roles, tokens_valid_from });
 
 impl EntryId {
     fn key(&self) -> Bytes {
-        let (kind, name) = match self {
+        let (tag, name) = match self {
             Self::Summary => (SUMMARY_TAG, ""),
             Self::Role(name) => (ROLE_TAG, name.as_str()),
             Self::User(name) => (USER_TAG, name.as_str()),
         };
-        [&[AUTH_PREFIX, kind], name.as_bytes()].concat().into()
+        [&[AUTH_PREFIX, tag], name.as_bytes()].concat().into()
     }
 }
 
@@ -96,10 +96,10 @@ impl PortableAuth {
                 let Summary { enabled, revision, .. } = Summary::decode(value)?;
                 Self::Summary { enabled, revision }
             }
-            [AUTH_PREFIX, ROLE_TAG, name_bytes @ ..] => Self::Role { name: name(name_bytes)?, role: Role::from_bytes(value)? },
+            [AUTH_PREFIX, ROLE_TAG, name_bytes @ ..] => Self::Role { name: decode_name(name_bytes)?, role: Role::from_bytes(value)? },
             [AUTH_PREFIX, USER_TAG, name_bytes @ ..] => {
                 let StoredUser { password, no_password, roles, .. } = StoredUser::from_bytes(value)?;
-                Self::User { name: name(name_bytes)?, password, no_password, roles }
+                Self::User { name: decode_name(name_bytes)?, password, no_password, roles }
             }
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         })
@@ -113,7 +113,7 @@ impl PortableAuth {
             }
             Self::Role { name, role } => (EntryId::Role(name).key(), role.to_bytes()),
             Self::User { name, password, no_password, roles } => {
-                (EntryId::User(name).key(), StoredUser { password, no_password, roles, since: AuthRevision(0) }.to_bytes())
+                (EntryId::User(name).key(), StoredUser { password, no_password, roles, tokens_valid_from: AuthRevision(0) }.to_bytes())
             }
         }
     }
@@ -129,15 +129,15 @@ impl Summary {
     }
 }
 
-fn name(bytes: &[u8]) -> Result<String, Corrupt> {
+fn decode_name(bytes: &[u8]) -> Result<String, Corrupt> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Corrupt::new("stored state: a user or role name is not UTF-8"))
 }
 
 impl Auth {
     /// Returns the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = Change> {
-        let dirty = std::mem::take(&mut self.dirty);
-        dirty.into_iter().map(|entry| Change { key: entry.key(), value: self.encode_entry(&entry) })
+        let dirty_entries = std::mem::take(&mut self.dirty_entries);
+        dirty_entries.into_iter().map(|entry| Change { key: entry.key(), value: self.encode_entry(&entry) })
     }
 
     /// All auth entries, in key order.
@@ -153,14 +153,14 @@ impl Auth {
         match &key[..] {
             [AUTH_PREFIX, SUMMARY_TAG] => {
                 let summary = Summary::decode(value)?;
-                (self.enabled, self.revision, self.disabled_at) = (summary.enabled, summary.revision, summary.disabled_at);
+                (self.is_enabled, self.revision, self.disabled_at_revision) = (summary.enabled, summary.revision, summary.disabled_at);
             }
             [AUTH_PREFIX, ROLE_TAG, name_bytes @ ..] => {
-                self.roles.insert(name(name_bytes)?, Role::from_bytes(value)?);
+                self.roles.insert(decode_name(name_bytes)?, Role::from_bytes(value)?);
             }
             [AUTH_PREFIX, USER_TAG, name_bytes @ ..] => {
-                let StoredUser { password, no_password, roles, since: tokens_valid_from } = StoredUser::from_bytes(value)?;
-                let name = name(name_bytes)?;
+                let StoredUser { password, no_password, roles, tokens_valid_from } = StoredUser::from_bytes(value)?;
+                let name = decode_name(name_bytes)?;
                 self.users.insert(name.clone(), User { password, no_password, roles, tokens_valid_from, ..User::default() });
                 // Roles sort before users, so they are already loaded.
                 self.merge_grants(&name);
@@ -173,13 +173,13 @@ impl Auth {
     fn encode_entry(&self, entry: &EntryId) -> Option<Bytes> {
         match entry {
             EntryId::Summary => {
-                let (enabled, revision, disabled_at) = (self.enabled, self.revision, self.disabled_at);
+                let (enabled, revision, disabled_at) = (self.is_enabled, self.revision, self.disabled_at_revision);
                 Some(Summary { format: FORMAT, enabled, revision, disabled_at }.to_bytes())
             }
             EntryId::Role(name) => self.roles.get(name).map(Wire::to_bytes),
             EntryId::User(name) => self.users.get(name).map(|user| {
                 let User { password, no_password, roles, tokens_valid_from, .. } = user.clone();
-                StoredUser { password, no_password, roles, since: tokens_valid_from }.to_bytes()
+                StoredUser { password, no_password, roles, tokens_valid_from }.to_bytes()
             }),
         }
     }

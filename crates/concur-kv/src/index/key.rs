@@ -4,47 +4,49 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::ops::Deref;
 
-const SHORT_BYTES_MAX: usize = 46;
+const INLINE_KEY_BYTES_MAX: usize = 46;
 const CACHE_LINE_BYTES: usize = 64;
 
 /// Compares slices lexicographically, eight bytes at a time.
 #[inline]
-pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    let Some(last) = a.len().min(b.len()).checked_sub(8).filter(|last| *last < CACHE_LINE_BYTES) else { return a.cmp(b) };
-    let word = |bytes: &[u8], at: usize| bytes[at..].first_chunk().map_or(0, |word| u64::from_be_bytes(*word));
-    let mut at = 0;
-    while at < last && word(a, at) == word(b, at) {
-        at += 8;
+pub(super) fn compare_keys(a: &[u8], b: &[u8]) -> Ordering {
+    let Some(last_word_offset) = a.len().min(b.len()).checked_sub(8).filter(|last_word_offset| *last_word_offset < CACHE_LINE_BYTES) else {
+        return a.cmp(b);
+    };
+    let word_at = |bytes: &[u8], offset: usize| bytes[offset..].first_chunk().map_or(0, |word_at| u64::from_be_bytes(*word_at));
+    let mut offset = 0;
+    while offset < last_word_offset && word_at(a, offset) == word_at(b, offset) {
+        offset += 8;
     }
     // The last word may overlap bytes that are already known to be equal.
-    (word(a, at.min(last)), a.len()).cmp(&(word(b, at.min(last)), b.len()))
+    (word_at(a, offset.min(last_word_offset)), a.len()).cmp(&(word_at(b, offset.min(last_word_offset)), b.len()))
 }
 
 /// Prefetches the first cache lines of a buffer in parallel; a binary search would miss on them one after another.
 #[inline]
 pub(super) fn prefetch<T: Copy + Into<u32>>(items: &[T]) {
-    touch(items.iter().step_by(CACHE_LINE_BYTES / size_of::<T>()).take(24).copied());
+    load_into_cache(items.iter().step_by(CACHE_LINE_BYTES / size_of::<T>()).take(24).copied());
 }
 
 /// Reads the numbers only to bring them into the CPU cache.
 #[inline]
-fn touch(numbers: impl Iterator<Item = impl Into<u32>>) {
-    std::hint::black_box(numbers.fold(0, |all, number| all ^ number.into()));
+fn load_into_cache(numbers: impl Iterator<Item = impl Into<u32>>) {
+    std::hint::black_box(numbers.fold(0, |checksum, number| checksum ^ number.into()));
 }
 
 /// A fence key: the separator between two leaves. Short keys are stored inline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fence {
-    Short(u8, [u8; SHORT_BYTES_MAX]),
-    Long(Box<[u8]>),
+    Inline(u8, [u8; INLINE_KEY_BYTES_MAX]),
+    Heap(Box<[u8]>),
 }
 
 impl From<&[u8]> for Fence {
     fn from(key: &[u8]) -> Self {
-        let mut bytes = [0; SHORT_BYTES_MAX];
-        let Some(used) = bytes.get_mut(..key.len()) else { return Self::Long(key.into()) };
-        used.copy_from_slice(key);
-        Self::Short(key.len() as u8, bytes)
+        let mut bytes = [0; INLINE_KEY_BYTES_MAX];
+        let Some(key_slot) = bytes.get_mut(..key.len()) else { return Self::Heap(key.into()) };
+        key_slot.copy_from_slice(key);
+        Self::Inline(key.len() as u8, bytes)
     }
 }
 
@@ -54,8 +56,8 @@ impl Deref for Fence {
     #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Self::Long(bytes) => bytes,
+            Self::Inline(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Heap(bytes) => bytes,
         }
     }
 }
@@ -69,7 +71,7 @@ impl Borrow<[u8]> for Fence {
 impl Ord for Fence {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        compare(self, other)
+        compare_keys(self, other)
     }
 }
 

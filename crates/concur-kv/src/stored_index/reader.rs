@@ -19,54 +19,62 @@ use concur_core::{Corrupt, Malformed, StoredState};
 use std::sync::Arc;
 
 /// A longer tail is rejected if it is most of the store, because sorting it would take more memory than the index itself.
-const LONG_TAIL_VERSIONS: u32 = 4 << 20;
+const LONG_TAIL_VERSIONS_MIN: u32 = 4 << 20;
 
 /// Loads a store from its stored index. Returns `None` if the index has no complete round.
-pub(crate) fn load(config: Config, stored: &Arc<dyn StoredState>, index: &dyn StoredState) -> Result<Option<Kv>, Corrupt> {
+pub(crate) fn load(config: Config, stored_state: &Arc<dyn StoredState>, index: &dyn StoredState) -> Result<Option<Kv>, Corrupt> {
     let ids = list_keys(index)?
         .iter()
         .map(|key| PartId::from_key(key))
         .collect::<Option<Vec<_>>>()
-        .ok_or_else(|| invalid_index("a key is not a part id"))?;
-    let Some(end) = ids.iter().position(|id| id.ends_round) else { return Ok(None) };
-    let (older, later) = ids.split_at(end + 1);
-    if !ids.is_sorted_by(|a, b| a.next() == PartId { ends_round: false, ..*b }) || later.iter().any(|id| id.ends_round) {
-        return Err(invalid_index("the parts are not consecutive"));
+        .ok_or_else(|| invalid_index_error("a key is not a part id"))?;
+    let Some(round_end) = ids.iter().position(|id| id.is_last_in_round) else { return Ok(None) };
+    let (older_round, newer_round) = ids.split_at(round_end + 1);
+    if !ids.is_sorted_by(|a, b| a.next() == PartId { is_last_in_round: false, ..*b }) || newer_round.iter().any(|id| id.is_last_in_round) {
+        return Err(invalid_index_error("the parts are not consecutive"));
     }
-    let base = Part::open(&index.get(&older[0].key())?.unwrap_or_default())?.revision;
+    let base_revision = Part::open(&index.get(&older_round[0].key())?.unwrap_or_default())?.revision;
 
     let mut builder = StoreBuilder::new(config);
-    builder.kv.store.values.stored = Some(stored.clone());
+    builder.kv.store.values.stored_state = Some(stored_state.clone());
     try_scan(
-        stored.as_ref(),
+        stored_state.as_ref(),
         &[],
         |key, value| if key < &[RECORD_PREFIX][..] { builder.add_entry(key, value).map(|_| true) } else { Ok(false) },
     )?;
-    if base > builder.kv.store.revision {
-        return Err(invalid_index("it is ahead of the stored state"));
+    if base_revision > builder.kv.store.revision {
+        return Err(invalid_index_error("it is ahead of the stored state"));
     }
-    let key_scan = scan_record_keys(&mut builder, stored.as_ref(), base)?;
-    let (mut tail, mut window) = (Tail::with_capacity(key_scan.tail_count), CacheWindow::new(stored.cache_bytes_max()));
-    try_scan(stored.as_ref(), &state_key(Ordering::Total, &[], (base.next(), 0)), |key, record| {
+    let key_scan = scan_record_keys(&mut builder, stored_state.as_ref(), base_revision)?;
+    let (mut tail, mut window) = (Tail::with_capacity(key_scan.tail_count), CacheWindow::new(stored_state.cache_bytes_max()));
+    try_scan(stored_state.as_ref(), &state_key(Ordering::Total, &[], (base_revision.next(), 0)), |key, record| {
         let (view, version) = builder.check_record(key, record)?;
         tail.push(view.key, version);
         window.add(key, record, version.serial, builder.boundary);
         Ok(true)
     })?;
 
-    let (merged, samples, large_revisions, parts) = Default::default();
-    let mut merge = Merge { output: MergeOutput { builder, large_revisions }, base, key_scan, tail: tail.sorted(), merged, samples, parts };
-    merge.merge_round(index, later, None)?;
-    merge.merge_round(index, older, merge.parts.last().map(|(_, last)| last.clone()))?;
+    let (merged_digest, samples, large_revisions, parts) = Default::default();
+    let mut merge = IndexMerge {
+        output: MergeOutput { builder, large_revisions },
+        base_revision,
+        key_scan,
+        tail: tail.into_sorted(),
+        merged_digest,
+        samples,
+        parts,
+    };
+    merge.merge_round(index, newer_round, None)?;
+    merge.merge_round(index, older_round, merge.parts.last().map(|(_, last_position)| last_position.clone()))?;
     merge.merge_tail_while(|_| true)?;
-    merge.verify(stored.as_ref())?;
+    merge.verify(stored_state.as_ref())?;
 
-    let Merge { output: MergeOutput { mut builder, large_revisions }, key_scan, mut parts, .. } = merge;
+    let IndexMerge { output: MergeOutput { mut builder, large_revisions }, key_scan, mut parts, .. } = merge;
     builder.outline_builder = OutlineBuilder::from_index(&builder.kv.store, large_revisions);
-    window.load(&mut builder, stored.as_ref())?;
+    window.load(&mut builder, stored_state.as_ref())?;
     let mut kv = builder.finish()?;
     parts.sort_by_key(|(id, _)| *id);
-    kv.index_writer = Some(IndexWriter::resumed(parts, key_scan.tail_count.into(), &kv.store));
+    kv.index_writer = Some(IndexWriter::resume(parts, key_scan.tail_count.into(), &kv.store));
     Ok(Some(kv))
 }
 
@@ -74,48 +82,48 @@ pub(crate) fn load(config: Config, stored: &Arc<dyn StoredState>, index: &dyn St
 #[derive(Default)]
 struct KeyScan {
     /// The digest of the version ids up to the base.
-    expected: SetDigest,
+    expected_digest: SetDigest,
     /// The ids up to the base that are below the compacted revision. No other version can have been removed.
-    surviving: VersionSet,
+    surviving_ids: VersionSet,
     /// The number of versions above the base.
     tail_count: u32,
 }
 
 /// Scans the keys of all records, and assigns serial numbers to those up to the base.
-fn scan_record_keys(builder: &mut StoreBuilder, stored: &dyn StoredState, base: Revision) -> Result<KeyScan, Corrupt> {
+fn scan_record_keys(builder: &mut StoreBuilder, stored_state: &dyn StoredState, base_revision: Revision) -> Result<KeyScan, Corrupt> {
     let (mut key_scan, mut failure) = (KeyScan::default(), None);
-    let mut add = |key: &[u8]| {
+    let mut add_key = |key: &[u8]| {
         let version_id = parse_version_id(key)
             .filter(|version_id| version_id.0.0 > 0)
             .ok_or_else(|| Corrupt::new("stored state: malformed record key"))?;
-        if version_id.0 > base {
-            let is_short = |tail: &u32| u64::from(*tail) <= key_scan.expected.count.max(LONG_TAIL_VERSIONS.into());
+        if version_id.0 > base_revision {
+            let is_short = |tail_count: &u32| u64::from(*tail_count) <= key_scan.expected_digest.count.max(LONG_TAIL_VERSIONS_MIN.into());
             key_scan.tail_count = key_scan
                 .tail_count
                 .checked_add(1)
                 .filter(is_short)
-                .ok_or_else(|| invalid_index("it covers too little of the stored state"))?;
+                .ok_or_else(|| invalid_index_error("it covers too little of the stored state"))?;
             return Ok(());
         }
         builder.assign_serial(version_id.0)?;
-        key_scan.expected.add(version_id);
-        if version_id.0 < builder.kv.store.compacted {
-            key_scan.surviving.push(version_id);
+        key_scan.expected_digest.add(version_id);
+        if version_id.0 < builder.kv.store.compacted_revision {
+            key_scan.surviving_ids.push(version_id);
         }
         Ok(())
     };
-    stored.scan_keys(&[RECORD_PREFIX], &mut |key| add(key).map_err(|error| failure = Some(error)).is_ok())?;
-    key_scan.surviving.build_buckets();
+    stored_state.scan_keys(&[RECORD_PREFIX], &mut |key| add_key(key).map_err(|error| failure = Some(error)).is_ok())?;
+    key_scan.surviving_ids.build_buckets();
     failure.map_or(Ok(key_scan), Err)
 }
 
-struct Merge {
+struct IndexMerge {
     output: MergeOutput,
-    base: Revision,
+    base_revision: Revision,
     key_scan: KeyScan,
     tail: SortedTail,
     /// The digest of the version ids merged from parts.
-    merged: SetDigest,
+    merged_digest: SetDigest,
     samples: Vec<(Vec<u8>, Version)>,
     parts: Vec<(PartId, ScanPosition)>,
 }
@@ -127,37 +135,37 @@ struct MergeOutput {
     large_revisions: Vec<Revision>,
 }
 
-impl Merge {
+impl IndexMerge {
     /// Merges the parts of one round, skipping the versions up to `skip_through`, which the next round has already covered.
     fn merge_round(&mut self, index: &dyn StoredState, ids: &[PartId], mut skip_through: Option<ScanPosition>) -> Result<(), Corrupt> {
-        let Some(first) = ids.first() else { return Ok(()) };
+        let Some(first_id) = ids.first() else { return Ok(()) };
         let mut ids = ids.iter();
-        try_scan(index, &first.key(), |_, bytes| {
+        try_scan(index, &first_id.key(), |_, bytes| {
             let Some(id) = ids.next() else { return Ok(false) };
             let (part, mut sample) = (Part::open(bytes)?, None);
-            if !(self.base..=self.output.builder.kv.store.revision).contains(&part.revision) {
-                return Err(invalid_index("a part's revision is out of order"));
+            if !(self.base_revision..=self.output.builder.kv.store.revision).contains(&part.revision) {
+                return Err(invalid_index_error("a part's revision is out of order"));
             }
-            let last = part.decode(|key, version| {
-                skip_through.take_if(|(last, version_id)| (key, version.id()) > (&last[..], *version_id));
+            let last_position = part.decode(|key, version| {
+                skip_through.take_if(|(last_position, version_id)| (key, version.id()) > (&last_position[..], *version_id));
                 if skip_through.is_some() || !self.is_retained(version) {
                     return Ok(());
                 }
                 sample.get_or_insert_with(|| (key.to_vec(), *version));
-                self.merged.add(version.id());
-                self.merge_tail_while(|later| later < key)?;
+                self.merged_digest.add(version.id());
+                self.merge_tail_while(|tail_key| tail_key < key)?;
                 self.output.append(key, version)
             })?;
             self.samples.extend(sample);
-            self.parts.push((*id, last));
-            Ok(self.merged.count <= self.key_scan.expected.count)
+            self.parts.push((*id, last_position));
+            Ok(self.merged_digest.count <= self.key_scan.expected_digest.count)
         })
     }
 
     #[inline]
     fn is_retained(&self, version: &Version) -> bool {
-        version.revision <= self.base
-            && (version.revision >= self.output.builder.kv.store.compacted || self.key_scan.surviving.contains(version.id()))
+        version.revision <= self.base_revision
+            && (version.revision >= self.output.builder.kv.store.compacted_revision || self.key_scan.surviving_ids.contains(version.id()))
     }
 
     #[inline]
@@ -169,15 +177,15 @@ impl Merge {
         Ok(())
     }
 
-    fn verify(&self, stored: &dyn StoredState) -> Result<(), Corrupt> {
-        if self.merged != self.key_scan.expected {
-            return Err(invalid_index("it does not contain each stored record exactly once"));
+    fn verify(&self, stored_state: &dyn StoredState) -> Result<(), Corrupt> {
+        if self.merged_digest != self.key_scan.expected_digest {
+            return Err(invalid_index_error("it does not contain each stored record exactly once"));
         }
         for (key, version) in &self.samples {
-            let record = stored.get(&state_key(Ordering::Total, key, version.id()))?.unwrap_or_default();
+            let record = stored_state.get(&state_key(Ordering::Total, key, version.id()))?.unwrap_or_default();
             let view = RecordView::decode(&record)?;
             if view.key != key || Version::from_record(&record, &view, version.serial) != *version {
-                return Err(invalid_index("a sampled version does not match its stored record"));
+                return Err(invalid_index_error("a sampled version does not match its stored record"));
             }
         }
         Ok(())
@@ -187,8 +195,8 @@ impl Merge {
 impl MergeOutput {
     #[inline]
     fn append(&mut self, key: &[u8], version: &Version) -> Result<(), Malformed> {
-        let existed = self.builder.kv.store.keys.append(key, version)?;
-        self.builder.count_version(version, existed);
+        let was_live = self.builder.kv.store.keys.append(key, version)?;
+        self.builder.count_version(version, was_live);
         if version.record_bytes() > OUTLINE_RECORD_BYTES_MIN && version.revision >= self.builder.kv.store.first_revision() {
             self.large_revisions.push(version.revision);
         }
@@ -196,6 +204,6 @@ impl MergeOutput {
     }
 }
 
-fn invalid_index(error: &str) -> Corrupt {
-    Corrupt::new(format!("stored index: {error}"))
+fn invalid_index_error(reason: &str) -> Corrupt {
+    Corrupt::new(format!("stored index: {reason}"))
 }

@@ -14,8 +14,8 @@ const BATCH_VERSIONS: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Tail {
-    keys: Vec<u8>,
-    /// Each with the span of its key in `keys`.
+    key_buffer: Vec<u8>,
+    /// The versions, each with the span of its key in `key_buffer`.
     versions: Vec<(Range<usize>, Version)>,
 }
 
@@ -29,17 +29,17 @@ pub(super) struct SortedTail {
 }
 
 impl Tail {
-    pub(super) fn with_capacity(versions: u32) -> Self {
-        Self { keys: Vec::new(), versions: Vec::with_capacity(versions as usize) }
+    pub(super) fn with_capacity(version_count: u32) -> Self {
+        Self { key_buffer: Vec::new(), versions: Vec::with_capacity(version_count as usize) }
     }
 
     pub(super) fn push(&mut self, key: &[u8], version: Version) {
-        self.versions.push((self.keys.len()..self.keys.len() + key.len(), version));
-        self.keys.extend_from_slice(key);
+        self.versions.push((self.key_buffer.len()..self.key_buffer.len() + key.len(), version));
+        self.key_buffer.extend_from_slice(key);
     }
 
     /// Sorts integers that pack some key bytes, their count and the entry's index. Each group of ties is then sorted by the next bytes.
-    pub(super) fn sorted(self) -> SortedTail {
+    pub(super) fn into_sorted(self) -> SortedTail {
         let mut order: Vec<u128> = (0..self.versions.len() as u128).collect();
         let mut groups = vec![(&mut order[..], self.common_prefix_len())];
         while let Some((group, depth)) = groups.pop() {
@@ -52,12 +52,12 @@ impl Tail {
             }
             group.sort_unstable();
             let ties = group.chunk_by_mut(|a, b| a >> 32 == b >> 32);
-            let unresolved = ties.filter(|ties| ties.len() > 1 && usize::from(ties[0].to_be_bytes()[DIGIT_BYTES]) == DIGIT_BYTES);
-            groups.extend(unresolved.map(|ties| (ties, depth + DIGIT_BYTES)));
+            let unresolved_ties = ties.filter(|ties| ties.len() > 1 && usize::from(ties[0].to_be_bytes()[DIGIT_BYTES]) == DIGIT_BYTES);
+            groups.extend(unresolved_ties.map(|ties| (ties, depth + DIGIT_BYTES)));
         }
-        let mut sorted = SortedTail { tail: self, order: order.into_iter(), batch: Self::default(), batch_position: 0 };
-        sorted.fetch_batch();
-        sorted
+        let mut sorted_tail = SortedTail { tail: self, order: order.into_iter(), batch: Self::default(), batch_position: 0 };
+        sorted_tail.fetch_batch();
+        sorted_tail
     }
 
     /// The length of the prefix common to all keys.
@@ -68,7 +68,7 @@ impl Tail {
 
     fn get(&self, index: usize) -> KeyVersion<'_> {
         let (span, version) = &self.versions[index];
-        (&self.keys[span.clone()], version)
+        (&self.key_buffer[span.clone()], version)
     }
 }
 
@@ -86,13 +86,13 @@ impl SortedTail {
     }
 
     fn fetch_batch(&mut self) {
-        let Tail { keys, versions } = &mut self.batch;
-        keys.clear();
+        let Tail { key_buffer, versions } = &mut self.batch;
+        key_buffer.clear();
         versions.clear();
         versions.extend(self.order.by_ref().take(BATCH_VERSIONS).map(|entry| self.tail.versions[entry as u32 as usize].clone()));
         for (span, _) in versions {
-            keys.extend_from_slice(&self.tail.keys[span.clone()]);
-            *span = keys.len() - span.len()..keys.len();
+            key_buffer.extend_from_slice(&self.tail.key_buffer[span.clone()]);
+            *span = key_buffer.len() - span.len()..key_buffer.len();
         }
         self.batch_position = 0;
     }

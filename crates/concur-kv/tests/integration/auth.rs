@@ -71,7 +71,7 @@ fn execute_as(kv: &mut Kv, account: &Account, command: Command) -> Result<Reply,
     }
 }
 
-fn try_as(kv: &mut Kv, user: &str, command: Command) -> Result<(), KvError> {
+fn try_command_as(kv: &mut Kv, user: &str, command: Command) -> Result<(), KvError> {
     let account = account_of(user, kv);
     execute_as(kv, &account, command).map(drop)
 }
@@ -88,7 +88,7 @@ fn range(key: &str, range_end: &str) -> RangeQuery {
     RangeQuery { key: bytes(key), range_end: bytes(range_end), ..RangeQuery::default() }
 }
 
-fn read(query: RangeQuery) -> Command {
+fn read_command(query: RangeQuery) -> Command {
     Command::Read(Query::Range(query))
 }
 
@@ -100,7 +100,7 @@ fn auth_changes_are_rejected_as_in_etcd() {
     let role = |text: &str| AuthCommand::RoleAdd { name: name(text) };
     let delete_user = |text: &str| AuthCommand::UserDelete { name: name(text) };
     let delete_role = |text: &str| AuthCommand::RoleDelete { name: name(text) };
-    let password = |text: &str| AuthCommand::UserChangePassword { name: name(text), password: bytes("other") };
+    let change_password = |text: &str| AuthCommand::UserChangePassword { name: name(text), password: bytes("other") };
     let token = AuthCommand::Authenticate { user: name("root"), token: bytes("t"), revision: AuthRevision(1) };
     let mut expect = |command: AuthCommand, result: Result<(), KvError>, revision: u64| {
         assert_eq!(apply_auth(&mut kv, command.clone()), result, "{command:?}");
@@ -138,8 +138,8 @@ fn auth_changes_are_rejected_as_in_etcd() {
     expect(delete_role("root"), Err(InvalidAuthManagement), 8);
     expect(delete_user("nobody"), Err(UserNotFound), 8);
     expect(delete_role("none"), Err(RoleNotFound), 8);
-    expect(password("nobody"), Err(UserNotFound), 8);
-    expect(password("root"), Ok(()), 9);
+    expect(change_password("nobody"), Err(UserNotFound), 8);
+    expect(change_password("root"), Ok(()), 9);
     expect(delete_role("r"), Ok(()), 10);
     expect(AuthCommand::Disable, Ok(()), 11);
     expect(revoke("root", "root"), Ok(()), 12);
@@ -150,9 +150,9 @@ fn auth_changes_are_rejected_as_in_etcd() {
 #[test]
 fn deleted_role_is_removed_from_all_users() {
     let mut kv = auth_store(Access::ReadWrite);
-    assert_eq!(try_as(&mut kv, "alice", Command::Put(put("a1"))), Ok(()));
-    assert_eq!(try_as(&mut kv, "root", Command::Auth(AuthCommand::RoleDelete { name: name("of-a") })), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::Put(put("a1"))), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Put(put("a1"))), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "root", Command::Auth(AuthCommand::RoleDelete { name: name("of-a") })), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Put(put("a1"))), Err(PermissionDenied));
     assert!(kv.auth().user("alice").expect("the user exists").roles.is_empty());
 }
 
@@ -160,17 +160,17 @@ fn deleted_role_is_removed_from_all_users() {
 fn key_access_needs_permission() {
     let mut writer = auth_store(Access::Write);
     let mut reader = auth_store(Access::Read);
-    let prev = |key: &str| Command::Put(Put { prev_kv: true, ..put(key) });
-    let delete_prev = |key: &str| Command::DeleteRange(DeleteRange { prev_kv: true, ..delete(key, "") });
-    for (command, reads, writes) in [
-        (read(range("a", "")), Ok(()), Err(PermissionDenied)),
-        (read(range("a", "b")), Ok(()), Err(PermissionDenied)),
-        (read(range("a", "\0")), Err(PermissionDenied), Err(PermissionDenied)),
-        (read(range("c", "")), Err(PermissionDenied), Err(PermissionDenied)),
+    let put_with_prev_kv = |key: &str| Command::Put(Put { prev_kv: true, ..put(key) });
+    let delete_with_prev_kv = |key: &str| Command::DeleteRange(DeleteRange { prev_kv: true, ..delete(key, "") });
+    for (command, reader_result, writer_result) in [
+        (read_command(range("a", "")), Ok(()), Err(PermissionDenied)),
+        (read_command(range("a", "b")), Ok(()), Err(PermissionDenied)),
+        (read_command(range("a", "\0")), Err(PermissionDenied), Err(PermissionDenied)),
+        (read_command(range("c", "")), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::Put(put("a")), Err(PermissionDenied), Ok(())),
         (Command::Put(put("b")), Err(PermissionDenied), Err(PermissionDenied)),
-        (prev("a"), Err(PermissionDenied), Err(PermissionDenied)),
-        (delete_prev("a"), Err(PermissionDenied), Err(PermissionDenied)),
+        (put_with_prev_kv("a"), Err(PermissionDenied), Err(PermissionDenied)),
+        (delete_with_prev_kv("a"), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::DeleteRange(delete("a", "b")), Err(PermissionDenied), Ok(())),
         (Command::DeleteRange(delete("a", "\0")), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::Compact { revision: Revision(2) }, Err(PermissionDenied), Err(PermissionDenied)),
@@ -187,14 +187,14 @@ fn key_access_needs_permission() {
         (Command::Read(Query::Role { name: name("root") }), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::Read(Query::AuthStatus), Ok(()), Ok(())),
     ] {
-        assert_eq!(try_as(&mut reader, "alice", command.clone()), reads, "a reader: {command:?}");
-        assert_eq!(try_as(&mut writer, "alice", command.clone()), writes, "a writer: {command:?}");
-        let anonymous = execute_as(&mut writer, &Account::Nobody, command.clone()).map(drop);
+        assert_eq!(try_command_as(&mut reader, "alice", command.clone()), reader_result, "a reader: {command:?}");
+        assert_eq!(try_command_as(&mut writer, "alice", command.clone()), writer_result, "a writer: {command:?}");
+        let anonymous_result = execute_as(&mut writer, &Account::Nobody, command.clone()).map(drop);
         let is_public = matches!(command, Command::Read(Query::AuthStatus));
         if is_public {
-            assert_eq!(anonymous, Ok(()));
+            assert_eq!(anonymous_result, Ok(()));
         } else {
-            assert!(matches!(anonymous, Err(UserEmpty | PermissionDenied)), "anonymous: {command:?} {anonymous:?}");
+            assert!(matches!(anonymous_result, Err(UserEmpty | PermissionDenied)), "anonymous: {command:?} {anonymous_result:?}");
         }
     }
 }
@@ -202,13 +202,13 @@ fn key_access_needs_permission() {
 #[test]
 fn transaction_needs_permission_for_all_nested_operations() {
     let mut kv = auth_store(Access::ReadWrite);
-    let nest = |op: Op, depth: usize| {
+    let nest_op = |op: Op, depth: usize| {
         (0..depth).fold(Txn { failure: vec![op], ..Txn::default() }, |txn, _| Txn { success: vec![Op::Txn(txn)], ..Txn::default() })
     };
     let compare =
         |key: &str, end: &str| Compare { key: bytes(key), range_end: bytes(end), relation: Relation::Equal, target: Target::Version(0) };
     for depth in [0, 1, 7] {
-        for (op, allowed) in [
+        for (op, is_allowed) in [
             (Op::Put(put("a")), true),
             (Op::Put(put("c")), false),
             (Op::Range(range("a", "b")), true),
@@ -217,48 +217,56 @@ fn transaction_needs_permission_for_all_nested_operations() {
             (Op::DeleteRange(delete("", "\0")), false),
             (Op::DeleteRange(delete("b", "")), false),
         ] {
-            let actual = try_as(&mut kv, "alice", Command::Txn(nest(op.clone(), depth)));
+            let actual = try_command_as(&mut kv, "alice", Command::Txn(nest_op(op.clone(), depth)));
             let error = if op == Op::DeleteRange(delete("", "\0")) { EmptyKey } else { PermissionDenied };
-            assert_eq!(actual, if allowed { Ok(()) } else { Err(error) }, "{op:?} at {depth}");
+            assert_eq!(actual, if is_allowed { Ok(()) } else { Err(error) }, "{op:?} at {depth}");
         }
-        let compared = |key: &str, end: &str| Txn { compare: vec![compare(key, end)], ..Txn::default() };
-        assert_eq!(try_as(&mut kv, "alice", Command::Txn(nest(Op::Txn(compared("a", "b")), depth))), Ok(()));
-        assert_eq!(try_as(&mut kv, "alice", Command::Txn(nest(Op::Txn(compared("a", "\0")), depth))), Err(PermissionDenied));
+        let compare_txn = |key: &str, end: &str| Txn { compare: vec![compare(key, end)], ..Txn::default() };
+        assert_eq!(try_command_as(&mut kv, "alice", Command::Txn(nest_op(Op::Txn(compare_txn("a", "b")), depth))), Ok(()));
+        assert_eq!(try_command_as(&mut kv, "alice", Command::Txn(nest_op(Op::Txn(compare_txn("a", "\0")), depth))), Err(PermissionDenied));
     }
     let mut writer = auth_store(Access::Write);
     let put_with_prev_kv = Op::Put(Put { prev_kv: true, ..put("a") });
-    assert_eq!(try_as(&mut writer, "alice", Command::Txn(nest(put_with_prev_kv, 3))), Err(PermissionDenied), "prev_kv needs read access");
+    assert_eq!(
+        try_command_as(&mut writer, "alice", Command::Txn(nest_op(put_with_prev_kv, 3))),
+        Err(PermissionDenied),
+        "prev_kv needs read access"
+    );
 }
 
 #[test]
 fn lease_access_needs_write_permission_on_all_its_keys() {
     let mut kv = auth_store(Access::ReadWrite);
-    let (own, foreign) = (LeaseId(1), LeaseId(2));
-    for id in [own, foreign] {
-        assert_eq!(try_as(&mut kv, "alice", Command::LeaseGrant { id, ttl_s: 60 }), Ok(()));
+    let (own_lease, foreign_lease) = (LeaseId(1), LeaseId(2));
+    for id in [own_lease, foreign_lease] {
+        assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseGrant { id, ttl_s: 60 }), Ok(()));
     }
-    let attach = |key: &str, lease: LeaseId| Put { lease, ..put(key) };
-    assert_eq!(try_as(&mut kv, "root", Command::Put(attach("z", foreign))), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::Put(attach("a", own))), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::Put(attach("a", foreign))), Err(PermissionDenied));
-    let txn = Txn { success: vec![Op::Put(attach("a", foreign))], ..Txn::default() };
-    assert_eq!(try_as(&mut kv, "alice", Command::Txn(txn.clone())), Err(PermissionDenied));
+    let leased_put = |key: &str, lease: LeaseId| Put { lease, ..put(key) };
+    assert_eq!(try_command_as(&mut kv, "root", Command::Put(leased_put("z", foreign_lease))), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Put(leased_put("a", own_lease))), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Put(leased_put("a", foreign_lease))), Err(PermissionDenied));
+    let txn = Txn { success: vec![Op::Put(leased_put("a", foreign_lease))], ..Txn::default() };
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Txn(txn.clone())), Err(PermissionDenied));
     let nested = Txn { failure: vec![Op::Txn(txn)], ..Txn::default() };
-    assert_eq!(try_as(&mut kv, "alice", Command::Txn(nested)), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Txn(nested)), Err(PermissionDenied));
     let keys = |id, keys| Command::Read(Query::LeaseTimeToLive { id, keys, now_ms: 0 });
-    assert_eq!(try_as(&mut kv, "alice", keys(own, true)), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", keys(foreign, false)), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", keys(foreign, true)), Err(PermissionDenied));
-    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own] }), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own, foreign] }), Err(PermissionDenied));
-    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: foreign }), Err(PermissionDenied));
-    assert_eq!(try_as(&mut kv, "alice", Command::Read(Query::Leases)), Err(PermissionDenied));
-    assert_eq!(try_as(&mut kv, "root", Command::Read(Query::Leases)), Ok(()));
-    assert_eq!(try_as(&mut kv, "root", Command::LeaseRevoke { id: foreign }), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::Read(Query::Leases)), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: own }), Ok(()));
-    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: own }), Err(LeaseNotFound));
-    for command in [Command::LeaseGrant { id: own, ttl_s: 1 }, Command::LeaseRenew { ids: vec![own] }, Command::LeaseRevoke { id: own }] {
+    assert_eq!(try_command_as(&mut kv, "alice", keys(own_lease, true)), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", keys(foreign_lease, false)), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", keys(foreign_lease, true)), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own_lease] }), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own_lease, foreign_lease] }), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseRevoke { id: foreign_lease }), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Read(Query::Leases)), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "root", Command::Read(Query::Leases)), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "root", Command::LeaseRevoke { id: foreign_lease }), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::Read(Query::Leases)), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseRevoke { id: own_lease }), Ok(()));
+    assert_eq!(try_command_as(&mut kv, "alice", Command::LeaseRevoke { id: own_lease }), Err(LeaseNotFound));
+    for command in [
+        Command::LeaseGrant { id: own_lease, ttl_s: 1 },
+        Command::LeaseRenew { ids: vec![own_lease] },
+        Command::LeaseRevoke { id: own_lease },
+    ] {
         assert_eq!(execute_as(&mut kv, &Account::Nobody, command).map(drop), Err(UserEmpty));
     }
 }
@@ -266,88 +274,89 @@ fn lease_access_needs_write_permission_on_all_its_keys() {
 #[test]
 fn permissions_are_checked_when_a_command_is_applied() {
     let mut kv = auth_store(Access::ReadWrite);
-    let before = account_of("alice", &kv);
+    let stale_account = account_of("alice", &kv);
     let put_a = Command::Put(put("a"));
-    assert_eq!(execute_as(&mut kv, &before, put_a.clone()).map(drop), Ok(()));
-    apply_auth(&mut kv, user_add("carol")).expect("applies");
-    assert_eq!(execute_as(&mut kv, &before, put_a.clone()).map(drop), Err(AuthOldRevision), "the account must be resolved again");
-    assert_eq!(try_as(&mut kv, "alice", put_a.clone()), Ok(()));
-    apply_auth(&mut kv, grant_permission("of-a", Access::Read, "a", "b")).expect("applies");
-    assert_eq!(try_as(&mut kv, "alice", put_a.clone()), Err(PermissionDenied));
-    assert_eq!(try_as(&mut kv, "nobody", put_a.clone()), Err(PermissionDenied));
+    assert_eq!(execute_as(&mut kv, &stale_account, put_a.clone()).map(drop), Ok(()));
+    apply_auth(&mut kv, user_add("carol")).expect("the auth command is accepted");
+    assert_eq!(execute_as(&mut kv, &stale_account, put_a.clone()).map(drop), Err(AuthOldRevision), "the account must be resolved again");
+    assert_eq!(try_command_as(&mut kv, "alice", put_a.clone()), Ok(()));
+    apply_auth(&mut kv, grant_permission("of-a", Access::Read, "a", "b")).expect("the auth command is accepted");
+    assert_eq!(try_command_as(&mut kv, "alice", put_a.clone()), Err(PermissionDenied));
+    assert_eq!(try_command_as(&mut kv, "nobody", put_a.clone()), Err(PermissionDenied));
     assert_eq!(
         execute_as(&mut kv, &Account::User { name: name("alice"), revision: AuthRevision(0) }, put_a.clone()).map(drop),
         Err(UserEmpty)
     );
-    assert_eq!(try_as(&mut kv, "nobody", Command::Auth(AuthCommand::Disable)), Err(UserNotFound));
-    apply_auth(&mut kv, AuthCommand::Disable).expect("applies");
+    assert_eq!(try_command_as(&mut kv, "nobody", Command::Auth(AuthCommand::Disable)), Err(UserNotFound));
+    apply_auth(&mut kv, AuthCommand::Disable).expect("the auth command is accepted");
     assert_eq!(execute_as(&mut kv, &Account::Nobody, put_a).map(drop), Ok(()));
 }
 
 #[test]
 fn token_is_invalidated_by_user_password_or_auth_changes() {
     let mut kv = auth_store(Access::Read);
-    let at = kv.auth().revision();
-    let assign = |user: &str, revision| AuthCommand::Authenticate { user: name(user), token: bytes("t"), revision };
-    assert_eq!(apply_auth(&mut kv, assign("alice", at)), Ok(()));
-    assert_eq!(kv.auth().revision(), at, "a token does not change the stored state");
-    assert_eq!(apply_auth(&mut kv, assign("alice", AuthRevision(at.0 - 1))), Err(AuthOldRevision));
-    assert_eq!(apply_auth(&mut kv, assign("nobody", at)), Err(AuthFailed));
-    let forged = Command::Auth(assign("root", at));
-    assert_eq!(try_as(&mut kv, "root", forged.clone()), Err(PermissionDenied), "only a node assigns tokens");
-    assert_eq!(execute_as(&mut kv, &Account::Nobody, forged).map(drop), Err(PermissionDenied));
-    let (tokens, seen) = kv.auth().assigned(0);
+    let auth_revision = kv.auth().revision();
+    let assign_token = |user: &str, revision| AuthCommand::Authenticate { user: name(user), token: bytes("t"), revision };
+    assert_eq!(apply_auth(&mut kv, assign_token("alice", auth_revision)), Ok(()));
+    assert_eq!(kv.auth().revision(), auth_revision, "a token does not change the stored state");
+    assert_eq!(apply_auth(&mut kv, assign_token("alice", AuthRevision(auth_revision.0 - 1))), Err(AuthOldRevision));
+    assert_eq!(apply_auth(&mut kv, assign_token("nobody", auth_revision)), Err(AuthFailed));
+    let token_command = Command::Auth(assign_token("root", auth_revision));
+    assert_eq!(try_command_as(&mut kv, "root", token_command.clone()), Err(PermissionDenied), "only a node assigns tokens");
+    assert_eq!(execute_as(&mut kv, &Account::Nobody, token_command).map(drop), Err(PermissionDenied));
+    let (tokens, token_count) = kv.auth().assigned(0);
     assert_eq!(tokens.map(|token| token.user.as_str()).collect::<Vec<_>>(), ["alice"]);
-    assert_eq!(kv.auth().assigned(seen).0.count(), 0);
-    assert!(kv.auth().is_token_valid("alice", at) && kv.auth().is_token_valid("root", at));
-    apply_auth(&mut kv, AuthCommand::UserChangePassword { name: name("root"), password: bytes("new") }).expect("applies");
-    assert!(kv.auth().is_token_valid("alice", at) && !kv.auth().is_token_valid("root", at));
-    apply_auth(&mut kv, AuthCommand::UserDelete { name: name("alice") }).expect("applies");
-    apply_auth(&mut kv, user_add("alice")).expect("applies");
-    assert!(!kv.auth().is_token_valid("alice", at), "a new user with the same name");
-    let later = kv.auth().revision();
-    assert!(kv.auth().is_token_valid("alice", later));
-    apply_auth(&mut kv, AuthCommand::Disable).expect("applies");
-    assert!(!kv.auth().is_token_valid("alice", later));
-    apply_auth(&mut kv, AuthCommand::Enable).expect("applies");
-    assert!(!kv.auth().is_token_valid("alice", later));
+    assert_eq!(kv.auth().assigned(token_count).0.count(), 0);
+    assert!(kv.auth().is_token_valid("alice", auth_revision) && kv.auth().is_token_valid("root", auth_revision));
+    apply_auth(&mut kv, AuthCommand::UserChangePassword { name: name("root"), password: bytes("new") })
+        .expect("the auth command is accepted");
+    assert!(kv.auth().is_token_valid("alice", auth_revision) && !kv.auth().is_token_valid("root", auth_revision));
+    apply_auth(&mut kv, AuthCommand::UserDelete { name: name("alice") }).expect("the auth command is accepted");
+    apply_auth(&mut kv, user_add("alice")).expect("the auth command is accepted");
+    assert!(!kv.auth().is_token_valid("alice", auth_revision), "a new user with the same name");
+    let later_revision = kv.auth().revision();
+    assert!(kv.auth().is_token_valid("alice", later_revision));
+    apply_auth(&mut kv, AuthCommand::Disable).expect("the auth command is accepted");
+    assert!(!kv.auth().is_token_valid("alice", later_revision));
+    apply_auth(&mut kv, AuthCommand::Enable).expect("the auth command is accepted");
+    assert!(!kv.auth().is_token_valid("alice", later_revision));
     let add_certificate_user = AuthCommand::UserAdd { name: name("card"), password: bytes("x"), no_password: true };
-    apply_auth(&mut kv, add_certificate_user).expect("applies");
+    apply_auth(&mut kv, add_certificate_user).expect("the auth command is accepted");
     assert_eq!(kv.auth().password_of("card").map(drop), Err(NoPasswordUser));
 }
 
 #[test]
 fn users_and_roles_are_stored_and_affect_the_digest() {
     let mut kv = Kv::new(Config::default());
-    let empty = kv.digest();
-    let mut stored: BTreeMap<Bytes, Bytes> = BTreeMap::new();
+    let empty_digest = kv.digest();
+    let mut stored_entries: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let mut apply_changes = |kv: &mut Kv| {
         for Change { key, value } in kv.changes() {
             match value {
-                Some(value) => stored.insert(key, value),
-                None => stored.remove(&key),
+                Some(value) => stored_entries.insert(key, value),
+                None => stored_entries.remove(&key),
             };
         }
-        assert_eq!(stored.clone().into_iter().collect::<Vec<_>>(), kv.state_entries().collect::<Vec<_>>());
+        assert_eq!(stored_entries.clone().into_iter().collect::<Vec<_>>(), kv.state_entries().collect::<Vec<_>>());
     };
     apply_changes(&mut kv);
     assert!(kv.state_entries().all(|(key, _)| key[0] != b'a'), "a store without users has no auth entries");
-    let mut other = auth_store(Access::Read);
-    apply_changes(&mut other);
-    apply_auth(&mut other, AuthCommand::UserDelete { name: name("bob") }).expect("applies");
-    apply_auth(&mut other, AuthCommand::RoleAdd { name: name("more") }).expect("applies");
-    apply_auth(&mut other, AuthCommand::RoleDelete { name: name("more") }).expect("applies");
-    apply_changes(&mut other);
-    assert_ne!(other.digest(), empty);
-    let changes = other.auth().changes();
-    let mut reloaded = Kv::from_state_entries(Config::default(), &mut other.state_entries()).expect("loads");
-    assert_eq!(reloaded.digest(), other.digest());
-    assert_eq!(reloaded.auth().revision(), other.auth().revision());
-    assert_eq!(try_as(&mut reloaded, "alice", read(range("a", "b"))), Ok(()));
-    assert_eq!(try_as(&mut reloaded, "alice", Command::Put(put("a"))), Err(PermissionDenied));
-    let entries: Vec<_> = reloaded.state_entries().collect();
-    StateMachine::load(&mut other, &mut entries.into_iter()).expect("loads");
-    assert_ne!(other.auth().changes(), changes, "token caches must be invalidated");
+    let mut auth_enabled_store = auth_store(Access::Read);
+    apply_changes(&mut auth_enabled_store);
+    apply_auth(&mut auth_enabled_store, AuthCommand::UserDelete { name: name("bob") }).expect("the auth command is accepted");
+    apply_auth(&mut auth_enabled_store, AuthCommand::RoleAdd { name: name("more") }).expect("the auth command is accepted");
+    apply_auth(&mut auth_enabled_store, AuthCommand::RoleDelete { name: name("more") }).expect("the auth command is accepted");
+    apply_changes(&mut auth_enabled_store);
+    assert_ne!(auth_enabled_store.digest(), empty_digest);
+    let changes = auth_enabled_store.auth().changes();
+    let mut reloaded_store = Kv::from_state_entries(Config::default(), &mut auth_enabled_store.state_entries()).expect("the state loads");
+    assert_eq!(reloaded_store.digest(), auth_enabled_store.digest());
+    assert_eq!(reloaded_store.auth().revision(), auth_enabled_store.auth().revision());
+    assert_eq!(try_command_as(&mut reloaded_store, "alice", read_command(range("a", "b"))), Ok(()));
+    assert_eq!(try_command_as(&mut reloaded_store, "alice", Command::Put(put("a"))), Err(PermissionDenied));
+    let entries: Vec<_> = reloaded_store.state_entries().collect();
+    StateMachine::load(&mut auth_enabled_store, &mut entries.into_iter()).expect("the state loads");
+    assert_ne!(auth_enabled_store.auth().changes(), changes, "token caches must be invalidated");
     let load_entry = |key: &'static [u8], value: &'static [u8]| {
         Kv::from_state_entries(Config::default(), &mut [(Bytes::from_static(key), Bytes::from_static(value))].into_iter())
     };
@@ -366,8 +375,8 @@ fn per_key_footprint_covers_keys_that_permissions_depend_on() {
     let footprint_of = |command: Command| StateMachine::footprint(&kv, &command.to_bytes_as(&alice));
     let (a, b) = (footprint_of(Command::Put(put("a1"))), footprint_of(Command::Put(put("a2"))));
     assert!(!a.interferes(&b), "puts of different keys still commute");
-    let attached = footprint_of(Command::Put(Put { lease: LeaseId(1), ..put("a2") }));
-    assert!(a.interferes(&attached), "the permission depends on the keys of the lease");
+    let leased_put_footprint = footprint_of(Command::Put(Put { lease: LeaseId(1), ..put("a2") }));
+    assert!(a.interferes(&leased_put_footprint), "the permission depends on the keys of the lease");
     let inner = Txn { success: vec![Op::Put(Put { lease: LeaseId(1), ..put("a2") })], ..Txn::default() };
     assert!(a.interferes(&footprint_of(Command::Txn(Txn { failure: vec![Op::Txn(inner)], ..Txn::default() }))));
     assert!(a.interferes(&footprint_of(Command::Auth(AuthCommand::Enable))), "an auth command conflicts with everything");

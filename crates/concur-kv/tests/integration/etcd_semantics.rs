@@ -60,8 +60,8 @@ fn delete_and_put_in_one_transaction_recreates_the_key() {
     assert_eq!((kv.create_revision.0, kv.mod_revision.0, kv.version), (3, 3, 1));
     assert_eq!(store.history(3), "3:-a 3:+a");
     assert_eq!(store.format_range(RangeQuery { revision: Revision(2), ..range("a", "") }), "a=1");
-    let keep = Put { ignore_value: true, ..put("a", "") };
-    store.txn(txn_of(vec![Op::DeleteRange(delete("\0", "\0")), Op::Put(keep)]));
+    let keep_value_put = Put { ignore_value: true, ..put("a", "") };
+    store.txn(txn_of(vec![Op::DeleteRange(delete("\0", "\0")), Op::Put(keep_value_put)]));
     assert_eq!(store.format_range(range("a", "")), "a=", "the old value was already deleted");
 }
 
@@ -83,10 +83,10 @@ fn negative_revision_is_current_except_in_a_transaction() {
         store.set("a", "1");
     }
     store.compact(3);
-    let negative = RangeQuery { revision: Revision(-1), ..range("a", "") };
-    assert_eq!(store.format_range(negative.clone()), "a=1");
-    assert_eq!(store.expect_rejected(Command::Txn(txn_of(vec![Op::Range(negative.clone())]))), KvError::Compacted);
-    assert_eq!(store.0.read_txn(&txn_of(vec![Op::Range(negative)])), Err(KvError::Compacted));
+    let negative_query = RangeQuery { revision: Revision(-1), ..range("a", "") };
+    assert_eq!(store.format_range(negative_query.clone()), "a=1");
+    assert_eq!(store.expect_rejected(Command::Txn(txn_of(vec![Op::Range(negative_query.clone())]))), KvError::Compacted);
+    assert_eq!(store.0.read_txn(&txn_of(vec![Op::Range(negative_query)])), Err(KvError::Compacted));
 }
 
 #[test]
@@ -100,10 +100,10 @@ fn compaction_keeps_its_revision_and_later_ones_readable() {
     assert_eq!(store.compact(4), Reply::Done { revision: Revision(5) });
     assert_eq!(store.compact(4), Reply::Refused(KvError::Compacted));
     assert_eq!(store.compact(3), Reply::Refused(KvError::Compacted));
-    let at = |revision| RangeQuery { revision: Revision(revision), ..range("a", "\0") };
-    assert_eq!(store.0.range(&at(3)), Err(KvError::Compacted));
-    assert_eq!(store.format_range(at(4)), "a=3 b=4", "the compacted revision can be read");
-    assert_eq!(store.format_range(at(5)), "a=5 b=4");
+    let query_at = |revision| RangeQuery { revision: Revision(revision), ..range("a", "\0") };
+    assert_eq!(store.0.range(&query_at(3)), Err(KvError::Compacted));
+    assert_eq!(store.format_range(query_at(4)), "a=3 b=4", "the compacted revision can be read");
+    assert_eq!(store.format_range(query_at(5)), "a=5 b=4");
     assert_eq!(store.0.revision(), Revision(5), "compaction adds no revision");
     assert_eq!(store.history(4), "4:+b 5:+a");
     assert!(matches!(store.0.history(Revision(3), Revision(9)).map(|_| ()), Err(KvError::Compacted)));
@@ -134,8 +134,8 @@ fn compaction_keeps_every_change_of_the_compacted_revision() {
     assert_eq!(store.history(3), "3:-a 3:+a");
     assert_eq!(store.format_range(range("a", "")), "a=2", "etcd 3.7 loses this key and exits");
     let entries: Vec<_> = store.0.state_entries().collect();
-    let loaded = TestStore(Kv::from_state_entries(Config::default(), &mut entries.into_iter()).unwrap());
-    assert_eq!(loaded.history(3), "3:-a 3:+a");
+    let loaded_store = TestStore(Kv::from_state_entries(Config::default(), &mut entries.into_iter()).unwrap());
+    assert_eq!(loaded_store.history(3), "3:-a 3:+a");
     store.set("b", "");
     store.compact(4);
     assert_eq!(store.0.state_entries().count(), 3, "the summary, a and b");
@@ -159,19 +159,19 @@ fn large_compaction_is_visible_at_once_and_frees_incrementally() {
     for n in 0..20_000 {
         store.set(&format!("k{}", n % 10), "v");
     }
-    let before = store.0.used_bytes();
+    let used_bytes_before = store.0.used_bytes();
     store.compact(20_001);
     let after_compact = store.0.used_bytes();
-    assert!(after_compact < before, "some versions are removed at once");
-    assert!(after_compact > before / 2, "most versions are removed later");
+    assert!(after_compact < used_bytes_before, "some versions are removed at once");
+    assert!(after_compact > used_bytes_before / 2, "most versions are removed later");
     assert_eq!(store.0.range(&RangeQuery { revision: Revision(20_000), ..range("k0", "") }), Err(KvError::Compacted));
     assert_eq!(store.range(range("k", "l")).count, 10);
     let steps = (0..).take_while(|_| {
         store.0.changes();
         store.run(no_op());
-        let removed = store.0.changes().len();
-        assert!(removed <= 34, "{removed} removals in a command");
-        removed > 0
+        let removed_count = store.0.changes().len();
+        assert!(removed_count <= 34, "one command removed {removed_count} versions");
+        removed_count > 0
     });
     assert!(steps.count() > 400);
     assert!(store.0.used_bytes() < 10 * 100);
@@ -200,14 +200,14 @@ fn count_ignores_the_limit_and_the_revision_filters() {
     for key in ["a", "b", "c", "d"] {
         store.set(key, "");
     }
-    let limited = store.range(RangeQuery { limit: 2, ..range("a", "\0") });
-    assert_eq!((limited.kvs.len(), limited.more, limited.count), (2, true, 4));
-    let exact = store.range(RangeQuery { limit: 4, ..range("a", "\0") });
-    assert_eq!((exact.kvs.len(), exact.more, exact.count), (4, false, 4));
-    let filtered = store.range(RangeQuery { min_mod_revision: Revision(4), ..range("a", "\0") });
-    assert_eq!((filtered.kvs.len(), filtered.more, filtered.count), (2, false, 4));
-    let counted = store.range(RangeQuery { count_only: true, limit: 1, ..range("a", "\0") });
-    assert_eq!((counted.kvs.len(), counted.more, counted.count), (0, false, 4));
+    let limited_answer = store.range(RangeQuery { limit: 2, ..range("a", "\0") });
+    assert_eq!((limited_answer.kvs.len(), limited_answer.more, limited_answer.count), (2, true, 4));
+    let exact_answer = store.range(RangeQuery { limit: 4, ..range("a", "\0") });
+    assert_eq!((exact_answer.kvs.len(), exact_answer.more, exact_answer.count), (4, false, 4));
+    let filtered_answer = store.range(RangeQuery { min_mod_revision: Revision(4), ..range("a", "\0") });
+    assert_eq!((filtered_answer.kvs.len(), filtered_answer.more, filtered_answer.count), (2, false, 4));
+    let count_answer = store.range(RangeQuery { count_only: true, limit: 1, ..range("a", "\0") });
+    assert_eq!((count_answer.kvs.len(), count_answer.more, count_answer.count), (0, false, 4));
 }
 
 #[test]
@@ -216,19 +216,19 @@ fn range_limit_applies_after_sorting_and_filtering() {
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "0")] {
         store.set(key, value);
     }
-    let sorted = |sort_target, sort_order, limit| {
+    let sorted_keys = |sort_target, sort_order, limit| {
         let answer = store.range(RangeQuery { sort_target, sort_order, limit, ..range("a", "\0") });
         answer.kvs.iter().map(|kv| kv.key[0] as char).collect::<String>() + if answer.more { "+" } else { "" }
     };
-    assert_eq!(sorted(SortTarget::Key, SortOrder::Descend, 2), "cb+");
-    assert_eq!(sorted(SortTarget::Value, SortOrder::Ascend, 2), "bc+");
-    assert_eq!(sorted(SortTarget::Value, SortOrder::None, 1), "b+", "another target without an order is ascending");
-    assert_eq!(sorted(SortTarget::Value, SortOrder::None, 0), "bca");
-    assert_eq!(sorted(SortTarget::Mod, SortOrder::Descend, 1), "b+");
-    assert_eq!(sorted(SortTarget::Create, SortOrder::Descend, 0), "cba");
-    assert_eq!(sorted(SortTarget::Version, SortOrder::Descend, 1), "b+");
-    let last = RangeQuery { min_mod_revision: Revision(4), limit: 1, ..range("a", "\0") };
-    let answer = store.range(last);
+    assert_eq!(sorted_keys(SortTarget::Key, SortOrder::Descend, 2), "cb+");
+    assert_eq!(sorted_keys(SortTarget::Value, SortOrder::Ascend, 2), "bc+");
+    assert_eq!(sorted_keys(SortTarget::Value, SortOrder::None, 1), "b+", "another target without an order is ascending");
+    assert_eq!(sorted_keys(SortTarget::Value, SortOrder::None, 0), "bca");
+    assert_eq!(sorted_keys(SortTarget::Mod, SortOrder::Descend, 1), "b+");
+    assert_eq!(sorted_keys(SortTarget::Create, SortOrder::Descend, 0), "cba");
+    assert_eq!(sorted_keys(SortTarget::Version, SortOrder::Descend, 1), "b+");
+    let filtered_query = RangeQuery { min_mod_revision: Revision(4), limit: 1, ..range("a", "\0") };
+    let answer = store.range(filtered_query);
     assert_eq!((&answer.kvs[0].key[..], answer.more), (&b"b"[..], true));
 }
 
@@ -238,13 +238,13 @@ fn sort_target_without_order_sorts_the_limited_keys() {
     for (key, value) in [("a", "4"), ("b", "3"), ("c", "2"), ("d", "1")] {
         store.set(key, value);
     }
-    let sorted = |limit, sort_order| {
+    let sorted_keys = |limit, sort_order| {
         let answer = store.range(RangeQuery { sort_target: SortTarget::Value, sort_order, limit, ..range("a", "\0") });
         answer.kvs.iter().map(|kv| kv.key[0] as char).collect::<String>() + if answer.more { "+" } else { "" }
     };
-    assert_eq!(sorted(1, SortOrder::None), "b+", "sorts only a and b");
-    assert_eq!(sorted(2, SortOrder::None), "cb+", "sorts only a, b and c");
-    assert_eq!(sorted(2, SortOrder::Ascend), "dc+");
+    assert_eq!(sorted_keys(1, SortOrder::None), "b+", "sorts only a and b");
+    assert_eq!(sorted_keys(2, SortOrder::None), "cb+", "sorts only a, b and c");
+    assert_eq!(sorted_keys(2, SortOrder::Ascend), "dc+");
 }
 
 #[test]
@@ -290,8 +290,8 @@ fn transaction_reads_its_own_writes() {
 #[test]
 fn transaction_evaluates_all_compares_first() {
     let mut store = TestStore::new();
-    let exists = |key: &str| compare(key, Relation::NotEqual, Target::Create(Revision(0)));
-    let inner = Txn { compare: vec![exists("a")], success: vec![Op::Put(put("seen", ""))], failure: vec![Op::Put(put("unseen", ""))] };
+    let key_exists = |key: &str| compare(key, Relation::NotEqual, Target::Create(Revision(0)));
+    let inner = Txn { compare: vec![key_exists("a")], success: vec![Op::Put(put("seen", ""))], failure: vec![Op::Put(put("unseen", ""))] };
     let reply = store.txn(txn_of(vec![Op::Put(put("a", "")), Op::Txn(inner)]));
     assert_eq!(store.format_range(range("a", "\0")), "a= unseen=");
     let OpReply::Txn(inner) = &reply.replies[1] else { panic!() };
@@ -302,19 +302,19 @@ fn transaction_evaluates_all_compares_first() {
 fn rejected_transaction_changes_nothing() {
     let mut store = TestStore::new();
     store.set("a", "");
-    let read = |revision| Op::Range(RangeQuery { revision: Revision(revision), ..range("a", "") });
-    for (last, error) in [
-        (read(3), KvError::FutureRevision),
+    let read_at = |revision| Op::Range(RangeQuery { revision: Revision(revision), ..range("a", "") });
+    for (failing_op, error) in [
+        (read_at(3), KvError::FutureRevision),
         (Op::Put(Put { lease: LeaseId(9), ..put("c", "") }), KvError::LeaseNotFound),
         (Op::Put(Put { ignore_value: true, ..put("c", "") }), KvError::KeyNotFound),
         (Op::Put(Put { ignore_lease: true, ..put("c", "") }), KvError::KeyNotFound),
         (Op::Put(put("b", "")), KvError::DuplicateKey),
     ] {
-        assert_eq!(store.expect_rejected(Command::Txn(txn_of(vec![Op::Put(put("b", "")), last]))), error);
+        assert_eq!(store.expect_rejected(Command::Txn(txn_of(vec![Op::Put(put("b", "")), failing_op]))), error);
     }
     // The store does not check the branch that is not taken.
-    let unused = Txn { failure: vec![read(99)], ..txn_of(vec![]) };
-    assert!(store.txn(unused).succeeded);
+    let unused_branch_txn = Txn { failure: vec![read_at(99)], ..txn_of(vec![]) };
+    assert!(store.txn(unused_branch_txn).succeeded);
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn missing_key_compares_as_zero_but_has_no_value() {
     for zero in [Target::Version(0), Target::Create(Revision(0)), Target::Mod(Revision(0)), Target::Lease(LeaseId(0))] {
         assert!(evaluate("x", "", Equal, zero.clone()));
         assert!(!evaluate("x", "", NotEqual, zero.clone()));
-        assert!(evaluate("x", "z", Equal, zero), "an empty range too");
+        assert!(evaluate("x", "z", Equal, zero), "an empty range also compares as zero");
     }
     assert!(evaluate("x", "", Less, Target::Version(1)));
     for relation in [Equal, NotEqual, Less, Greater] {
@@ -357,7 +357,7 @@ fn range_compare_must_hold_for_every_key() {
 #[test]
 fn put_honours_prev_kv_ignore_value_and_ignore_lease() {
     let mut store = TestStore::new();
-    store.grant(7, 60, 0);
+    store.grant_lease(7, 60, 0);
     let first = store.put(Put { prev_kv: true, lease: LeaseId(7), ..put("a", "1") });
     assert_eq!(first.prev_kv, None);
     let second = store.put(Put { prev_kv: true, ignore_lease: true, ..put("a", "2") });
@@ -371,8 +371,8 @@ fn put_honours_prev_kv_ignore_value_and_ignore_lease() {
 #[test]
 fn put_without_a_lease_detaches_the_key() {
     let mut store = TestStore::new();
-    store.grant(7, 60, 0);
-    store.grant(8, 60, 0);
+    store.grant_lease(7, 60, 0);
+    store.grant_lease(8, 60, 0);
     let keys = |store: &TestStore, id| store.0.lease_time_to_live(LeaseId(id), true, 0).keys;
     store.put(Put { lease: LeaseId(7), ..put("a", "") });
     assert_eq!(keys(&store, 7), ["a"]);
@@ -387,62 +387,69 @@ fn put_without_a_lease_detaches_the_key() {
 #[test]
 fn lease_revoke_deletes_its_keys_sorted_in_one_revision() {
     let mut store = TestStore::new();
-    store.grant(7, 60, 0);
+    store.grant_lease(7, 60, 0);
     for key in ["c", "a", "b"] {
         store.put(Put { lease: LeaseId(7), ..put(key, "") });
     }
     assert_eq!(store.run(Command::LeaseRevoke { id: LeaseId(7) }), Reply::Done { revision: Revision(5) });
     assert_eq!(store.history(5), "5:-a 5:-b 5:-c");
     assert_eq!(store.expect_rejected(Command::LeaseRevoke { id: LeaseId(7) }), KvError::LeaseNotFound);
-    store.grant(9, 60, 0);
-    assert_eq!(store.run(Command::LeaseRevoke { id: LeaseId(9) }), Reply::Done { revision: Revision(5) }, "no keys, no revision");
+    store.grant_lease(9, 60, 0);
+    assert_eq!(
+        store.run(Command::LeaseRevoke { id: LeaseId(9) }),
+        Reply::Done { revision: Revision(5) },
+        "revoking a lease without keys adds no revision"
+    );
 }
 
 #[test]
 fn leases_are_granted_renewed_and_expire_by_logged_time() {
     let mut store = TestStore::new();
-    assert!(matches!(store.grant(7, 10, 1000), Reply::LeaseGranted { ttl_s: 10, .. }));
-    assert_eq!(store.grant(7, 10, 1000), Reply::Refused(KvError::LeaseExists));
-    assert_eq!(store.grant(0, 10, 1000), Reply::Refused(KvError::LeaseNotFound));
-    assert_eq!(store.grant(8, LEASE_TTL_MAX_S + 1, 1000), Reply::Refused(KvError::LeaseTtlTooLarge));
+    assert!(matches!(store.grant_lease(7, 10, 1000), Reply::LeaseGranted { ttl_s: 10, .. }));
+    assert_eq!(store.grant_lease(7, 10, 1000), Reply::Refused(KvError::LeaseExists));
+    assert_eq!(store.grant_lease(0, 10, 1000), Reply::Refused(KvError::LeaseNotFound));
+    assert_eq!(store.grant_lease(8, LEASE_TTL_MAX_S + 1, 1000), Reply::Refused(KvError::LeaseTtlTooLarge));
     store.put(Put { lease: LeaseId(7), ..put("a", "") });
     assert_eq!(store.0.lease_time_to_live(LeaseId(7), false, 2500).ttl_s, 8);
     assert_eq!(store.0.next_expiry_ms(), Some(11_000));
     let renew = |ids: &[i64]| Command::LeaseRenew { ids: ids.iter().map(|&id| LeaseId(id)).collect() };
-    let renewed = |reply| match reply {
+    let renewed_ttls = |reply| match reply {
         Reply::LeasesRenewed { ttls_s, .. } => ttls_s,
         reply => panic!("{reply:?}"),
     };
-    assert_eq!(renewed(store.run_at(5000, renew(&[7, 99]))), [10, 0], "unknown: 0");
+    assert_eq!(renewed_ttls(store.run_at(5000, renew(&[7, 99]))), [10, 0], "an unknown lease has TTL 0");
     assert_eq!(store.0.expired(14_999, 10), []);
-    let due = store.0.expired(15_000, 10);
-    assert_eq!(due, [DueLease { id: LeaseId(7), renewals: 1 }]);
+    let due_leases = store.0.expired(15_000, 10);
+    assert_eq!(due_leases, [DueLease { id: LeaseId(7), renewals: 1 }]);
     assert_eq!(store.0.lease_time_to_live(LeaseId(7), false, 15_000).ttl_s, -1);
-    assert_eq!(renewed(store.run_at(15_000, renew(&[7]))), [0], "a lease that is due is not renewed");
+    assert_eq!(renewed_ttls(store.run_at(15_000, renew(&[7]))), [0], "a lease that is due is not renewed");
     assert_eq!(store.range(range("a", "")).count, 1);
-    let expired = store.run_at(15_000, Command::LeaseExpire { leases: due });
-    assert_eq!(expired, Reply::LeasesExpired { revision: Revision(3), ids: vec![LeaseId(7)] });
+    let expiry_reply = store.run_at(15_000, Command::LeaseExpire { leases: due_leases });
+    assert_eq!(expiry_reply, Reply::LeasesExpired { revision: Revision(3), ids: vec![LeaseId(7)] });
     assert_eq!(store.range(range("a", "")).count, 0);
 }
 
 #[test]
 fn lease_expiry_after_a_renewal_does_nothing() {
     let mut store = TestStore::new();
-    store.grant(7, 10, 0);
-    let due = store.0.expired(10_000, 10);
+    store.grant_lease(7, 10, 0);
+    let due_leases = store.0.expired(10_000, 10);
     store.run_at(9_999, Command::LeaseRenew { ids: vec![LeaseId(7)] });
-    let late = Command::LeaseExpire { leases: due.clone() };
-    assert_eq!(store.run_at(30_000, late), Reply::LeasesExpired { revision: Revision(1), ids: vec![] });
+    let late_expiry = Command::LeaseExpire { leases: due_leases.clone() };
+    assert_eq!(store.run_at(30_000, late_expiry), Reply::LeasesExpired { revision: Revision(1), ids: vec![] });
     // An expiry proposed by a clock that is ahead of logged time does nothing either.
     let mut store = TestStore::new();
-    store.grant(7, 10, 0);
-    assert_eq!(store.run_at(5_000, Command::LeaseExpire { leases: due }), Reply::LeasesExpired { revision: Revision(1), ids: vec![] });
+    store.grant_lease(7, 10, 0);
+    assert_eq!(
+        store.run_at(5_000, Command::LeaseExpire { leases: due_leases }),
+        Reply::LeasesExpired { revision: Revision(1), ids: vec![] }
+    );
 }
 
 #[test]
 fn leaderless_time_does_not_expire_leases() {
     let mut store = TestStore::new();
-    store.grant(7, 10, 0);
+    store.grant_lease(7, 10, 0);
     store.run_at(60_000, Command::LeaseGrace { by_ms: 55_000 });
     assert_eq!(store.0.expired(60_000, 10), []);
     assert_eq!(store.0.lease_time_to_live(LeaseId(7), false, 60_000).ttl_s, 5);
@@ -454,23 +461,23 @@ fn leaderless_time_does_not_expire_leases() {
 fn leases_expire_in_bounded_steps() {
     let mut store = TestStore::new();
     for id in 1..=100_000 {
-        store.grant(id, 10, 0);
+        store.grant_lease(id, 10, 0);
         if id % 100 == 0 {
             store.put(Put { lease: LeaseId(id), ..put(&format!("k{id}"), "") });
         }
     }
-    let mut steps = 0;
+    let mut step_count = 0;
     loop {
         let leases = store.0.expired(10_000, 1000);
         if leases.is_empty() {
             break;
         }
         assert!(leases.len() <= 1000);
-        steps += 1;
-        assert!(steps <= 100);
+        step_count += 1;
+        assert!(step_count <= 100);
         store.run_at(10_000, Command::LeaseExpire { leases });
     }
-    assert_eq!((steps, store.0.status().leases, store.0.status().keys), (100, 0, 0));
+    assert_eq!((step_count, store.0.status().leases, store.0.status().keys), (100, 0, 0));
     assert_eq!(store.0.revision(), Revision(1 + 1000 + 1000), "a revision for each lease with keys");
 }
 
@@ -482,11 +489,11 @@ fn minimum_ttl_is_one_and_a_half_election_timeouts() {
 #[test]
 fn exceeded_quota_rejects_writes_until_disarmed() {
     let mut store = TestStore(Kv::new(Config { quota_bytes: 2000, ..Config::default() }));
-    let mut puts = 0;
+    let mut put_count = 0;
     while matches!(store.run(Command::Put(put("a", "0123456789"))), Reply::Put(_)) {
-        puts += 1;
+        put_count += 1;
     }
-    assert!((10..30).contains(&puts));
+    assert!((10..30).contains(&put_count));
     let alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
     assert_eq!(store.0.alarms().collect::<Vec<_>>(), [alarm]);
     assert_eq!(store.expect_rejected(Command::Put(put("a", ""))), KvError::NoSpace);
@@ -497,7 +504,7 @@ fn exceeded_quota_rejects_writes_until_disarmed() {
     let revision = store.0.revision();
     assert_eq!(store.compact(revision.0), Reply::Done { revision });
     assert!(!store.0.is_over_quota());
-    assert_eq!(store.expect_rejected(Command::Put(put("a", ""))), KvError::NoSpace, "armed until disarmed");
+    assert_eq!(store.expect_rejected(Command::Put(put("a", ""))), KvError::NoSpace, "the alarm stays armed until it is disarmed");
     assert_eq!(store.run(Command::AlarmDisarm { alarm }), Reply::Alarms { revision, alarms: vec![alarm] });
     assert_eq!(store.set("a", ""), revision.0 + 1);
 }
@@ -535,12 +542,13 @@ fn history_has_every_change_once_with_its_previous_version() {
     assert_eq!(store.history(4), "4:-a 5:+a");
     assert_eq!(store.history(6), EMPTY, "a future revision has no changes");
     let records: Vec<Record> = store.0.history(Revision(2), Revision(5)).unwrap().flat_map(|c| c.records.to_vec()).collect();
-    let before = |store: &TestStore, i: usize| store.0.previous(&records[i]).map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
-    assert_eq!([0, 1, 2, 3].map(|i| before(&store, i)), [None, Some("1".into()), Some("2".into()), None]);
-    let deleted = records[2].key_value();
-    assert_eq!(deleted, KeyValue { key: bytes("a"), mod_revision: Revision(4), ..KeyValue::default() });
+    let previous_value =
+        |store: &TestStore, i: usize| store.0.previous(&records[i]).map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
+    assert_eq!([0, 1, 2, 3].map(|i| previous_value(&store, i)), [None, Some("1".into()), Some("2".into()), None]);
+    let tombstone = records[2].key_value();
+    assert_eq!(tombstone, KeyValue { key: bytes("a"), mod_revision: Revision(4), ..KeyValue::default() });
     store.compact(4);
-    assert_eq!(before(&store, 2), None, "compacted");
+    assert_eq!(previous_value(&store, 2), None, "the previous version is compacted");
 }
 
 #[test]
@@ -568,25 +576,25 @@ fn hash_at_a_revision_ignores_later_changes() {
     for _ in 0..100 {
         store.set("k4", "v");
     }
-    let last = store.0.revision().0;
+    let last_revision = store.0.revision().0;
     let hash = |store: &TestStore, revision| store.0.hash_at(Revision(revision)).map(|answer| answer.hash);
-    let at_500 = hash(&store, 500).unwrap();
+    let hash_at_500 = hash(&store, 500).unwrap();
     store.set("more", "");
-    assert_eq!(hash(&store, 500), Ok(at_500));
-    assert_ne!(hash(&store, 501), Ok(at_500));
-    let before = hash(&store, last - 20).unwrap();
-    store.compact(last - 50);
-    assert_eq!(hash(&store, last - 51), Err(KvError::Compacted));
-    assert_eq!(hash(&store, last + 2), Err(KvError::FutureRevision));
-    let during = hash(&store, last - 20).unwrap();
-    assert_eq!(during, before);
+    assert_eq!(hash(&store, 500), Ok(hash_at_500));
+    assert_ne!(hash(&store, 501), Ok(hash_at_500));
+    let hash_before_compaction = hash(&store, last_revision - 20).unwrap();
+    store.compact(last_revision - 50);
+    assert_eq!(hash(&store, last_revision - 51), Err(KvError::Compacted));
+    assert_eq!(hash(&store, last_revision + 2), Err(KvError::FutureRevision));
+    let hash_during_compaction = hash(&store, last_revision - 20).unwrap();
+    assert_eq!(hash_during_compaction, hash_before_compaction);
     for _ in 0..1000 {
         store.run(no_op());
     }
-    assert_eq!(hash(&store, last - 20), Ok(during));
-    let history = |store: &TestStore| store.0.hash_of_history_at(Revision(last - 20)).map(|answer| answer.hash);
-    let history_hash = history(&store).unwrap();
-    assert_ne!(history_hash, during);
-    store.compact(last - 20);
-    assert_ne!(history(&store), Ok(history_hash));
+    assert_eq!(hash(&store, last_revision - 20), Ok(hash_during_compaction));
+    let history_hash_of = |store: &TestStore| store.0.hash_of_history_at(Revision(last_revision - 20)).map(|answer| answer.hash);
+    let history_hash = history_hash_of(&store).unwrap();
+    assert_ne!(history_hash, hash_during_compaction);
+    store.compact(last_revision - 20);
+    assert_ne!(history_hash_of(&store), Ok(history_hash));
 }

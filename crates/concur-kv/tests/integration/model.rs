@@ -13,7 +13,7 @@ struct Model {
     states: Vec<Keys>,
     /// The changes of each revision: the key, and whether it was deleted.
     changes: Vec<Vec<(Bytes, bool)>>,
-    compacted: i64,
+    compacted_revision: i64,
     leases: BTreeMap<LeaseId, ModelLease>,
     paused_ms: u64,
     /// The changes of the open transaction.
@@ -41,7 +41,7 @@ impl Model {
         Self {
             states: vec![Keys::new(), Keys::new()],
             changes: vec![vec![], vec![]],
-            compacted: -1,
+            compacted_revision: -1,
             leases: BTreeMap::new(),
             paused_ms: 0,
             open_changes: vec![],
@@ -49,12 +49,12 @@ impl Model {
         }
     }
 
-    fn current(&self) -> i64 {
+    fn current_revision(&self) -> i64 {
         self.states.len() as i64 - 1
     }
 
     fn visible_revision(&self) -> Revision {
-        Revision(self.current() + i64::from(!self.open_changes.is_empty()))
+        Revision(self.current_revision() + i64::from(!self.open_changes.is_empty()))
     }
 
     fn commit(&mut self) {
@@ -64,13 +64,13 @@ impl Model {
         }
     }
 
-    fn run(&mut self, command: &Command, now_ms: u64) -> Option<Reply> {
+    fn apply_command(&mut self, command: &Command, now_ms: u64) -> Option<Reply> {
         if let Err(error) = check(command, TXN_OPS_MAX) {
             return Some(Reply::Refused(error));
         }
         let clock_ms = now_ms.saturating_sub(self.paused_ms);
         let reply = match command {
-            Command::Put(put) => self.checked_put(put).map(Reply::Put),
+            Command::Put(put) => self.try_put(put).map(Reply::Put),
             Command::DeleteRange(delete) => Ok(Reply::DeleteRange(self.delete(delete))),
             Command::Txn(txn) => self.txn(txn).map(Reply::Txn),
             Command::Compact { revision } => self.compact(revision.0),
@@ -95,11 +95,11 @@ impl Model {
             }
             Command::LeaseExpire { leases } => {
                 let mut ids = vec![];
-                for due in leases {
-                    let is_due = |lease: &ModelLease| lease.renewals == due.renewals && lease.deadline_ms <= clock_ms;
-                    if self.leases.get(&due.id).is_some_and(is_due) {
-                        self.revoke(due.id).unwrap();
-                        ids.push(due.id);
+                for due_lease in leases {
+                    let is_due = |lease: &ModelLease| lease.renewals == due_lease.renewals && lease.deadline_ms <= clock_ms;
+                    if self.leases.get(&due_lease.id).is_some_and(is_due) {
+                        self.revoke(due_lease.id).unwrap();
+                        ids.push(due_lease.id);
                     }
                 }
                 Ok(Reply::LeasesExpired { revision: self.visible_revision(), ids })
@@ -129,37 +129,37 @@ impl Model {
         if (put.ignore_value || put.ignore_lease) && !self.keys.contains_key(&put.key) { Err(KvError::KeyNotFound) } else { Ok(()) }
     }
 
-    fn checked_put(&mut self, put: &Put) -> Result<PutReply, KvError> {
+    fn try_put(&mut self, put: &Put) -> Result<PutReply, KvError> {
         self.check_put(put)?;
         Ok(self.put(put))
     }
 
     fn put(&mut self, put: &Put) -> PutReply {
-        let before = self.keys.get(&put.key).cloned();
-        let revision = Revision(self.current() + 1);
-        let previous = before.clone().unwrap_or_default();
+        let previous_kv = self.keys.get(&put.key).cloned();
+        let revision = Revision(self.current_revision() + 1);
+        let previous = previous_kv.clone().unwrap_or_default();
         let kv = KeyValue {
             key: put.key.clone(),
             value: if put.ignore_value { previous.value.clone() } else { put.value.clone() },
-            create_revision: if before.is_some() { previous.create_revision } else { revision },
+            create_revision: if previous_kv.is_some() { previous.create_revision } else { revision },
             mod_revision: revision,
             version: previous.version + 1,
             lease: if put.ignore_lease { previous.lease } else { put.lease },
         };
         self.keys.insert(put.key.clone(), kv);
         self.open_changes.push((put.key.clone(), false));
-        PutReply { revision, prev_kv: before.filter(|_| put.prev_kv) }
+        PutReply { revision, prev_kv: previous_kv.filter(|_| put.prev_kv) }
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteReply {
-        let removed: Vec<KeyValue> =
+        let removed_kvs: Vec<KeyValue> =
             self.keys.values().filter(|kv| is_in_range(&kv.key, &delete.key, &delete.range_end)).cloned().collect();
-        for kv in &removed {
+        for kv in &removed_kvs {
             self.keys.remove(&kv.key);
             self.open_changes.push((kv.key.clone(), true));
         }
-        let deleted = removed.len() as u64;
-        DeleteReply { revision: self.visible_revision(), deleted, prev_kvs: if delete.prev_kv { removed } else { vec![] } }
+        let deleted = removed_kvs.len() as u64;
+        DeleteReply { revision: self.visible_revision(), deleted, prev_kvs: if delete.prev_kv { removed_kvs } else { vec![] } }
     }
 
     fn revoke(&mut self, id: LeaseId) -> Result<Revision, KvError> {
@@ -173,20 +173,20 @@ impl Model {
     }
 
     fn compact(&mut self, revision: i64) -> Result<Reply, KvError> {
-        if revision <= self.compacted {
+        if revision <= self.compacted_revision {
             return Err(KvError::Compacted);
         }
-        if revision > self.current() {
+        if revision > self.current_revision() {
             return Err(KvError::FutureRevision);
         }
-        self.compacted = revision;
+        self.compacted_revision = revision;
         Ok(Reply::Done { revision: self.visible_revision() })
     }
 
     fn check_readable(&self, revision: i64) -> Result<(), KvError> {
         match revision {
-            r if r > self.current() => Err(KvError::FutureRevision),
-            r if r > 0 && r < self.compacted => Err(KvError::Compacted),
+            r if r > self.current_revision() => Err(KvError::FutureRevision),
+            r if r > 0 && r < self.compacted_revision => Err(KvError::Compacted),
             _ => Ok(()),
         }
     }
@@ -199,10 +199,12 @@ impl Model {
         if query.count_only {
             return RangeAnswer { revision, count, ..RangeAnswer::default() };
         }
-        let min = |value: Revision, bound: Revision| bound.0 == 0 || value >= bound;
-        let max = |value: Revision, bound: Revision| bound.0 == 0 || value <= bound;
-        kvs.retain(|kv| min(kv.mod_revision, query.min_mod_revision) && max(kv.mod_revision, query.max_mod_revision));
-        kvs.retain(|kv| min(kv.create_revision, query.min_create_revision) && max(kv.create_revision, query.max_create_revision));
+        let is_at_least = |value: Revision, bound: Revision| bound.0 == 0 || value >= bound;
+        let is_at_most = |value: Revision, bound: Revision| bound.0 == 0 || value <= bound;
+        kvs.retain(|kv| is_at_least(kv.mod_revision, query.min_mod_revision) && is_at_most(kv.mod_revision, query.max_mod_revision));
+        kvs.retain(|kv| {
+            is_at_least(kv.create_revision, query.min_create_revision) && is_at_most(kv.create_revision, query.max_create_revision)
+        });
         if query.is_in_default_order() && !query.is_filtered() && query.limit > 0 {
             kvs.truncate(usize::try_from(query.limit).unwrap().saturating_add(1));
         }
@@ -246,18 +248,18 @@ impl Model {
                 Relation::Greater => ordering.is_gt(),
             }
         };
-        let found: Vec<_> = self.keys.values().filter(|kv| is_in_range(&kv.key, &compare.key, &compare.range_end)).collect();
-        match (&found[..], &compare.target) {
+        let matching_kvs: Vec<_> = self.keys.values().filter(|kv| is_in_range(&kv.key, &compare.key, &compare.range_end)).collect();
+        match (&matching_kvs[..], &compare.target) {
             ([], Target::Value(_)) => false,
             ([], _) => evaluate(&KeyValue::default()),
-            (found, _) => found.iter().all(|kv| evaluate(kv)),
+            (matching_kvs, _) => matching_kvs.iter().all(|kv| evaluate(kv)),
         }
     }
 
     /// Resolves the branches first, then executes the remaining plain list of operations.
     fn txn(&mut self, txn: &Txn) -> Result<TxnReply, KvError> {
-        let resolved = self.resolve_branches(txn)?;
-        let reply = self.execute(&resolved);
+        let resolved_txn = self.resolve_branches(txn)?;
+        let reply = self.execute(&resolved_txn);
         Ok(TxnReply { revision: self.visible_revision(), ..reply })
     }
 
@@ -265,7 +267,7 @@ impl Model {
         let succeeded = txn.compare.iter().all(|compare| self.evaluate_compare(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let resolve = |op: &Op| match op {
-            Op::Range(range) if range.revision.0 < 0 && range.revision.0 < self.compacted => Err(KvError::Compacted),
+            Op::Range(range) if range.revision.0 < 0 && range.revision.0 < self.compacted_revision => Err(KvError::Compacted),
             Op::Range(range) => self.check_readable(range.revision.0).map(|()| ResolvedOp::Range(range.clone())),
             Op::Put(put) => self.check_put(put).map(|()| ResolvedOp::Put(put.clone())),
             Op::DeleteRange(delete) => Ok(ResolvedOp::Delete(delete.clone())),
@@ -302,23 +304,23 @@ fn sort_key(query: &RangeQuery, revision: Revision) -> i64 {
 
 /// Compares every readable state, every watchable change and the previous versions with the model.
 fn check_history(kv: &Kv, model: &Model, seed: u64) {
-    let first = model.compacted.max(1);
-    for revision in first..=model.current() {
-        let everything = RangeQuery { revision: Revision(revision), ..range("\0", "\0") };
-        assert_eq!(kv.range(&everything).unwrap().kvs, model.range(&everything).kvs, "seed {seed}, revision {revision}");
+    let first_revision = model.compacted_revision.max(1);
+    for revision in first_revision..=model.current_revision() {
+        let full_range = RangeQuery { revision: Revision(revision), ..range("\0", "\0") };
+        assert_eq!(kv.range(&full_range).unwrap().kvs, model.range(&full_range).kvs, "seed {seed}, revision {revision}");
     }
-    let mut revision = first.max(2);
-    for changes in kv.history(Revision(first), kv.revision()).unwrap() {
+    let mut revision = first_revision.max(2);
+    for changes in kv.history(Revision(first_revision), kv.revision()).unwrap() {
         assert_eq!(changes.revision.0, revision, "seed {seed}: revisions are dense");
         let actual: Vec<_> = changes.records.iter().map(|r| (Bytes::copy_from_slice(r.key()), r.is_delete())).collect();
         assert_eq!(actual, model.changes[revision as usize], "seed {seed}, changes of {revision}");
         for record in changes.records.iter().filter(|record| !record.is_create()) {
-            let before = model.states[revision as usize - 1].get(record.key()).filter(|_| revision > model.compacted);
-            assert_eq!(kv.previous(record).as_ref(), before, "seed {seed}, before {revision}");
+            let previous_kv = model.states[revision as usize - 1].get(record.key()).filter(|_| revision > model.compacted_revision);
+            assert_eq!(kv.previous(record).as_ref(), previous_kv, "seed {seed}, before {revision}");
         }
         revision += 1;
     }
-    assert_eq!(revision, model.current().max(first.max(2) - 1) + 1, "seed {seed}: history reaches the current revision");
+    assert_eq!(revision, model.current_revision().max(first_revision.max(2) - 1) + 1, "seed {seed}: history reaches the current revision");
 }
 
 #[test]
@@ -338,13 +340,13 @@ fn random_commands_match_the_model() {
             assert_eq!(decoded, command, "seed {seed}, step {step}");
             let reply = kv.execute(&command, now_ms);
             assert_eq!(Reply::from_bytes(&reply.to_bytes()).as_ref(), Ok(&reply), "seed {seed}, step {step}");
-            if let Some(expected) = model.run(&command, now_ms) {
+            if let Some(expected) = model.apply_command(&command, now_ms) {
                 assert_eq!(reply, expected, "seed {seed}, step {step}: {command:?}");
             }
             assert_eq!(kv.revision(), model.visible_revision(), "seed {seed}, step {step}");
             assert_eq!(kv.status().keys, model.keys.len() as u64, "seed {seed}, step {step}");
-            let attached: usize = kv.lease_ids().iter().map(|&id| kv.lease_time_to_live(id, true, 0).keys.len()).sum();
-            assert_eq!(attached, model.keys.values().filter(|kv| kv.lease != LeaseId::NONE).count(), "seed {seed}, step {step}");
+            let attached_key_count: usize = kv.lease_ids().iter().map(|&id| kv.lease_time_to_live(id, true, 0).keys.len()).sum();
+            assert_eq!(attached_key_count, model.keys.values().filter(|kv| kv.lease != LeaseId::NONE).count(), "seed {seed}, step {step}");
         }
         check_history(&kv, &model, seed);
     }

@@ -32,7 +32,7 @@ fn per_key_versions_never_repeat_even_after_a_delete() {
     store.delete(delete("a", ""));
     assert_eq!(store.run(Command::Forget), Reply::Done { revision: Revision(0) });
     assert_eq!(store.0.used_bytes(), 0);
-    assert_eq!(store.set("a", "3"), 5, "above the purged revisions");
+    assert_eq!(store.set("a", "3"), 5, "a recreated key starts above the purged revisions");
     assert_eq!(store.set("new", ""), 5);
 }
 
@@ -50,15 +50,15 @@ fn per_key_order_rejects_requests_for_a_global_revision() {
 
 #[test]
 fn footprints_conflict_only_on_shared_keys() {
-    let (total, per_key) = (TestStore::new(), TestStore::per_key());
+    let (total_store, per_key_store) = (TestStore::new(), TestStore::per_key());
     let put_a = Command::Put(put("a", "1"));
     let put_b = Command::Put(put("b", "1"));
     let delete_all = Command::DeleteRange(delete("\0", "\0"));
     let read_ab = Command::Read(Query::Range(range("a", "c")));
-    let exists = compare("x", Relation::Equal, Target::Version(1));
-    let txn = Command::Txn(Txn { compare: vec![exists], failure: vec![Op::Put(put("y", ""))], ..Txn::default() });
+    let key_exists = compare("x", Relation::Equal, Target::Version(1));
+    let txn = Command::Txn(Txn { compare: vec![key_exists], failure: vec![Op::Put(put("y", ""))], ..Txn::default() });
     let grant = Command::LeaseGrant { id: LeaseId(1), ttl_s: 10 };
-    for (a, b, conflicts) in [
+    for (a, b, should_conflict) in [
         (&put_a, &put_a, true),
         (&put_a, &put_b, false),
         (&put_a, &delete_all, true),
@@ -72,43 +72,43 @@ fn footprints_conflict_only_on_shared_keys() {
         (&grant, &put_a, true),
         (&grant, &read_ab, true),
     ] {
-        assert_eq!(footprint_of(&per_key, a).interferes(&footprint_of(&per_key, b)), conflicts, "{a:?} {b:?}");
+        assert_eq!(footprint_of(&per_key_store, a).interferes(&footprint_of(&per_key_store, b)), should_conflict, "{a:?} {b:?}");
     }
-    assert!(footprint_of(&total, &put_a).interferes(&footprint_of(&total, &put_b)), "all writes share the global revision");
-    assert!(footprint_of(&total, &put_a).interferes(&footprint_of(&total, &read_ab)));
-    assert!(!footprint_of(&total, &read_ab).interferes(&footprint_of(&total, &read_ab)));
+    assert!(footprint_of(&total_store, &put_a).interferes(&footprint_of(&total_store, &put_b)), "all writes share the global revision");
+    assert!(footprint_of(&total_store, &put_a).interferes(&footprint_of(&total_store, &read_ab)));
+    assert!(!footprint_of(&total_store, &read_ab).interferes(&footprint_of(&total_store, &read_ab)));
 }
 
 /// Randomly swaps adjacent commands that do not conflict, and applies both orders.
 #[test]
 fn commands_without_conflicts_commute() {
-    let mut swaps = 0;
+    let mut swap_count = 0;
     for seed in 0..200 {
-        let mut generator = CommandGenerator { keys: 12, ..CommandGenerator::new(seed) };
-        let mut original = TestStore::per_key();
+        let mut generator = CommandGenerator { key_count: 12, ..CommandGenerator::new(seed) };
+        let mut original_store = TestStore::per_key();
         let mut commands = vec![];
         for n in 0..120 {
-            let command = generator.command(&original.0, n * 100);
-            commands.push((n, command.clone(), original.run_at(n * 100, command)));
+            let command = generator.command(&original_store.0, n * 100);
+            commands.push((n, command.clone(), original_store.run_at(n * 100, command)));
         }
         let mut order: Vec<usize> = (0..commands.len()).collect();
-        let footprints: Vec<Footprint> = commands.iter().map(|(_, command, _)| footprint_of(&original, command)).collect();
+        let footprints: Vec<Footprint> = commands.iter().map(|(_, command, _)| footprint_of(&original_store, command)).collect();
         for _ in 0..4000 {
             let i = generator.rng.below(order.len() as u64 - 1) as usize;
             if !footprints[order[i]].interferes(&footprints[order[i + 1]]) {
                 order.swap(i, i + 1);
-                swaps += 1;
+                swap_count += 1;
             }
         }
-        let mut reordered = TestStore::per_key();
+        let mut reordered_store = TestStore::per_key();
         for index in order {
             let (n, command, reply) = &commands[index];
-            assert_eq!(&reordered.run_at(n * 100, command.clone()), reply, "seed {seed}: {command:?}");
+            assert_eq!(&reordered_store.run_at(n * 100, command.clone()), reply, "seed {seed}: {command:?}");
         }
-        assert_eq!(reordered.0.digest(), original.0.digest(), "seed {seed}");
-        assert!(reordered.0.state_entries().eq(original.0.state_entries()), "seed {seed}");
+        assert_eq!(reordered_store.0.digest(), original_store.0.digest(), "seed {seed}");
+        assert!(reordered_store.0.state_entries().eq(original_store.0.state_entries()), "seed {seed}");
     }
-    assert!(swaps > 1000);
+    assert!(swap_count > 1000);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn per_key_quota_is_enforced_only_by_alarm() {
 #[test]
 fn per_key_order_supports_leases() {
     let mut store = TestStore::per_key();
-    store.grant(7, 10, 0);
+    store.grant_lease(7, 10, 0);
     store.put(Put { lease: LeaseId(7), ..put("a", "") });
     store.put(Put { lease: LeaseId(7), ..put("b", "") });
     store.set("c", "");

@@ -12,11 +12,11 @@ fn reload(kv: &Kv) -> Kv {
     Kv::from_state_entries(config, &mut entries.into_iter()).unwrap()
 }
 
-fn apply_changes(stored: &mut BTreeMap<Bytes, Bytes>, kv: &mut Kv) {
+fn apply_changes(stored_entries: &mut BTreeMap<Bytes, Bytes>, kv: &mut Kv) {
     for change in kv.changes() {
         match change.value {
-            Some(value) => stored.insert(change.key, value),
-            None => stored.remove(&change.key),
+            Some(value) => stored_entries.insert(change.key, value),
+            None => stored_entries.remove(&change.key),
         };
     }
 }
@@ -25,29 +25,29 @@ fn apply_changes(stored: &mut BTreeMap<Bytes, Bytes>, kv: &mut Kv) {
 fn check_round_trips(seed: u64, ordering: Ordering, steps: u64) {
     let mut generator = CommandGenerator::new(seed);
     let mut kv = Kv::new(Config { ordering, ..Config::default() });
-    let mut other = Kv::new(Config { ordering, ..Config::default() });
-    let mut stored = BTreeMap::new();
+    let mut reloaded_store = Kv::new(Config { ordering, ..Config::default() });
+    let mut stored_entries = BTreeMap::new();
     let mut now_ms = 0;
     for step in 0..steps {
         now_ms += generator.rng.below(2000);
         let command = generator.command(&kv, now_ms);
         let reply = kv.execute(&command, now_ms);
-        assert_eq!(other.execute(&command, now_ms), reply, "seed {seed}, step {step}: {command:?}");
-        assert_eq!(other.digest(), kv.digest(), "seed {seed}, step {step}: {command:?}");
+        assert_eq!(reloaded_store.execute(&command, now_ms), reply, "seed {seed}, step {step}: {command:?}");
+        assert_eq!(reloaded_store.digest(), kv.digest(), "seed {seed}, step {step}: {command:?}");
         if generator.rng.below(10) == 0 {
-            apply_changes(&mut stored, &mut kv);
+            apply_changes(&mut stored_entries, &mut kv);
             let all_entries: Vec<_> = kv.state_entries().collect();
             assert!(all_entries.is_sorted(), "seed {seed}, step {step}");
-            assert_eq!(stored.clone().into_iter().collect::<Vec<_>>(), all_entries, "seed {seed}, step {step}");
-            other = reload(&kv);
-            assert_eq!(other.digest(), kv.digest(), "seed {seed}, step {step}");
-            assert_eq!(other.status(), kv.status(), "seed {seed}, step {step}");
-            assert_eq!(other.changes(), [], "a freshly loaded store has no changes");
+            assert_eq!(stored_entries.clone().into_iter().collect::<Vec<_>>(), all_entries, "seed {seed}, step {step}");
+            reloaded_store = reload(&kv);
+            assert_eq!(reloaded_store.digest(), kv.digest(), "seed {seed}, step {step}");
+            assert_eq!(reloaded_store.status(), kv.status(), "seed {seed}, step {step}");
+            assert_eq!(reloaded_store.changes(), [], "a freshly loaded store has no changes");
             if ordering == Ordering::Total {
                 let from = kv.compacted();
-                let (a, b) = (kv.history(from, kv.revision()).unwrap(), other.history(from, kv.revision()).unwrap());
+                let (a, b) = (kv.history(from, kv.revision()).unwrap(), reloaded_store.history(from, kv.revision()).unwrap());
                 assert!(a.eq(b), "seed {seed}, step {step}");
-                assert_eq!(kv.hash_at(Revision(0)), other.hash_at(Revision(0)), "seed {seed}, step {step}");
+                assert_eq!(kv.hash_at(Revision(0)), reloaded_store.hash_at(Revision(0)), "seed {seed}, step {step}");
             }
         }
     }
@@ -71,47 +71,47 @@ fn loaded_store_continues_an_unfinished_compaction() {
     }
     let revision = kv.revision();
     kv.execute(&Command::Compact { revision }, 0);
-    let mut stored: BTreeMap<_, _> = kv.state_entries().collect();
+    let mut stored_entries: BTreeMap<_, _> = kv.state_entries().collect();
     kv.changes();
     let mut steps = 0;
     while kv.state_entries().count() > 20 {
-        let mut other = reload(&kv);
+        let mut reloaded_store = reload(&kv);
         for _ in 0..5 {
             let command = no_op();
-            assert_eq!(other.execute(&command, 0), kv.execute(&command, 0));
-            assert_eq!(other.digest(), kv.digest());
+            assert_eq!(reloaded_store.execute(&command, 0), kv.execute(&command, 0));
+            assert_eq!(reloaded_store.digest(), kv.digest());
         }
-        apply_changes(&mut stored, &mut kv);
-        kv = other;
+        apply_changes(&mut stored_entries, &mut kv);
+        kv = reloaded_store;
         steps += 1;
         assert!(steps < 1000);
     }
     assert!(steps > 10);
-    assert_eq!(stored, kv.state_entries().collect());
+    assert_eq!(stored_entries, kv.state_entries().collect());
 }
 
 #[test]
 fn inconsistent_stored_state_is_corrupt() {
     let mut store = TestStore::new();
-    store.grant(7, 60, 0);
+    store.grant_lease(7, 60, 0);
     store.put(Put { lease: LeaseId(7), ..put("a", "1") });
     store.set("b", "2");
     let all_entries: Vec<_> = store.0.state_entries().collect();
     let load = |entries: Vec<(Bytes, Bytes)>| Kv::from_state_entries(Config::default(), &mut entries.into_iter()).map(|kv| kv.digest());
     assert_eq!(load(all_entries.clone()), Ok(store.0.digest()));
     assert_eq!(load(vec![]), Ok(TestStore::new().0.digest()));
-    for missing in 0..all_entries.len() {
+    for missing_index in 0..all_entries.len() {
         let mut entries = all_entries.clone();
-        entries.remove(missing);
-        assert!(load(entries).is_err(), "without entry {missing}");
+        entries.remove(missing_index);
+        assert!(load(entries).is_err(), "without entry {missing_index}");
     }
     for (index, (_, value)) in all_entries.iter().enumerate() {
-        for cut in 0..value.len() {
+        for length in 0..value.len() {
             let mut entries = all_entries.clone();
-            entries[index].1 = value.slice(..cut);
+            entries[index].1 = value.slice(..length);
             // A record with a truncated value is still well-formed.
             if load(entries).is_ok() {
-                assert!(all_entries[index].0.starts_with(b"r"), "entry {index} truncated to {cut}");
+                assert!(all_entries[index].0.starts_with(b"r"), "entry {index} truncated to {length}");
             }
         }
     }
@@ -140,27 +140,27 @@ fn counters_that_would_overflow_are_corrupt() {
     let record = |revision, version| (&b"ka"[..], [vec![0], varint(revision), vec![0, 1], varint(version), vec![0, 1, b'a']].concat());
     let auth = |revision| (&b"am"[..], [vec![1, 0], varint(revision), vec![0]].concat());
     // A restore may bump the revision to 2^62.
-    for (number, loads) in [((1 << 62) + 1000, true), (i64::MAX, false), (-1, false)] {
-        let (total, per_key, plain) = (Ordering::Total, Ordering::PerKey, summary(Ordering::PerKey, 0, 0));
-        assert_eq!(load(total, &[summary(total, number, 0)]).is_ok(), loads, "revision {number}");
-        assert_eq!(load(per_key, &[summary(per_key, 0, number)]).is_ok(), loads, "floor {number}");
-        assert_eq!(load(per_key, &[record(number as u64, 1), plain.clone()]).is_ok(), loads, "key's revision {number}");
-        assert_eq!(load(per_key, &[record(1, number as u64), plain.clone()]).is_ok(), loads, "version {number}");
-        assert_eq!(load(per_key, &[auth(number as u64), plain]).is_ok(), loads, "auth revision {number}");
+    for (number, should_load) in [((1 << 62) + 1000, true), (i64::MAX, false), (-1, false)] {
+        let (total, per_key, plain_summary) = (Ordering::Total, Ordering::PerKey, summary(Ordering::PerKey, 0, 0));
+        assert_eq!(load(total, &[summary(total, number, 0)]).is_ok(), should_load, "revision {number}");
+        assert_eq!(load(per_key, &[summary(per_key, 0, number)]).is_ok(), should_load, "floor {number}");
+        assert_eq!(load(per_key, &[record(number as u64, 1), plain_summary.clone()]).is_ok(), should_load, "key's revision {number}");
+        assert_eq!(load(per_key, &[record(1, number as u64), plain_summary.clone()]).is_ok(), should_load, "version {number}");
+        assert_eq!(load(per_key, &[auth(number as u64), plain_summary]).is_ok(), should_load, "auth revision {number}");
 
         // An import rejects them too, rather than writing state that cannot be loaded.
-        let Ok(PortableEntry::Summary(empty)) = PortableEntry::read(b"m", &summary(total, 1, 0).1.into()) else {
+        let Ok(PortableEntry::Summary(empty_summary)) = PortableEntry::read(b"m", &summary(total, 1, 0).1.into()) else {
             panic!("expected a summary")
         };
-        assert_eq!(PortableEntry::Summary(PortableSummary { revision: Revision(number), ..empty }).to_entry().is_ok(), loads);
+        assert_eq!(PortableEntry::Summary(PortableSummary { revision: Revision(number), ..empty_summary }).to_entry().is_ok(), should_load);
         let auth = PortableAuth::Summary { enabled: false, revision: AuthRevision(number as u64) };
-        assert_eq!(PortableEntry::Auth(auth).to_entry().is_ok(), loads);
+        assert_eq!(PortableEntry::Auth(auth).to_entry().is_ok(), should_load);
     }
 
     let lease = (&b"l\x80\0\0\0\0\0\0\x07"[..], (60i64, 60_000u64, u64::MAX).to_bytes().to_vec());
     let mut kv = load(Ordering::Total, &[lease, summary(Ordering::Total, 1, 0)]).unwrap();
-    let renewed = kv.execute(&Command::LeaseRenew { ids: vec![LeaseId(7)] }, 0);
-    assert_eq!(renewed, Reply::LeasesRenewed { revision: Revision(1), ttls_s: vec![60] });
+    let renew_reply = kv.execute(&Command::LeaseRenew { ids: vec![LeaseId(7)] }, 0);
+    assert_eq!(renew_reply, Reply::LeasesRenewed { revision: Revision(1), ttls_s: vec![60] });
 }
 
 #[test]
@@ -168,8 +168,8 @@ fn failed_load_leaves_the_store_unchanged() {
     let mut store = TestStore::new();
     store.set("a", "1");
     let digest = store.0.digest();
-    let junk = (Bytes::from_static(b"x"), Bytes::new());
-    assert!(store.0.load(&mut [junk].into_iter()).is_err());
+    let invalid_input = (Bytes::from_static(b"x"), Bytes::new());
+    assert!(store.0.load(&mut [invalid_input].into_iter()).is_err());
     assert_eq!(store.0.digest(), digest);
 }
 
@@ -178,12 +178,12 @@ fn malformed_requests_are_rejected_and_change_nothing() {
     let mut store = TestStore::new();
     store.set("a", "1");
     let digest = store.0.digest();
-    for junk in [&b""[..], b"\x01", b"\x01\xff", b"\x02\x00", b"\x01\x00\x00\x00\x01a\x01v!"] {
-        let reply = store.0.apply(&Bytes::from_static(junk), &ApplyContext { time_ms: 5 });
-        assert_eq!(Reply::from_bytes(&reply), Ok(Reply::Refused(KvError::Malformed)), "{junk:?}");
-        let answer = store.0.query(junk);
-        assert_eq!(Reply::from_bytes(&answer), Ok(Reply::Read(Answer::Refused(KvError::Malformed))), "{junk:?}");
-        assert_eq!(StateMachine::footprint(&store.0, junk), concur_core::Footprint::Everything);
+    for invalid_input in [&b""[..], b"\x01", b"\x01\xff", b"\x02\x00", b"\x01\x00\x00\x00\x01a\x01v!"] {
+        let reply = store.0.apply(&Bytes::from_static(invalid_input), &ApplyContext { time_ms: 5 });
+        assert_eq!(Reply::from_bytes(&reply), Ok(Reply::Refused(KvError::Malformed)), "{invalid_input:?}");
+        let answer = store.0.query(invalid_input);
+        assert_eq!(Reply::from_bytes(&answer), Ok(Reply::Read(Answer::Refused(KvError::Malformed))), "{invalid_input:?}");
+        assert_eq!(StateMachine::footprint(&store.0, invalid_input), concur_core::Footprint::Everything);
     }
     assert_eq!(store.0.digest(), digest);
     let reply = store.0.apply(&Command::Put(put("a", "2")).to_bytes(), &ApplyContext { time_ms: 5 });

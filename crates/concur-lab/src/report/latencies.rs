@@ -1,106 +1,106 @@
-//! The pictures of the simulated latencies: by candidate, region, quantile, conflict rate, load and number of replicas.
+//! The figures for the simulated latencies: by candidate, region, quantile, conflict rate, load and number of replicas.
 
+use crate::candidate_result::{CandidateResult, mean_of};
 use crate::comparison::Comparison;
-use crate::curve::{Axis, Crossover, Curve, Measure};
-use crate::placements::{placement_count, ranked};
-use crate::setting::Setting;
-use crate::standing::{Standing, mean_of};
-use crate::text::{counted, list, ms};
+use crate::curve::{Axis, Crossover, Curve, Metric};
+use crate::placements::{placement_count, rank_candidates};
+use crate::search_space::SearchSpace;
+use crate::text::{join_list, pluralise, to_ms};
 use crate::trial::Trial;
 use concur_viz::{
     Axis as Label, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit, ValidationCurve,
 };
 
 pub(super) const MACHINE_NOTE: &str = "The simulated machines have two cores; `concur bench` measures your own.";
-/// The numbers of replicas in the validation curve, beside those of the scenario.
-const COUNTS: [usize; 3] = [3, 5, 7];
-/// One of these is left out if it has more placements.
+/// The numbers of replicas in the validation curve, in addition to those of the scenario.
+const CURVE_REPLICA_COUNTS: [usize; 3] = [3, 5, 7];
+/// An additional number of replicas is omitted if it has more placements than this.
 const EXTRA_PLACEMENTS_MAX: f64 = 60_000.0;
-/// How many evenly spaced quantiles stand for a weighted distribution in the picture of the tail.
+/// How many evenly spaced quantiles stand for a weighted distribution in the tail latency figure.
 const TAIL_QUANTILES: usize = 1_000;
 
 impl Comparison<'_> {
     /// The candidates by their mean latency when healthy and under their worst fault, and by their traffic between regions.
-    pub fn front(&self) -> ParetoFront {
-        let candidate = |standing: &Standing| concur_viz::Candidate {
-            name: standing.ranked.candidate.name().into(),
-            detail: standing.ranked.candidate.detail(&self.setting),
-            now_ms: standing.mean_ms(),
-            after_ms: standing.after_ms(),
-            cost: mean_of(&standing.now, |trial| trial.far_bytes),
+    pub fn pareto_front(&self) -> ParetoFront {
+        let candidate = |result: &CandidateResult| concur_viz::Candidate {
+            name: result.ranked.candidate.name().into(),
+            detail: result.ranked.candidate.describe(&self.space),
+            now_ms: result.mean_ms(),
+            after_ms: result.mean_under_fault_ms(),
+            cost: mean_of(&result.now, |trial| trial.far_bytes),
         };
-        let worst = |standing: &Standing| standing.worst().map(|(fault, _)| fault.clone());
-        let fear = match worst(self.best()) {
-            own if self.standings.iter().any(|standing| worst(standing) != own) => "its worst failure occurs".into(),
-            Some(fault) => fault.says(&self.setting.places),
+        let worst_fault = |result: &CandidateResult| result.worst_fault().map(|(fault, _)| fault.clone());
+        let failure_label = match worst_fault(self.best()) {
+            best_fault if self.standings.iter().any(|result| worst_fault(result) != best_fault) => "its worst failure occurs".into(),
+            Some(fault) => fault.describe(&self.space.places),
             None => "nothing fails".into(),
         };
         ParetoFront {
-            fear,
+            fear: failure_label,
             cost: Label::new("bytes between regions for each operation", Unit::Bytes),
             candidates: self.standings.iter().map(candidate).collect(),
         }
     }
 
     /// The p99 latency by the conflict rate, with its confirmed crossover.
-    pub fn flip(&self) -> Crossovers {
+    pub fn conflict_crossovers(&self) -> Crossovers {
         let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Conflicts) else { return Crossovers::default() };
-        let is_shown = |crossover: &&Crossover| crossover.axis == Axis::Conflicts && crossover.measure == Measure::P99;
+        let is_shown = |crossover: &&Crossover| crossover.axis == Axis::Conflicts && crossover.measure == Metric::P99;
         Crossovers {
             axis: Label::new("conflict rate", Unit::Share),
             measure: Label::new("p99 latency", Unit::Milliseconds),
-            lines: self.lines(curve, |value, trials| (value, Measure::P99.of(trials))),
+            lines: self.curve_lines(curve, |value, trials| (value, Metric::P99.of(trials))),
             flips: self
                 .flips
                 .iter()
                 .filter(is_shown)
                 .map(|crossover| Crossing { at: crossover.at, winner: crossover.winner.into() })
                 .collect(),
-            today: Some(self.setting.workload.conflict_rate()),
+            today: Some(self.space.workload.conflict_rate()),
         }
     }
 
     /// The mean latency of each region's clients.
-    pub fn who_pays(&self) -> RegionLatencies {
-        let places = || self.setting.clients.iter().map(|(place, _)| *place);
-        let row = |standing: &Standing| {
+    pub fn region_latencies(&self) -> RegionLatencies {
+        let client_regions = || self.space.clients.iter().map(|(region, _)| *region);
+        let row = |result: &CandidateResult| {
             Row::new(
-                standing.ranked.candidate.name(),
-                places().map(|place| standing.distribution(|sample| sample.place == place).mean_ms()),
+                result.ranked.candidate.name(),
+                client_regions().map(|region| result.distribution(|sample| sample.place == region).mean_ms()),
             )
         };
         RegionLatencies {
-            regions: places().map(|place| self.setting.places.names[place].clone()).collect(),
-            rows: self.contender_standings().into_iter().map(row).collect(),
+            regions: client_regions().map(|region| self.space.places.names[region].clone()).collect(),
+            rows: self.contender_results().into_iter().map(row).collect(),
         }
     }
 
     /// The weighted distribution of the latency of writes, or of reads if there are no writes.
-    pub fn tail(&self) -> TailLatency {
-        let is_read = self.setting.workload.reads >= 1.0;
-        let row = |standing: &Standing| {
-            let distribution = standing.distribution(|sample| sample.is_read == is_read);
+    pub fn tail_latency(&self) -> TailLatency {
+        let is_read = self.space.workload.reads >= 1.0;
+        let row = |result: &CandidateResult| {
+            let distribution = result.distribution(|sample| sample.is_read == is_read);
             Row::new(
-                standing.ranked.candidate.name(),
+                result.ranked.candidate.name(),
                 (1..=TAIL_QUANTILES).map(|rank| distribution.quantile_ms(rank as f64 / TAIL_QUANTILES as f64)),
             )
         };
         TailLatency {
-            rows: self.contender_standings().into_iter().map(row).collect(),
-            goal_ms: self.setting.goals.write_latency.filter(|_| !is_read).map(ms),
+            rows: self.contender_results().into_iter().map(row).collect(),
+            goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms),
         }
     }
 
     pub(super) fn tail_note(&self) -> String {
-        let reads = self.setting.workload.reads;
+        let reads = self.space.workload.reads;
         if reads > 0.0 && reads < 1.0 { "Only writes are shown.".into() } else { String::new() }
     }
 
     /// The latency by the throughput, up to saturation.
-    pub fn knee(&self) -> LoadCurve {
+    pub fn load_curve(&self) -> LoadCurve {
         let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return LoadCurve::default() };
         let quantile = |trials: &[Trial], share: f64| mean_of(trials, |trial| trial.quantile_ms(share));
-        let mut lines = self.lines(curve, |_, trials| (mean_of(trials, |trial| trial.throughput), quantile(trials, 0.5)));
+        let mut lines = self.curve_lines(curve, |_, trials| (mean_of(trials, |trial| trial.throughput), quantile(trials, 0.5)));
         for (line, (_, points)) in lines.iter_mut().zip(&curve.lines) {
             line.band = points.iter().map(|trials| (quantile(trials, 0.5), quantile(trials, 0.99))).collect();
         }
@@ -108,38 +108,38 @@ impl Comparison<'_> {
     }
 
     /// The mean latency by the number of replicas, among candidates that meet the constraints.
-    pub fn replicas(&self) -> ValidationCurve {
+    pub fn replica_count_curve(&self) -> ValidationCurve {
         let mut candidates = self.candidates.clone();
-        for count in COUNTS.into_iter().filter(|count| !self.setting.counts.contains(count)) {
-            let setting = Setting { counts: vec![count], ..self.setting.clone() };
-            if placement_count(&setting) <= EXTRA_PLACEMENTS_MAX {
-                candidates.extend(ranked(&setting).0);
+        for count in CURVE_REPLICA_COUNTS.into_iter().filter(|count| !self.space.counts.contains(count)) {
+            let space = SearchSpace { counts: vec![count], ..self.space.clone() };
+            if placement_count(&space) <= EXTRA_PLACEMENTS_MAX {
+                candidates.extend(rank_candidates(&space).0);
             }
         }
-        let line = |standing: &Standing| {
-            let name = standing.ranked.candidate.name();
+        let line = |result: &CandidateResult| {
+            let name = result.ranked.candidate.name();
             let best =
                 |count: usize| candidates.iter().find(|ranked| ranked.candidate.name() == name && ranked.candidate.replicas.len() == count);
-            Line::new(name, (1..=crate::setting::MEMBERS_MAX).filter_map(|count| Some((count as f64, best(count)?.now_ms))))
+            Line::new(name, (1..=crate::search_space::MEMBERS_MAX).filter_map(|count| Some((count as f64, best(count)?.now_ms))))
         };
         ValidationCurve {
             knob: Label::new("number of replicas", Unit::Of("replicas".into())),
             measure: Label::new("idle mean latency", Unit::Milliseconds),
-            lines: self.contender_standings().into_iter().map(line).collect(),
+            lines: self.contender_results().into_iter().map(line).collect(),
             set: Some(self.best().ranked.candidate.replicas.len() as f64),
         }
     }
 
     pub(super) fn replicas_note(&self) -> String {
-        let (counts, regions) = (list(self.setting.counts.iter().map(usize::to_string), "or"), self.setting.regions.len());
+        let (counts, regions) = (join_list(self.space.counts.iter().map(usize::to_string), "or"), self.space.regions.len());
         let mut note = format!("The recommendation is among {counts} replicas, and also weighs the latency after a failure.");
-        if regions < COUNTS[2] {
-            note += &format!(" Above {}, a region holds several, which can bring a quorum nearer.", counted(regions, "replicas"));
+        if regions < CURVE_REPLICA_COUNTS[2] {
+            note += &format!(" Above {}, a region holds several, which can bring a quorum nearer.", pluralise(regions, "replicas"));
         }
         note
     }
 
-    fn lines(&self, curve: &Curve, point: impl Fn(f64, &[Trial]) -> (f64, f64)) -> Vec<Line> {
+    fn curve_lines(&self, curve: &Curve, point: impl Fn(f64, &[Trial]) -> (f64, f64)) -> Vec<Line> {
         let line = |(index, points): &(usize, Vec<Vec<Trial>>)| {
             Line::new(
                 self.standings[*index].ranked.candidate.name(),

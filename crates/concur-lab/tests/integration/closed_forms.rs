@@ -2,8 +2,8 @@
 
 use concur::{DecisionMaking, Scenario};
 use concur_core::Rng;
-use concur_lab::{Candidate, Conditions, Setting, load};
-use concur_sim::latency::{PUBLISHED, Topology};
+use concur_lab::{Candidate, Conditions, SearchSpace, build_load};
+use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
 use concur_sim::load::{Clients, Cost, Load, run};
 use std::time::Duration;
 
@@ -23,29 +23,29 @@ fn scenario(topology: &Topology) -> Scenario {
     Scenario::from_toml(&text).expect("the scenario is valid")
 }
 
-/// The predicted and the measured latency of the third write of one client at `place`.
-fn predicted_and_measured(setting: &Setting<'_>, candidate: &Candidate, place: usize, seed: u64) -> (f64, f64) {
-    let plain = load(setting, candidate, &Conditions::of(setting), seed);
-    let load = Load { clients: vec![Clients::at(place, 1)], cost: Cost::default(), jitter: Duration::ZERO, answers_max: 3, ..plain };
-    let measured = run(&load).expect("the load is valid");
-    let latency_ms = measured.answers.last().map_or(f64::NAN, |answer| answer.took.as_secs_f64() * 1e3);
-    (setting.write_ms(candidate, place, &[]), latency_ms)
+/// The predicted and the measured latency of the third write of one client in `region`.
+fn predicted_and_measured(space: &SearchSpace<'_>, candidate: &Candidate, region: usize, seed: u64) -> (f64, f64) {
+    let base_load = build_load(space, candidate, &Conditions::of(space), seed);
+    let load = Load { clients: vec![Clients::at(region, 1)], cost: Cost::default(), jitter: Duration::ZERO, answers_max: 3, ..base_load };
+    let load_result = run(&load).expect("the load is valid");
+    let latency_ms = load_result.answers.last().map_or(f64::NAN, |answer| answer.took.as_secs_f64() * 1e3);
+    (space.write_ms(candidate, region, &[]), latency_ms)
 }
 
-fn check(setting: &Setting<'_>, replicas: &[usize], place: usize, rng: &mut Rng, mismatches: &mut Vec<String>) {
+fn check_placement(space: &SearchSpace<'_>, replicas: &[usize], region: usize, rng: &mut Rng, mismatches: &mut Vec<String>) {
     for &strategy in concur::registry() {
         let leader = strategy.traits.has_leader.then(|| rng.below(replicas.len() as u64) as usize);
         let order = if strategy.traits.order == concur_core::Ordering::Total { concur::Order::Total } else { concur::Order::PerKey };
         let candidate = Candidate { strategy: DecisionMaking::from(strategy), replicas: replicas.to_vec(), leader, quorums: None, order };
-        let (predicted, measured) = predicted_and_measured(setting, &candidate, place, rng.next_u64());
-        let deviation = (predicted - measured).abs() / predicted;
+        let (predicted_ms, measured_ms) = predicted_and_measured(space, &candidate, region, rng.next_u64());
+        let deviation = (predicted_ms - measured_ms).abs() / predicted_ms;
         if deviation.is_nan() || deviation > DEVIATION_MAX {
-            let name = |place: &usize| setting.places.names[*place].as_str();
+            let name = |region: &usize| space.places.names[*region].as_str();
             let regions: Vec<&str> = replicas.iter().map(name).collect();
             let name = strategy.traits.name;
             mismatches.push(format!(
-                "{name} in {regions:?} led by {leader:?}, client {}: {predicted:.1} and {measured:.1} ms",
-                setting.places.names[place]
+                "{name} in {regions:?} led by {leader:?}, client {}: {predicted_ms:.1} and {measured_ms:.1} ms",
+                space.places.names[region]
             ));
         }
     }
@@ -54,30 +54,30 @@ fn check(setting: &Setting<'_>, replicas: &[usize], place: usize, rng: &mut Rng,
 #[test]
 fn closed_forms_agree_with_the_replicas_on_published_tables() {
     let (mut rng, mut mismatches) = (Rng::new(1), Vec::new());
-    for (_, csv) in PUBLISHED {
+    for (_, csv) in PUBLISHED_TOPOLOGIES {
         let scenario = scenario(&Topology::parse(csv).expect("the table is valid"));
-        let setting = Setting::new(&scenario).expect("every round trip is given");
-        let all: Vec<usize> = (0..setting.places.names.len()).collect();
-        all.iter().for_each(|place| check(&setting, &all, *place, &mut rng, &mut mismatches));
+        let space = SearchSpace::new(&scenario).expect("every round trip is given");
+        let all_regions: Vec<usize> = (0..space.places.names.len()).collect();
+        all_regions.iter().for_each(|region| check_placement(&space, &all_regions, *region, &mut rng, &mut mismatches));
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
-fn closed_forms_agree_with_the_replicas_on_drawn_placements() {
+fn closed_forms_agree_with_the_replicas_on_random_placements() {
     const PLACEMENTS: usize = 200;
     let (mut rng, mut mismatches) = (Rng::new(2), Vec::new());
     let tables = [include_str!("../../../concur/regions/aws-2020-19.csv"), include_str!("../../../concur/regions/gcp-2020-20.csv")];
     for csv in tables {
         let scenario = scenario(&Topology::parse(csv).expect("the table is valid"));
-        let setting = Setting::new(&scenario).expect("every round trip is given");
+        let space = SearchSpace::new(&scenario).expect("every round trip is given");
         for index in 0..PLACEMENTS / tables.len() {
-            let mut regions: Vec<usize> = (0..setting.places.names.len()).collect();
+            let mut regions: Vec<usize> = (0..space.places.names.len()).collect();
             let mut replicas: Vec<usize> =
                 (0..[3, 5, 7][index % 3]).map(|_| regions.swap_remove(rng.below(regions.len() as u64) as usize)).collect();
             replicas.sort_unstable();
-            let place = rng.below(setting.places.names.len() as u64) as usize;
-            check(&setting, &replicas, place, &mut rng, &mut mismatches);
+            let region = rng.below(space.places.names.len() as u64) as usize;
+            check_placement(&space, &replicas, region, &mut rng, &mut mismatches);
         }
     }
     assert!(mismatches.is_empty(), "{} mismatches, such as\n{}", mismatches.len(), mismatches[..mismatches.len().min(25)].join("\n"));

@@ -11,7 +11,7 @@ fn latencies(failures: &str, description: &str) -> (f64, f64) {
     let comparison = Search::new(&scenario).expect("the search can start").seeds(1).run().expect("the search has a result");
     let best = comparison.best();
     let [(Fault::Lost(_), _), (fault, trials)] = &best.after[..] else { panic!("a region loss is simulated too: {:?}", best.after) };
-    assert_eq!(fault.says(&comparison.setting().places), description);
+    assert_eq!(fault.describe(&comparison.space().places), description);
     assert_eq!(trials.len(), best.now.len());
     assert!(trials.iter().all(|trial| trial.latencies_ms.len() > 20), "clients are still served");
     assert!(comparison.report("A report").is_ok());
@@ -20,20 +20,20 @@ fn latencies(failures: &str, description: &str) -> (f64, f64) {
 
 #[test]
 fn slow_machine_adds_little_latency_between_regions() {
-    let (healthy_ms, after_ms) = latencies("[[failure]]\nslow = \"virginia\"\n", "virginia's nodes are slow");
-    assert!(after_ms > healthy_ms && after_ms < healthy_ms * 1.2, "{after_ms} after {healthy_ms}");
+    let (healthy_ms, under_fault_ms) = latencies("[[failure]]\nslow = \"virginia\"\n", "virginia's nodes are slow");
+    assert!(under_fault_ms > healthy_ms && under_fault_ms < healthy_ms * 1.2, "{under_fault_ms} after {healthy_ms}");
 }
 
 #[test]
 fn slow_disk_adds_latency() {
-    let (healthy_ms, after_ms) = latencies("[[failure]]\nslow_disk = \"virginia\"\n", "virginia's disks are slow");
-    assert!(after_ms > healthy_ms && after_ms < healthy_ms * 1.2, "{after_ms} after {healthy_ms}");
+    let (healthy_ms, under_fault_ms) = latencies("[[failure]]\nslow_disk = \"virginia\"\n", "virginia's disks are slow");
+    assert!(under_fault_ms > healthy_ms && under_fault_ms < healthy_ms * 1.2, "{under_fault_ms} after {healthy_ms}");
 }
 
 #[test]
 fn partition_between_regions_is_survived() {
-    let (healthy_ms, after_ms) = latencies("[[failure]]\ncut = [\"virginia\", \"ireland\"]\n", "virginia–ireland is cut");
-    assert!(after_ms > healthy_ms, "{after_ms} after {healthy_ms}");
+    let (healthy_ms, under_fault_ms) = latencies("[[failure]]\ncut = [\"virginia\", \"ireland\"]\n", "virginia–ireland is cut");
+    assert!(under_fault_ms > healthy_ms, "{under_fault_ms} after {healthy_ms}");
 }
 
 #[test]
@@ -44,5 +44,5 @@ fn worst_of_several_failures_counts() {
     let best = comparison.best();
     assert_eq!(best.after.len(), 2);
     assert!(matches!(best.after[0].0, Fault::Lost(_)));
-    assert!(best.after.iter().all(|(_, trials)| trials[0].mean_ms <= best.after_ms()));
+    assert!(best.after.iter().all(|(_, trials)| trials[0].mean_ms <= best.mean_under_fault_ms()));
 }

@@ -2,6 +2,6 @@
 
 mod closed_forms;
 mod failures;
-mod levels;
 mod properties;
+mod read_levels;
 mod verdicts;

@@ -5,7 +5,7 @@ use concur_core::Rng;
 use concur_lab::{Comparison, Search, SearchError};
 use std::fmt::Write;
 
-const SCENARIOS: u64 = 200;
+const SCENARIO_COUNT: u64 = 200;
 
 /// Two spellings of each region.
 const REGIONS: [[&str; 2]; 10] = [
@@ -22,7 +22,7 @@ const REGIONS: [[&str; 2]; 10] = [
 ];
 
 /// The scenario of a seed. With `respelt`, the same one with other names, and its regions in the opposite order.
-fn generate(seed: u64, respelt: bool) -> String {
+fn generate_scenario(seed: u64, respelt: bool) -> String {
     let mut rng = Rng::new(seed);
     let mut pick = |count: usize| rng.below(count as u64) as usize;
     let mut pool: Vec<usize> = (0..REGIONS.len()).collect();
@@ -55,7 +55,7 @@ fn search(scenario: &Scenario) -> Result<Comparison<'_>, SearchError> {
 }
 
 fn identities<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut identities: Vec<&str> = names.into_iter().map(regions::identity).collect();
+    let mut identities: Vec<&str> = names.into_iter().map(regions::canonical_name).collect();
     identities.sort_unstable();
     identities
 }
@@ -70,37 +70,41 @@ fn check_constraints(scenario: &Scenario, system: &System) {
     assert_eq!((&system.goals, &system.limits, &*system.cluster_token), (&scenario.system.goals, &scenario.system.limits, "kept"));
     assert!(!scenario.workload.needs_total_order() || system.order == Order::Total);
     assert!(scenario.candidates.strategies.contains(&system.decision_making));
-    for lost in scenario.fears.iter().flat_map(|failure| failure.regions()) {
-        assert!(!report.prediction.regions_needed.contains(lost));
+    for lost_region in scenario.fears.iter().flat_map(|failure| failure.regions()) {
+        assert!(!report.prediction.regions_needed.contains(lost_region));
     }
-    for stated in &scenario.system.namespaces {
-        let kept = system.namespaces.iter().find(|namespace| namespace.name == stated.name).unwrap();
-        assert_eq!(kept.jurisdiction, stated.jurisdiction);
-        let mut voters = system.members.iter().filter(|member| kept.members.is_empty() || kept.members.contains(&member.name));
-        assert!(stated.jurisdiction.is_empty() || voters.all(|member| regions::find(&member.region).unwrap().is_in("EU")));
+    for configured in &scenario.system.namespaces {
+        let namespace_in_system = system.namespaces.iter().find(|namespace| namespace.name == configured.name).unwrap();
+        assert_eq!(namespace_in_system.jurisdiction, configured.jurisdiction);
+        let mut voters = system
+            .members
+            .iter()
+            .filter(|member| namespace_in_system.members.is_empty() || namespace_in_system.members.contains(&member.name));
+        assert!(configured.jurisdiction.is_empty() || voters.all(|member| regions::find(&member.region).unwrap().is_in("EU")));
     }
 }
 
 fn check_loss_sentences(verdict: &[String], system: &System) {
-    let needed = system.predict().regions_needed;
-    let stated = verdict.iter().find_map(|sentence| Some(sentence.strip_prefix("Losing ")?.split_once(" stops the system")?.0));
-    let stated = stated.into_iter().flat_map(|names| names.split(" or ")).flat_map(|names| names.split(", "));
-    assert_eq!(identities(stated), identities(needed.iter().map(String::as_str)));
-    assert_eq!(verdict.iter().any(|sentence| sentence.contains(" survives the loss of any one region")), needed.is_empty());
+    let critical_regions = system.predict().regions_needed;
+    let stated_regions = verdict.iter().find_map(|sentence| Some(sentence.strip_prefix("Losing ")?.split_once(" stops the system")?.0));
+    let stated_regions = stated_regions.into_iter().flat_map(|names| names.split(" or ")).flat_map(|names| names.split(", "));
+    assert_eq!(identities(stated_regions), identities(critical_regions.iter().map(String::as_str)));
+    assert_eq!(verdict.iter().any(|sentence| sentence.contains(" survives the loss of any one region")), critical_regions.is_empty());
     for (namespace, regions) in system.predict().namespaces_needing {
         let sentence = verdict.iter().find(|sentence| sentence.contains(&format!(" stops `{namespace}`"))).unwrap();
         assert!(regions.iter().all(|region| sentence.contains(region)), "{sentence}");
     }
-    assert!(needed.is_empty() || verdict[0].starts_with("Losing "));
+    assert!(critical_regions.is_empty() || verdict[0].starts_with("Losing "));
 }
 
 /// Checks that each reported quantile matches the share of clients with faster operations, by the file's own weights.
 fn check_weights(scenario: &Scenario, comparison: &Comparison<'_>) {
     let (trial, total) = (&comparison.best().now[0], scenario.clients.iter().map(|(_, weight)| weight).sum::<f64>());
-    let weight_of = |keep: &dyn Fn(&concur_lab::Sample) -> bool| trial.samples.iter().filter(|s| keep(s)).map(|s| s.weight).sum::<f64>();
+    let weight_of =
+        |is_included: &dyn Fn(&concur_lab::Sample) -> bool| trial.samples.iter().filter(|s| is_included(s)).map(|s| s.weight).sum::<f64>();
     for (region, weight) in &scenario.clients {
-        let place = comparison.setting().places.find(region).unwrap();
-        assert!((weight_of(&|sample| sample.place == place) - weight / total).abs() < 1e-9, "{region}");
+        let region_index = comparison.space().places.find(region).unwrap();
+        assert!((weight_of(&|sample| sample.place == region_index) - weight / total).abs() < 1e-9, "{region}");
     }
     let row = &comparison.rows()[0];
     for (share, reported_ms) in [(0.5, row.p50_ms), (0.99, row.p99_ms)] {
@@ -110,12 +114,12 @@ fn check_weights(scenario: &Scenario, comparison: &Comparison<'_>) {
 }
 
 /// Returns whether the scenario has a recommendation.
-fn check(seed: u64) -> bool {
-    let [scenario, respelt] = [false, true].map(|respelt| Scenario::from_toml(&generate(seed, respelt)).unwrap());
+fn check_seed(seed: u64) -> bool {
+    let [scenario, respelt] = [false, true].map(|respelt| Scenario::from_toml(&generate_scenario(seed, respelt)).unwrap());
     let (comparison, other) = match (search(&scenario), search(&respelt)) {
         (Ok(comparison), Ok(other)) => (comparison, other),
-        (Err(SearchError::Invalid(invalid)), Err(SearchError::Invalid(_))) => {
-            assert_eq!(invalid.findings[0].code, "C082", "{invalid}");
+        (Err(SearchError::Invalid(error)), Err(SearchError::Invalid(_))) => {
+            assert_eq!(error.findings[0].code, "C082", "{error}");
             return false;
         }
         (one, other) => panic!("{:?} and {:?}", one.err(), other.err()),
@@ -137,17 +141,22 @@ fn check(seed: u64) -> bool {
 }
 
 fn check_seeds(seeds: impl Iterator<Item = u64>) {
-    let check = |seed: u64| std::panic::catch_unwind(|| check(seed)).unwrap_or_else(|_| panic!("seed {seed}:\n{}", generate(seed, false)));
-    let answered: Vec<bool> = seeds.map(check).collect();
-    assert!(answered.iter().filter(|answered| **answered).count() * 4 > answered.len() * 3, "too many scenarios were rejected");
+    let check = |seed: u64| {
+        std::panic::catch_unwind(|| check_seed(seed)).unwrap_or_else(|_| panic!("seed {seed}:\n{}", generate_scenario(seed, false)))
+    };
+    let has_recommendation: Vec<bool> = seeds.map(check).collect();
+    assert!(
+        has_recommendation.iter().filter(|has_recommendation| **has_recommendation).count() * 4 > has_recommendation.len() * 3,
+        "too many scenarios were rejected"
+    );
 }
 
 #[test]
 fn recommendations_hold_for_even_seeds() {
-    check_seeds((0..SCENARIOS).step_by(2));
+    check_seeds((0..SCENARIO_COUNT).step_by(2));
 }
 
 #[test]
 fn recommendations_hold_for_odd_seeds() {
-    check_seeds((1..SCENARIOS).step_by(2));
+    check_seeds((1..SCENARIO_COUNT).step_by(2));
 }

@@ -6,7 +6,7 @@ use concur_sim::latency::Topology;
 use concur_viz::Picture;
 
 const RAFT: &str = "candidates = { strategies = [\"raft\"], replicas = [3] }\n";
-const THREE: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";
+const THREE_REGIONS: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";
 
 fn try_search(scenario: &Scenario) -> Result<SearchResult, SearchError> {
     Ok(Search::new(scenario)?.seeds(1).crossovers(false).run()?.result())
@@ -40,20 +40,21 @@ fn median_is_that_of_the_median_client() {
 
 #[test]
 fn etcd_clients_get_a_named_strategy_and_a_preferred_leader() {
-    let result = search(&format!("{THREE}candidates = {{ strategies = \"epaxos\", replicas = 3 }}"));
+    let result = search(&format!("{THREE_REGIONS}candidates = {{ strategies = \"epaxos\", replicas = 3 }}"));
     let (system, etcd) = (System::from_toml(&result.system_toml).unwrap(), &result.recommendations[1]);
     assert_eq!((system.order, &*system.etcd_namespace, etcd.strategy, etcd.serves_etcd_api), (Order::PerKey, "etcd", "raft", true));
     assert_eq!(etcd.leader.as_ref(), system.lead.first());
     assert!(result.verdict.iter().any(|sentence| sentence.contains("the namespace `etcd`, with Raft")), "{:#?}", result.verdict);
     for need in ["api = \"etcd\"", "needs = [\"watch\"]"] {
-        let result =
-            search(&format!("{THREE}workload = {{ {need} }}\ncandidates = {{ strategies = [\"epaxos\", \"raft\"], replicas = 3 }}"));
+        let result = search(&format!(
+            "{THREE_REGIONS}workload = {{ {need} }}\ncandidates = {{ strategies = [\"epaxos\", \"raft\"], replicas = 3 }}"
+        ));
         assert!(matches!(&result.recommendations[..], [only] if only.order == "total" && only.serves_etcd_api));
     }
 }
 
 #[test]
-fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
+fn each_namespace_gets_its_own_strategy_within_its_jurisdiction() {
     let result = search(
         r#"
         clients = { virginia = 5, oregon = 3, frankfurt = 1 }
@@ -70,12 +71,15 @@ fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
         workload = { conflicts = "80 %" }
         "#,
     );
-    let of = |name: &str| result.recommendations.iter().find(|recommendation| recommendation.namespace == name).unwrap();
-    let mut regions = of("customers").regions.clone();
+    let recommendation_of = |name: &str| result.recommendations.iter().find(|recommendation| recommendation.namespace == name).unwrap();
+    let mut regions = recommendation_of("customers").regions.clone();
     regions.sort();
     assert_eq!(regions, ["eu-central-1", "ireland", "paris"]);
-    assert!(of("customers").jurisdiction_cost_ms.unwrap() > 20.0);
-    assert_eq!((of("carts").strategy, of("carts").order, of("stock").strategy), ("epaxos", "per-key", "raft"));
+    assert!(recommendation_of("customers").jurisdiction_cost_ms.unwrap() > 20.0);
+    assert_eq!(
+        (recommendation_of("carts").strategy, recommendation_of("carts").order, recommendation_of("stock").strategy),
+        ("epaxos", "per-key", "raft")
+    );
     let system = System::from_toml(&result.system_toml).unwrap();
     assert!(system.members.iter().any(|member| member.name == "fra" && member.peer == "127.0.0.1:2380"));
     assert_eq!(Scenario::from_toml(&result.system_toml).unwrap().namespaces.len(), 2);
@@ -83,21 +87,23 @@ fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
 }
 
 #[test]
-fn unreachable_goal_gets_the_best_reachable_figure() {
-    let with_goal = |ms: &str| format!("{THREE}{RAFT}goals = {{ write_latency = \"{ms} ms\" }}");
+fn unreachable_goal_reports_the_best_reachable_value() {
+    let with_goal = |ms: &str| format!("{THREE_REGIONS}{RAFT}goals = {{ write_latency = \"{ms} ms\" }}");
     let text = rejection(&with_goal("10"));
     let best: u32 = text.split_once("the best reachable is ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
     assert!(System::from_toml(&search(&with_goal(&best.to_string())).system_toml).unwrap().validate().unwrap().warnings.is_empty());
     assert!(rejection(&with_goal(&(best - 1).to_string())).contains("C082"));
-    assert!(rejection(&format!("{THREE}goals = {{ regions_lost = 2 }}")).contains("the best reachable is 1"));
+    assert!(rejection(&format!("{THREE_REGIONS}goals = {{ regions_lost = 2 }}")).contains("the best reachable is 1"));
     assert!(rejection("clients = { ohio = 1 }\nnamespace = [{ name = \"a\", jurisdiction = \"EU\" }]").contains("`eu-central-1`"));
 }
 
 #[test]
 fn overload_and_oversized_scenarios_are_rejected_with_their_limit() {
-    assert!(rejection(&format!("{THREE}{RAFT}workload = {{ rate = 1000000000 }}")).contains("no candidate carries more than about"));
-    let slow = "link = [{ bandwidth = \"1 kbit/s\" }]\nworkload = { clients = 1000000, value_bytes = \"1 MiB\" }";
-    assert!(rejection(&format!("{THREE}{RAFT}{slow}")).contains("no candidate carries more than about"));
+    assert!(
+        rejection(&format!("{THREE_REGIONS}{RAFT}workload = {{ rate = 1000000000 }}")).contains("no candidate sustains more than about")
+    );
+    let slow_link = "link = [{ bandwidth = \"1 kbit/s\" }]\nworkload = { clients = 1000000, value_bytes = \"1 MiB\" }";
+    assert!(rejection(&format!("{THREE_REGIONS}{RAFT}{slow_link}")).contains("no candidate sustains more than about"));
     let clients = |count: usize| concur::regions::all()[..count].iter().map(|region| format!("{} = 1\n", region.id)).collect::<String>();
     assert!(rejection(&format!("[clients]\n{}", clients(41))).contains("the limit is 40"));
     assert!(rejection(&format!("[candidates]\nreplicas = 9\n[clients]\n{}", clients(30))).contains("the limit is 400,000"));
@@ -108,18 +114,19 @@ fn overload_and_oversized_scenarios_are_rejected_with_their_limit() {
 #[test]
 fn bandwidth_bounds_the_rate_and_adds_to_the_latency() {
     // 100 Mbit/s carry 125 values of 100 kB a second.
-    let scenario =
-        |rate: u32| format!("{THREE}{RAFT}link = [{{ bandwidth = \"100 Mbit/s\" }}]\nworkload = {{ rate = {rate}, value_bytes = 100000 }}");
+    let scenario = |rate: u32| {
+        format!("{THREE_REGIONS}{RAFT}link = [{{ bandwidth = \"100 Mbit/s\" }}]\nworkload = {{ rate = {rate}, value_bytes = 100000 }}")
+    };
     let text = rejection(&scenario(1_000));
     let capacity: f64 = text.split_once("more than about ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
     assert!((90.0..=260.0).contains(&capacity), "{text}");
-    assert!(write_median_ms(&scenario(20)) > write_median_ms(&format!("{THREE}{RAFT}workload = {{ rate = 20 }}")) + 8.0);
+    assert!(write_median_ms(&scenario(20)) > write_median_ms(&format!("{THREE_REGIONS}{RAFT}workload = {{ rate = 20 }}")) + 8.0);
 }
 
 #[test]
 fn conflicting_clients_slow_a_leaderless_protocol() {
     let p99_ms = |workload: &str| {
-        let text = format!("{THREE}candidates = {{ strategies = \"epaxos\", replicas = 3 }}\nworkload = {{ {workload} }}");
+        let text = format!("{THREE_REGIONS}candidates = {{ strategies = \"epaxos\", replicas = 3 }}\nworkload = {{ {workload} }}");
         search(&text).recommendations[0].writes.unwrap().p99_ms
     };
     assert!(p99_ms("conflicting_clients = \"50 %\"") > 1.3 * p99_ms(""));
@@ -129,7 +136,8 @@ fn conflicting_clients_slow_a_leaderless_protocol() {
 fn all_six_read_levels_are_simulated() {
     let levels = [("strong", false), ("bounded=1ms", false), ("bounded=2s", true), ("causal", true), ("monotonic", true)];
     for (level, is_local) in levels.into_iter().chain([("read-your-writes", true), ("eventual", true)]) {
-        let reads = search(&format!("{THREE}{RAFT}workload = {{ reads = 0.5, level = \"{level}\" }}")).recommendations[0].reads.unwrap();
+        let reads =
+            search(&format!("{THREE_REGIONS}{RAFT}workload = {{ reads = 0.5, level = \"{level}\" }}")).recommendations[0].reads.unwrap();
         assert_eq!(reads.median_ms < 5.0, is_local, "{level}: {reads:?}");
     }
 }
@@ -165,29 +173,35 @@ fn table_has_every_candidate_and_no_formula() {
 }
 
 #[test]
-fn pictures_agree_with_the_verdict_and_with_each_other() {
-    let scenario = Scenario::from_toml(&format!("{THREE}{RAFT}failure = [{{ lose = \"virginia\" }}]")).unwrap();
+fn figures_agree_with_the_verdict_and_with_each_other() {
+    let scenario = Scenario::from_toml(&format!("{THREE_REGIONS}{RAFT}failure = [{{ lose = \"virginia\" }}]")).unwrap();
     let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
     let latencies = comparison.verdict()[1].strip_prefix("Writes take ").unwrap().split_once(". ").unwrap().0.to_owned();
-    assert!(comparison.tail().answer().contains(&latencies), "{latencies}: {}", comparison.tail().answer());
-    let (fault, losses) = (comparison.fault().unwrap(), comparison.losses());
+    assert!(comparison.tail_latency().answer().contains(&latencies), "{latencies}: {}", comparison.tail_latency().answer());
+    let (fault, losses) = (comparison.fault_timeline().unwrap(), comparison.loss_matrix());
     let pause_ms = losses.losses.iter().find(|loss| loss.name == "virginia").unwrap().outcomes[0].pause_ms;
     assert!(pause_ms > 0.0 && pause_ms == fault.pause_s(&fault.lines[0]) * 1e3);
-    let lanes = comparison.lanes().unwrap().answer();
-    assert!(lanes.contains("messages in a row"), "{lanes}");
-    assert!(comparison.knee().answer().starts_with("Load doubles the median latency at"));
+    let diagram_summary = comparison.sequence_diagram().unwrap().answer();
+    assert!(diagram_summary.contains("messages in a row"), "{diagram_summary}");
+    assert!(comparison.load_curve().answer().starts_with("Load doubles the median latency at"));
 }
 
 #[test]
 fn correlated_regions_removed_members_and_combined_load_are_reported() {
-    let has = |text: &str, fragment: &str| {
+    let assert_verdict_contains = |text: &str, fragment: &str| {
         let verdict = search(&format!("{RAFT}{text}")).verdict;
         assert!(verdict.iter().any(|sentence| sentence.contains(fragment)), "{verdict:#?}");
     };
-    has("clients = { frankfurt = 1, \"gcp:frankfurt\" = 1, \"azure:frankfurt\" = 1 }", "One disaster can stop the system");
-    has(&format!("{THREE}members = [{{ name = \"far\", region = \"sydney\", peer = \"127.0.0.1:1\" }}]"), "removes `far` and adds `n1-");
-    has(
-        &format!("{THREE}workload = {{ rate = 30000 }}\nnamespace = [{{ name = \"a\", workload = {{ rate = 30000 }} }}]"),
+    assert_verdict_contains(
+        "clients = { frankfurt = 1, \"gcp:frankfurt\" = 1, \"azure:frankfurt\" = 1 }",
+        "One disaster can stop the system",
+    );
+    assert_verdict_contains(
+        &format!("{THREE_REGIONS}members = [{{ name = \"far\", region = \"sydney\", peer = \"127.0.0.1:1\" }}]"),
+        "removes `far` and adds `n1-",
+    );
+    assert_verdict_contains(
+        &format!("{THREE_REGIONS}workload = {{ rate = 30000 }}\nnamespace = [{{ name = \"a\", workload = {{ rate = 30000 }} }}]"),
         "Together the namespaces need",
     );
 }
@@ -201,6 +215,6 @@ fn percentages_are_shares_beside_weights() {
 #[test]
 fn fatal_loss_is_not_shown_as_a_pause() {
     let scenario = Scenario::from_toml(&format!("{RAFT}clients = {{ ireland = 2, virginia = 1 }}")).unwrap();
-    let answer = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().fault().unwrap().answer();
+    let answer = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().fault_timeline().unwrap().answer();
     assert_eq!(answer, "When ireland is lost, raft stops for the duration of the fault.");
 }

@@ -23,12 +23,12 @@ impl Clock {
         Time(u64::try_from(instant.saturating_duration_since(self.origin).as_nanos()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn wall_ms(&self) -> u64 {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    pub(crate) fn wall_clock_ms(&self) -> u64 {
+        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// `time` must be in the near future, so that the sum cannot overflow.
+    /// Converts a time to an instant. `time` must be in the near future, so that the sum cannot overflow.
     pub(crate) fn instant_of(&self, time: Time) -> Instant {
         self.origin + Duration::from_nanos(time.0)
     }
@@ -37,5 +37,5 @@ impl Clock {
 /// The other nodes that are currently reachable.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnectedNodes {
-    pub(crate) connected: BTreeSet<u64>,
+    pub(crate) node_ids: BTreeSet<u64>,
 }

@@ -8,7 +8,7 @@ use super::reports::{Report, ReportSink};
 use super::scheduler::Scheduler;
 use super::views::{ViewEvent, Views};
 use super::write_behind::SharedWriteBehind;
-use crate::engine::catch_state_lost;
+use crate::engine::catch_state_read_error;
 use crate::error::NodeError;
 use concur_core::{GroupId, Time};
 use std::future::poll_fn;
@@ -26,7 +26,7 @@ pub(crate) struct Driver {
     resources: Resources,
     clock: Clock,
     timer: Pin<Box<Sleep>>,
-    tick_at: Time,
+    next_tick_at: Time,
     /// The current iteration is the last.
     is_stopped: bool,
 }
@@ -36,28 +36,33 @@ struct Resources {
     write_behind: SharedWriteBehind,
     /// Declared after all users of the engine's file, because dropping the host releases the directory lock.
     host: HostLink,
-    nodes: ConnectedNodes,
+    connected_nodes: ConnectedNodes,
 }
 
 impl Resources {
-    fn io(&mut self) -> GroupIo<'_> {
-        GroupIo { host: &mut self.host, write_behind: &self.write_behind, views: &mut self.views, nodes: &self.nodes }
+    fn group_io(&mut self) -> GroupIo<'_> {
+        GroupIo { host: &mut self.host, write_behind: &self.write_behind, views: &mut self.views, connected_nodes: &self.connected_nodes }
     }
 }
 
 impl Driver {
-    /// Must be called on the runtime.
-    pub(crate) fn new(started: Vec<(GroupId, Box<dyn Group>)>, write_behind: SharedWriteBehind, host: HostLink, clock: Clock) -> Self {
+    /// Creates a driver for groups that have started. Must be called on the runtime.
+    pub(crate) fn new(
+        started_groups: Vec<(GroupId, Box<dyn Group>)>,
+        write_behind: SharedWriteBehind,
+        host: HostLink,
+        clock: Clock,
+    ) -> Self {
         let mut groups = Scheduler::default();
-        started.into_iter().for_each(|(id, group)| groups.insert(id, group));
-        let resources = Resources { views: Views::default(), write_behind, host, nodes: ConnectedNodes::default() };
-        Self { groups, resources, clock, timer: Box::pin(tokio::time::sleep(Duration::ZERO)), tick_at: Time(0), is_stopped: false }
+        started_groups.into_iter().for_each(|(id, group)| groups.insert(id, group));
+        let resources = Resources { views: Views::default(), write_behind, host, connected_nodes: ConnectedNodes::default() };
+        Self { groups, resources, clock, timer: Box::pin(tokio::time::sleep(Duration::ZERO)), next_tick_at: Time(0), is_stopped: false }
     }
 
     /// Runs until the host stops the driver or a fatal error occurs.
     pub(crate) async fn run(mut self) -> Result<(), NodeError> {
         let mut event_loop = pin!(self.run_loop());
-        poll_fn(|cx| catch_state_lost(|| event_loop.as_mut().poll(cx))?).await
+        poll_fn(|cx| catch_state_read_error(|| event_loop.as_mut().poll(cx))?).await
     }
 
     async fn run_loop(&mut self) -> Result<(), NodeError> {
@@ -67,13 +72,13 @@ impl Driver {
             self.run_iteration().await?;
         }
         self.groups.activate_all();
-        self.groups.for_each_active(|group| group.close(&mut self.resources.io()));
+        self.groups.for_each_active(|group| group.close(&mut self.resources.group_io()));
         self.resources.host.close()
     }
 
     /// Waits for an event, then collects all others that are ready.
     async fn wait_for_events(&mut self) -> Result<(), NodeError> {
-        let wake_at = self.clock.instant_of(self.groups.next_timer().map_or(self.tick_at, |timer| timer.min(self.tick_at)));
+        let wake_at = self.clock.instant_of(self.groups.next_timer().map_or(self.next_tick_at, |timer| timer.min(self.next_tick_at)));
         let deadline = self.timer.deadline().into_std();
         if wake_at < deadline || self.timer.is_elapsed() || wake_at > deadline + TICK_INTERVAL {
             self.timer.as_mut().reset(wake_at.into());
@@ -99,10 +104,10 @@ impl Driver {
     /// Polls the host, the groups that were woken, and views. Returns whether there is work.
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
         let (now, has_host_events) = (Instant::now(), self.resources.host.poll(cx)?);
-        self.groups.poll_woken(cx, |group, cx| group.poll(cx, now, &self.resources.nodes));
-        while let Poll::Ready(ViewEvent { group, view, part }) = self.resources.views.poll(cx)? {
+        self.groups.poll_woken(cx, |group, cx| group.poll(cx, now, &self.resources.connected_nodes));
+        while let Poll::Ready(ViewEvent { group, view, chunk }) = self.resources.views.poll(cx)? {
             if let Some(group) = self.groups.activate(group) {
-                group.handle_view_part(view, part);
+                group.handle_view_chunk(view, chunk);
             }
         }
         self.groups.activate_due(self.clock.time_of(now));
@@ -126,10 +131,10 @@ impl Driver {
         let time = self.clock.time_of(now);
         self.groups.activate_due(time);
         self.groups.finish_iteration(|group| {
-            group.end_iteration(now, &self.clock, &mut self.resources.io());
-            group.wake_at()
+            group.end_iteration(now, &self.clock, &mut self.resources.group_io());
+            group.next_wake_at()
         });
-        let is_tick_due = time >= self.tick_at;
+        let is_tick_due = time >= self.next_tick_at;
         if is_tick_due {
             self.tick(time);
         }
@@ -148,18 +153,18 @@ impl Driver {
 
     async fn perform_effects(&mut self) -> Result<(), NodeError> {
         let Self { groups, resources, .. } = self;
-        groups.for_each_active(|group| group.send_messages(&mut resources.io()));
+        groups.for_each_active(|group| group.send_messages(&mut resources.group_io()));
         let mut has_outgoing = resources.host.flush_links();
-        groups.for_each_active(|group| has_outgoing |= group.reply_and_append(&mut resources.io()));
+        groups.for_each_active(|group| has_outgoing |= group.reply_and_append(&mut resources.group_io()));
         resources.host.flush_log(has_outgoing).await?;
-        groups.for_each_active(|group| group.finish_step(&mut resources.io()));
+        groups.for_each_active(|group| group.finish_step(&mut resources.group_io()));
         Ok(())
     }
 
     fn tick(&mut self, now: Time) {
-        self.tick_at = next_tick(now);
-        let flushed = self.resources.write_behind.lock().flush();
-        if let Err(error) = flushed {
+        self.next_tick_at = next_tick(now);
+        let flush_result = self.resources.write_behind.lock().flush();
+        if let Err(error) = flush_result {
             self.resources.host.report(Report::EngineFailed(error));
         }
         self.resources.views.retain(|id, view| self.groups.get(id).is_some_and(|group| group.needs_view(view)));
@@ -170,40 +175,40 @@ impl Driver {
             match notice {
                 Notice::Group(id, notice) => {
                     if let Some(group) = self.groups.activate(id) {
-                        group.handle_notice(notice, &mut self.resources.io());
+                        group.handle_notice(notice, &mut self.resources.group_io());
                     }
                 }
                 Notice::AllGroups(notice) => {
                     self.groups.activate_all();
-                    self.groups.for_each_active(|group| group.handle_notice(notice.clone(), &mut self.resources.io()));
+                    self.groups.for_each_active(|group| group.handle_notice(notice.clone(), &mut self.resources.group_io()));
                 }
-                Notice::Connected(connected) => {
+                Notice::ConnectedNodes(connected) => {
                     // The acting leader of a leaderless group depends on this set.
-                    self.resources.nodes.connected = connected;
+                    self.resources.connected_nodes.node_ids = connected;
                     self.groups.activate_all();
                 }
-                Notice::Start(launch, missed) => self.start_group(*launch, missed),
-                Notice::Remove(id) => self.remove_group(id),
+                Notice::StartGroup(launch, missed_notices) => self.start_group(*launch, missed_notices),
+                Notice::RemoveGroup(id) => self.remove_group(id),
                 Notice::Stop => self.is_stopped = true,
             }
         }
     }
 
-    fn start_group(&mut self, launch: GroupLaunch, missed: Vec<GroupNotice>) {
-        let result = (launch.start)().map(|mut started| {
-            missed.into_iter().for_each(|notice| started.group.handle_notice(notice, &mut self.resources.io()));
-            self.groups.insert(launch.id, started.group);
-            started.registration
+    fn start_group(&mut self, launch: GroupLaunch, missed_notices: Vec<GroupNotice>) {
+        let result = (launch.start)().map(|mut started_group| {
+            missed_notices.into_iter().for_each(|notice| started_group.group.handle_notice(notice, &mut self.resources.group_io()));
+            self.groups.insert(launch.id, started_group.group);
+            started_group.registration
         });
-        self.resources.host.report(Report::Started(launch.id, Box::new(result)));
+        self.resources.host.report(Report::GroupStarted(launch.id, Box::new(result)));
     }
 
     fn remove_group(&mut self, id: GroupId) {
         let Some(mut group) = self.groups.remove(id) else { return };
-        group.close(&mut self.resources.io());
+        group.close(&mut self.resources.group_io());
         let records = group.checkpoint().collect();
         drop(group);
         self.resources.views.close_group(id);
-        self.resources.host.report(Report::Stopped(id, records));
+        self.resources.host.report(Report::GroupStopped(id, records));
     }
 }

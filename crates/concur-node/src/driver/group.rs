@@ -9,7 +9,7 @@ use crate::peers::{Attributes, PeerInfo};
 use bytes::Bytes;
 use concur_core::{Frontier, GroupId, Health, Records, Ticket, Time};
 use concur_peers::Configuration;
-use concur_replica::ViewPart;
+use concur_replica::ViewChunk;
 use concur_store::engine::RedbStoredState;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ pub(crate) trait Group {
     /// Handles a notice. The effects of the last step must already be performed, because a checkpoint must follow the records that it
     /// replaces.
     fn handle_notice(&mut self, notice: GroupNotice, io: &mut GroupIo<'_>);
-    /// Offers the next part of a view, or `None` if the view is unavailable.
-    fn handle_view_part(&mut self, view: u64, part: Option<ViewPart>);
+    /// Offers the next chunk of a view, or `None` if the view is unavailable.
+    fn handle_view_chunk(&mut self, view: u64, chunk: Option<ViewChunk>);
 
     /// Steps the replica if it has new events or a due timer. Returns whether there are effects to perform.
     fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool;
@@ -41,11 +41,11 @@ pub(crate) trait Group {
     fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool;
     /// Performs the effects that follow the log write: applied changes, view reads and the next configuration.
     fn finish_step(&mut self, io: &mut GroupIo<'_>);
-    /// Runs the background tasks, and reports engine requests and changes of condition.
+    /// Runs the background tasks, and reports engine requests and any change of the group's `GroupCondition`.
     fn end_iteration(&mut self, now: Instant, clock: &Clock, io: &mut GroupIo<'_>);
 
     /// When the driver must next visit the group, unless a request or a notice comes first.
-    fn wake_at(&self) -> Time;
+    fn next_wake_at(&self) -> Time;
     /// The number of requests that await a response.
     fn waiter_count(&self) -> usize;
     /// Whether a long command is partly applied.
@@ -62,13 +62,13 @@ pub(crate) struct GroupIo<'d> {
     pub(super) host: &'d mut dyn ReportSink,
     pub(super) write_behind: &'d SharedWriteBehind,
     pub(super) views: &'d mut Views,
-    pub(super) nodes: &'d ConnectedNodes,
+    pub(super) connected_nodes: &'d ConnectedNodes,
 }
 
 /// A group that is prepared to start. A replica is not `Send`, so `start` is called on the thread that runs it.
 pub(crate) struct GroupLaunch {
     pub(crate) id: GroupId,
-    pub(crate) stored: RedbStoredState,
+    pub(crate) stored_state: RedbStoredState,
     pub(crate) start: Box<dyn FnOnce() -> Result<StartedGroup, NodeError> + Send>,
 }
 
@@ -83,11 +83,11 @@ pub(crate) enum GroupNotice {
     /// An envelope from a node.
     Envelope { from: u64, bytes: Bytes },
     /// The group's records are durable through this ticket.
-    Durable(Ticket),
+    LogDurable(Ticket),
     /// The engine has durably stored the group's state up to this frontier.
-    Stored(Box<Frontier>),
+    StateStored(Box<Frontier>),
     /// The log needs a checkpoint of the group.
-    Checkpoint,
+    WriteCheckpoint,
     /// The engine has all changes that this view must include.
     OpenView(u64),
     /// This view cannot be read.
@@ -95,7 +95,7 @@ pub(crate) enum GroupNotice {
     /// A peer reported this configuration, which the replica may not have applied yet.
     NewerConfiguration(Box<Configuration>),
     /// A hint about the connection to a node.
-    Health(u64, Health),
+    PeerHealth(u64, Health),
     /// A node identified itself in a handshake.
     PeerInfo(u64, Box<PeerInfo>),
     /// A node's name and client URLs.
@@ -105,7 +105,7 @@ pub(crate) enum GroupNotice {
     /// A peer detected that this node's disk is a stale copy.
     StaleDisk,
     /// The group is stopping: transfer leadership and any other exclusive duties.
-    Leave,
+    BeginShutdown,
     /// Close the client streams.
     CloseStreams,
 }
@@ -113,7 +113,7 @@ pub(crate) enum GroupNotice {
 /// Whether the node rejects writes, and why.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct StorageStatus {
-    /// Commands that need disk space are rejected.
+    /// Commands that grow the state, and so need disk space, are rejected.
     pub(super) rejects_growth: bool,
     /// The engine cannot make changes durable.
     pub(super) is_engine_stalled: bool,

@@ -11,55 +11,55 @@ impl<M: StateMachine> LocalReplica<M> {
     /// The group's status, without the fields that its background tasks add.
     pub(super) fn status(&mut self, nodes: &ConnectedNodes) -> GroupStatus {
         self.refresh_status(nodes);
-        let replica = self.replica.status();
+        let replica_status = self.replica.status();
         GroupStatus {
             group: self.id,
-            configuration: replica.configuration.clone(),
-            state: replica.role,
-            seat: replica.role.as_str(),
-            change: replica.change.clone(),
-            lead_waits: replica.pending_leader_transfer.clone(),
-            passage: replica.epoch_change_duration,
-            follows: replica.follows.map_or(0, |id| self.member_ids.public_id(id)),
-            members: self.member_status(&replica, nodes),
+            configuration: replica_status.configuration.clone(),
+            state: replica_status.role,
+            seat: replica_status.role.as_str(),
+            change: replica_status.pending_change.clone(),
+            lead_waits: replica_status.pending_leader_transfer.clone(),
+            passage: replica_status.epoch_change_duration,
+            follows: replica_status.feed_source.map_or(0, |id| self.member_ids.public_id(id)),
+            members: self.member_statuses(&replica_status, nodes),
             namespace: self.name.clone(),
             strategy: self.replica.settings().strategy.traits.name,
             role: self.cached_status.role,
             epoch: self.epoch().0,
             leader: self.cached_status.leader.map_or(0, |id| self.member_ids.public_id(id)),
             term: self.cached_status.term,
-            executed: self.cached_status.executed,
+            executed: self.cached_status.applied_count,
             applied: self.replica.mark().frontier,
-            stored: self.cached_status.stored,
-            behind: self.cached_status.unapplied,
-            pending: self.cached_status.pending,
+            stored: self.cached_status.stored_count,
+            behind: self.cached_status.unapplied_count,
+            pending: self.cached_status.pending_count,
             voters: self.voters().iter().map(|id| self.member_ids.public_id(id)).collect(),
             errors: self.cached_status.errors.clone(),
             node: self.member_ids.public_id(self.me()),
-            failed: self.cached_status.failed,
+            failed: self.cached_status.failed_count,
             ..GroupStatus::default()
         }
     }
 
     /// All members, as this node sees them.
-    fn member_status(&self, replica: &concur_replica::Status, nodes: &ConnectedNodes) -> Vec<MemberStatus> {
-        let is_unused_name = |name: &&String| replica.configuration.member_by_name(name).is_none();
-        let status = |member: &concur_peers::Member| {
-            let node = self.member_ids.node(member.id);
-            let peer = replica.peers.iter().find(|(id, _)| *id == member.id).map(|(_, peer)| peer);
+    fn member_statuses(&self, replica_status: &concur_replica::Status, nodes: &ConnectedNodes) -> Vec<MemberStatus> {
+        let is_unlisted_name = |name: &&String| replica_status.configuration.member_by_name(name).is_none();
+        let status_of = |member: &concur_peers::Member| {
+            let node = self.member_ids.node_id(member.id);
+            let peer = replica_status.peers.iter().find(|(id, _)| *id == member.id).map(|(_, peer)| peer);
             let is_self = member.id == self.me();
             let attributes = self.attributes.get(&node).filter(|attributes| attributes.belongs_to(member));
             MemberStatus {
                 member: member.clone(),
                 node: self.member_ids.public_id(member.id),
-                heard: is_self || nodes.connected.contains(&node),
-                epoch: if is_self { self.epoch().0 } else { peer.map_or(0, |peer| peer.executed.epoch.0) },
+                heard: is_self || nodes.node_ids.contains(&node),
+                epoch: if is_self { self.epoch().0 } else { peer.map_or(0, |peer| peer.applied_frontier.epoch.0) },
                 lag: if is_self { Some(0) } else { peer.and_then(|peer| peer.lag) },
                 client_urls: attributes.map(|attributes| attributes.client_urls.clone()).unwrap_or_default(),
-                started_as: attributes.map(|attributes| &attributes.name).filter(is_unused_name).cloned().unwrap_or_default(),
+                started_as: attributes.map(|attributes| &attributes.name).filter(is_unlisted_name).cloned().unwrap_or_default(),
             }
         };
-        replica.configuration.members.iter().map(status).collect()
+        replica_status.configuration.members.iter().map(status_of).collect()
     }
 
     /// The state of the group that the host uses for node-wide decisions.
@@ -67,9 +67,9 @@ impl<M: StateMachine> LocalReplica<M> {
         GroupCondition {
             has_leader: self.cached_status.leader.is_some(),
             is_removed: self.is_removed(),
-            is_released: self.replica.is_released(),
-            is_drained: self.stopping && self.is_drained(),
-            stored_at: self.cached_status.stored_at,
+            is_released: self.replica.can_exit_after_removal(),
+            is_drained: self.is_stopping && self.is_drained(),
+            stored_position: self.cached_status.stored_position,
         }
     }
 
@@ -89,11 +89,11 @@ impl<M: StateMachine> LocalReplica<M> {
         self.cached_status.role = status.protocol.role;
         self.cached_status.leader = leader;
         self.cached_status.term = self.replica.term();
-        self.cached_status.executed = status.executed.count();
-        self.cached_status.stored = status.stored.count();
-        self.cached_status.stored_at = (status.stored.epoch.0, status.stored.count());
-        self.cached_status.unapplied = status.unexecuted as u64 + status.protocol.undecided;
-        self.cached_status.pending = (status.pending_commands + status.batches_in_flight) as u64;
+        self.cached_status.applied_count = status.applied_frontier.count();
+        self.cached_status.stored_count = status.durable_frontier.count();
+        self.cached_status.stored_position = (status.durable_frontier.epoch.0, status.durable_frontier.count());
+        self.cached_status.unapplied_count = status.unapplied_count as u64 + status.protocol.undecided;
+        self.cached_status.pending_count = (status.pending_command_count + status.batches_in_flight) as u64;
         if status.role == MemberState::Voter && self.cached_status.logged_leader != leader {
             log_leader(self, nodes);
             self.cached_status.logged_leader = leader;
@@ -109,18 +109,18 @@ impl<M: StateMachine> LocalReplica<M> {
 fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) {
     let settings = local.replica.settings();
     let (namespace, term) = (&local.name, local.cached_status.term);
-    let name =
+    let name_of =
         |id: ReplicaId| settings.configuration.members.iter().find(|member| member.id == id).map_or("?", |member| member.name.as_str());
     match (local.cached_status.leader, local.cached_status.logged_leader) {
         (Some(leader), _) if settings.strategy.traits.has_leader => {
-            tracing::info!(namespace, term, leader = name(leader), "elected a leader")
+            tracing::info!(namespace, term, leader = name_of(leader), "elected a leader")
         }
         (Some(_), None) => tracing::info!(namespace, "connected to a quorum: commands are committed"),
-        (Some(acting), Some(_)) => tracing::debug!(namespace, first = name(acting), "the acting leader changed"),
+        (Some(acting_leader_id), Some(_)) => tracing::debug!(namespace, first = name_of(acting_leader_id), "the acting leader changed"),
         (None, _) => {
             let voters = settings.config.voters();
             let reachable = local.member_ids.connected_replicas(nodes).with(settings.config.me).intersection(voters);
-            let unreachable = voters.minus(reachable).iter().map(name).collect::<Vec<_>>().join(" ");
+            let unreachable = voters.minus(reachable).iter().map(name_of).collect::<Vec<_>>().join(" ");
             if settings.config.quorums.is_quorum(concur_core::Phase::Accept, reachable) {
                 tracing::warn!(namespace, unreachable, "lost the leader: writes wait for an election");
             } else {
@@ -135,10 +135,11 @@ fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNode
     let config = &local.replica.settings().config;
     let reachable = local.member_ids.connected_replicas(nodes).with(config.me).intersection(config.voters());
     // A hung member keeps its connections open, so prefer responsive ones.
-    let responsive = Some(reachable.minus(local.replica.unresponsive())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
-    let first = local.replica.settings().configuration.first.filter(|&first| responsive.contains(first));
+    let responsive =
+        Some(reachable.minus(local.replica.unresponsive_members())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
+    let preferred_leader = local.replica.settings().configuration.first.filter(|&preferred_leader| responsive.contains(preferred_leader));
     let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
     let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
-    is_available.then(|| first.or_else(|| responsive.iter().next()))?
+    is_available.then(|| preferred_leader.or_else(|| responsive.iter().next()))?
 }

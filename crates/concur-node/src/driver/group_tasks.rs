@@ -22,7 +22,7 @@ pub trait GroupTasks<M> {
     /// Whether a command may grow the state. Only such commands are rejected when the disk is full.
     fn needs_space(&self, command: &Bytes) -> bool;
     /// Starts or stops rejecting commands that grow the state.
-    fn set_rejects_growth(&self, rejects: bool);
+    fn set_rejects_growth(&self, rejects_growth: bool);
     /// Ends the client streams. Called repeatedly while the group stops.
     fn close(&mut self);
 }

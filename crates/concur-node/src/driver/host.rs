@@ -27,19 +27,20 @@ use super::proxy::GroupThread;
 use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
 use crate::error::NodeError;
-use crate::files::clear_last_alive;
+use crate::metadata_files::clear_last_alive;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
 use crate::random::random;
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_network::Envelope;
 use concur_store::log::LogError;
-use state::{DiskSpace, HostedGroup, Membership, PendingEngineRequests, ShutdownPhase};
+use state::{DiskSpace, HostedGroup, NodeMembership, PendingEngineRequests, ShutdownPhase};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// How often, on average, the host syncs the engine and attests the log.
+/// How often, on average, the host syncs the engine and attests the log (writes an empty frame after the last records, which shows that
+/// they are durable).
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Host {
@@ -47,41 +48,43 @@ impl Host {
     pub(crate) fn start(
         resources: HostResources,
         registrations: Vec<(usize, GroupRegistration)>,
-        stopped: BTreeMap<GroupId, Vec<Bytes>>,
+        stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
     ) -> Self {
         let now = Instant::now();
-        let membership =
-            Membership::new(registrations.iter().map(|(_, registration)| registration.listing.clone()).collect(), resources.primary_group);
+        let membership = NodeMembership::new(
+            registrations.iter().map(|(_, registration)| registration.listing.clone()).collect(),
+            resources.primary_group,
+        );
         let mut host = Self {
             resources,
             groups: registrations.iter().map(|(thread, group)| (group.listing.id, HostedGroup::new(*thread, group))).collect(),
-            starting: BTreeMap::new(),
-            stopping: BTreeMap::new(),
-            stopped,
+            starting_groups: BTreeMap::new(),
+            stopping_groups: BTreeMap::new(),
+            stopped_groups,
             notices: VecDeque::new(),
             peer_events: Vec::new(),
-            connected: BTreeSet::new(),
+            connected_nodes: BTreeSet::new(),
             peer_info: BTreeMap::new(),
             attributes: BTreeMap::new(),
             has_stale_disk: false,
             needs_flush: false,
             flush_waiters: Vec::new(),
-            unsynced: Vec::new(),
+            unsynced_tickets: Vec::new(),
             awaited_checkpoint: None,
             membership,
             engine_requests: PendingEngineRequests::default(),
-            sync_at: next_sync(now),
+            next_sync_at: next_sync_at(now),
             disk_space: DiskSpace::new(now),
             published_status: StorageStatus::default(),
 
             engine_error: None,
             disk_rejection: None,
-            phase: ShutdownPhase::Running,
+            shutdown_phase: ShutdownPhase::Running,
         };
         host.update_peers();
-        let me = host.resources.peers.me();
-        host.handle_attributes(me.node, me.attributes());
-        host.resources.threads.iter().for_each(GroupThread::begin);
+        let identity = host.resources.peers.local_identity();
+        host.handle_attributes(identity.node_id, identity.attributes());
+        host.resources.threads.iter().for_each(GroupThread::start_event_loop);
         host
     }
 
@@ -102,18 +105,18 @@ impl Host {
 
     pub(super) fn handle_report(&mut self, report: Report) {
         match report {
-            Report::Send { to, urgent, bytes } => self.resources.peers.send(to, urgent, bytes),
+            Report::Send { to, is_urgent, bytes } => self.resources.peers.send(to, is_urgent, bytes),
             Report::SendDeferred { to, bytes } => self.resources.peers.send_deferred(to, bytes),
-            Report::Record(group, record) => self.append(group, &record),
-            Report::LastTicket(group, ticket) => self.unsynced.push((group, ticket)),
+            Report::AppendRecord(group, record) => self.append_record(group, &record),
+            Report::LastTicket(group, ticket) => self.unsynced_tickets.push((group, ticket)),
             Report::Checkpoint(group, records) => self.checkpoint(group, records.into_iter()),
-            Report::Configuration(group, configuration) => self.reconfigure(group, configuration),
-            Report::Condition(group, condition) => self.handle_condition(group, condition),
+            Report::ConfigurationChanged(group, configuration) => self.handle_configuration(group, configuration),
+            Report::ConditionChanged(group, condition) => self.handle_condition(group, condition),
             Report::EngineRequest(group, request) => self.submit_engine_request(group, request),
             Report::UnstoredBytes(bytes) => self.count_unstored_bytes(bytes),
             Report::EngineFailed(error) => self.handle_engine_failure(&error),
-            Report::Started(group, result) => self.handle_started(group, *result),
-            Report::Stopped(group, records) => self.handle_stopped(group, records),
+            Report::GroupStarted(group, result) => self.handle_started(group, *result),
+            Report::GroupStopped(group, records) => self.handle_stopped(group, records),
         }
     }
 
@@ -131,21 +134,23 @@ impl Host {
     pub(super) fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
         if is_tick_due {
             if self.resources.log.is_checkpointing() {
-                self.persist()?;
+                self.persist_log()?;
             }
             self.check_peer_verdicts();
             self.publish_storage_status();
         }
-        if now >= self.sync_at {
-            self.sync_at = next_sync(now);
-            self.sync()?;
+        if now >= self.next_sync_at {
+            self.next_sync_at = next_sync_at(now);
+            self.sync_storage()?;
         }
         self.check_engine()?;
         self.check_disk_space(now)?;
-        if !*self.resources.ready.borrow() && self.disk_rejection.is_none() && self.groups.values().all(|group| group.condition.has_leader)
+        if !*self.resources.ready_sender.borrow()
+            && self.disk_rejection.is_none()
+            && self.groups.values().all(|group| group.condition.has_leader)
         {
-            self.resources.ready.send_replace(true);
-            clear_last_alive(&self.resources.dir);
+            self.resources.ready_sender.send_replace(true);
+            clear_last_alive(&self.resources.data_dir);
             self.record_participation();
         }
         self.remove_drained_groups(now);
@@ -155,7 +160,7 @@ impl Host {
     }
 
     /// Requests an engine sync, and attests the log.
-    pub(super) fn sync(&mut self) -> Result<(), NodeError> {
+    pub(super) fn sync_storage(&mut self) -> Result<(), NodeError> {
         self.with_engine(WriteBehindQueue::sync);
         match self.resources.log.attest() {
             Ok(true) => {
@@ -172,22 +177,23 @@ impl Host {
         let mut events = std::mem::take(&mut self.peer_events);
         if self.resources.peers.isolate_if_stale() {
             self.has_stale_disk = true;
-            self.notify_all(GroupNotice::StaleDisk);
+            self.notify_all_groups(GroupNotice::StaleDisk);
         }
         let has_events = self.resources.threads.iter().all(|thread| thread.has_capacity(cx)) && self.resources.peers.poll(cx, &mut events);
-        if self.connected != *self.resources.peers.connected() {
-            self.connected.clone_from(self.resources.peers.connected());
-            (0..=self.resources.threads.len()).for_each(|thread| self.notify_thread(thread, Notice::Connected(self.connected.clone())));
+        if self.connected_nodes != *self.resources.peers.connected_nodes() {
+            self.connected_nodes.clone_from(self.resources.peers.connected_nodes());
+            (0..=self.resources.threads.len())
+                .for_each(|thread| self.notify_thread(thread, Notice::ConnectedNodes(self.connected_nodes.clone())));
         }
         for event in events.drain(..) {
             match event {
                 PeerEvent::Frames(from, frames) => {
                     for bytes in frames {
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
-                        self.notify(group, GroupNotice::Envelope { from, bytes });
+                        self.notify_group(group, GroupNotice::Envelope { from, bytes });
                     }
                 }
-                PeerEvent::Health(node, health) => self.notify_all(GroupNotice::Health(node, health)),
+                PeerEvent::Health(node, health) => self.notify_all_groups(GroupNotice::PeerHealth(node, health)),
                 PeerEvent::Hello(node, peer_info) => self.handle_hello(node, peer_info),
                 PeerEvent::Attributes(node, attributes) => self.handle_attributes(node, attributes),
                 PeerEvent::UnknownPeer(address) => self.handle_unknown_peer(address),
@@ -200,12 +206,12 @@ impl Host {
 
     fn handle_hello(&mut self, node: u64, peer_info: PeerInfo) {
         self.peer_info.insert(node, peer_info.clone());
-        self.notify_all(GroupNotice::PeerInfo(node, Box::new(peer_info)));
+        self.notify_all_groups(GroupNotice::PeerInfo(node, Box::new(peer_info)));
     }
 
     fn handle_attributes(&mut self, node: u64, attributes: Attributes) {
         self.attributes.insert(node, attributes.clone());
-        self.notify_all(GroupNotice::Attributes(node, Box::new(attributes)));
+        self.notify_all_groups(GroupNotice::Attributes(node, Box::new(attributes)));
     }
 
     fn poll_threads(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
@@ -216,28 +222,28 @@ impl Host {
         for batch in batches {
             self.needs_flush = true;
             batch.reports.into_iter().for_each(|report| self.handle_report(report));
-            self.flush_waiters.extend(batch.flushed);
+            self.flush_waiters.extend(batch.flush_waiter);
         }
         Ok(has_events)
     }
 
-    /// Reports the durable log position to peers, and checks whether they reject this disk. A rejected node is not ready.
+    /// Reports the durable log position to peers, and checks whether they reject this node's disk. A rejected node is not ready.
     fn check_peer_verdicts(&mut self) {
-        self.resources.peers.report_durable(self.resources.log.synced().0);
+        self.resources.peers.report_durable(self.resources.log.synced_position().0);
         self.disk_rejection = self.resources.peers.disk_rejection();
         if self.disk_rejection.is_some() {
-            self.resources.ready.send_if_modified(std::mem::take);
+            self.resources.ready_sender.send_if_modified(std::mem::take);
         }
     }
 
     /// Sends a notice to a group's driver. The notice is dropped if the group is not on this node, which peers can cause.
-    fn notify(&mut self, id: GroupId, notice: GroupNotice) {
+    fn notify_group(&mut self, id: GroupId, notice: GroupNotice) {
         if let Some(group) = self.groups.get(&id) {
             self.notify_thread(group.thread, Notice::Group(id, notice));
         }
     }
 
-    fn notify_all(&mut self, notice: GroupNotice) {
+    fn notify_all_groups(&mut self, notice: GroupNotice) {
         (0..=self.resources.threads.len()).for_each(|thread| self.notify_thread(thread, Notice::AllGroups(notice.clone())));
     }
 
@@ -248,12 +254,12 @@ impl Host {
         }
     }
 
-    fn group(&mut self, id: GroupId) -> &mut HostedGroup {
+    fn hosted_group_mut(&mut self, id: GroupId) -> &mut HostedGroup {
         self.groups.get_mut(&id).expect("drivers report only on started groups")
     }
 }
 
 /// The time of the next engine sync. It has jitter so that nodes that share a disk do not sync in lockstep.
-fn next_sync(now: Instant) -> Instant {
+fn next_sync_at(now: Instant) -> Instant {
     now + SYNC_INTERVAL / 2 + SYNC_INTERVAL.mul_f64((random() % 1000) as f64 / 1000.0)
 }

@@ -17,7 +17,7 @@ pub(crate) enum HostLink {
 }
 
 impl HostLink {
-    /// Returns whether there are events to process.
+    /// Polls the host or its proxy. Returns whether there are events to process.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
         match self {
             Self::Direct(host) => host.poll(cx),
@@ -65,7 +65,7 @@ impl HostLink {
     /// Called after the driver's last iteration.
     pub(super) fn close(&mut self) -> Result<(), NodeError> {
         match self {
-            Self::Direct(host) => host.sync(),
+            Self::Direct(host) => host.sync_storage(),
             Self::Proxy(_) => Ok(()),
         }
     }
@@ -79,7 +79,7 @@ impl ReportSink for HostLink {
         }
     }
 
-    fn checkpoint(&mut self, group: GroupId, records: Records) {
+    fn report_checkpoint(&mut self, group: GroupId, records: Records) {
         match self {
             Self::Direct(host) => host.checkpoint(group, records),
             // A protocol's records cross threads only as bytes.

@@ -4,14 +4,14 @@ use super::member_ids::MemberIds;
 use super::reports::{EngineRequest, GroupRegistration};
 use crate::config::GroupOptions;
 use crate::group_table::GroupEntry;
-use crate::handle::token::{TOKEN_LEVEL, TokenWaiter};
+use crate::handle::token::{TOKEN_FEATURE_LEVEL, TokenWaiter};
 use crate::handle::{Answer, ReadCallback, SnapshotSource, TokenRefused, TokenRequest};
 use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
 use concur_peers::Configuration;
-use concur_replica::{Consistency, Event, Refused, Replica, Request, Token};
+use concur_replica::{Consistency, Event, Refused, Replica, Request, RequestId};
 use slab::Slab;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The timeout of the initial read. If the replica takes longer to catch up, another read must trigger it again.
-const FIRST_READ_TIME_MAX: Duration = Duration::from_secs(3600);
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A replica and its pending requests.
 pub struct LocalReplica<M> {
@@ -31,12 +31,12 @@ pub struct LocalReplica<M> {
     /// The attributes that members have advertised, by node.
     pub(crate) attributes: BTreeMap<u64, Attributes>,
     /// Whether members and strategy may change.
-    pub(crate) dynamic: bool,
+    pub(crate) dynamic_membership: bool,
     pub(crate) cached_status: CachedStatus,
     pub(crate) now: Instant,
     /// Whether commands that need disk space are rejected.
     pub(crate) rejects_growth: bool,
-    pub(crate) stopping: bool,
+    pub(crate) is_stopping: bool,
     /// The disk is a stale copy. A replica that forms a quorum by itself would keep committing, so only eventual reads are passed to it.
     pub(crate) has_stale_disk: bool,
     /// Requests that the driver must pass to the engine.
@@ -69,13 +69,13 @@ pub(crate) struct CachedStatus {
     /// The leader, or the voter that acts as one.
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) term: u64,
-    pub(crate) executed: u64,
-    pub(crate) stored: u64,
+    pub(crate) applied_count: u64,
+    pub(crate) stored_count: u64,
     /// The epoch of the stored state, and its number of instances.
-    pub(crate) stored_at: (u64, u64),
-    pub(crate) unapplied: u64,
-    pub(crate) pending: u64,
-    pub(crate) failed: u64,
+    pub(crate) stored_position: (u64, u64),
+    pub(crate) unapplied_count: u64,
+    pub(crate) pending_count: u64,
+    pub(crate) failed_count: u64,
     pub(crate) errors: Vec<String>,
     /// The leader that was last logged.
     pub(super) logged_leader: Option<ReplicaId>,
@@ -84,20 +84,20 @@ pub(crate) struct CachedStatus {
 }
 
 impl<M: StateMachine> LocalReplica<M> {
-    pub(crate) fn new(options: &GroupOptions, me: &LocalIdentity, dynamic: bool, replica: Replica<M>) -> Self {
+    pub(crate) fn new(options: &GroupOptions, identity: &LocalIdentity, dynamic_membership: bool, replica: Replica<M>) -> Self {
         let mut local = Self {
             id: options.id,
             name: options.name.clone(),
-            member_ids: MemberIds::new(me.cluster, &replica.settings().configuration),
+            member_ids: MemberIds::new(identity.link_cluster_id, &replica.settings().configuration),
             // The configuration may omit this node's client URLs, so take them from the node itself.
-            attributes: BTreeMap::from([(me.node, me.attributes())]),
+            attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),
             deferred_reads: Vec::new(),
-            dynamic,
+            dynamic_membership,
             replica,
             cached_status: CachedStatus::default(),
             now: Instant::now(),
             rejects_growth: false,
-            stopping: false,
+            is_stopping: false,
             has_stale_disk: false,
             engine_requests: Vec::new(),
             waiters: Slab::new(),
@@ -105,16 +105,16 @@ impl<M: StateMachine> LocalReplica<M> {
         };
         // A new replica starts looking for a quorum at its first read. Issue one now instead of waiting for a client.
         let (consistency, footprint) = (Consistency::Eventual, Footprint::Everything);
-        local.request(Waiter::Internal, Request::Read { consistency, footprint, query: None, timeout: FIRST_READ_TIME_MAX });
+        local.submit_request(Waiter::Internal, Request::Read { consistency, footprint, query: None, timeout: FIRST_READ_TIMEOUT });
         local
     }
 
     /// Describes the group to the host. `logged_bytes` is the size of the recovered records.
     pub(crate) fn registration(&self, entry: Arc<GroupEntry>, logged_bytes: u64, checkpoint_bytes: u64) -> GroupRegistration {
         let settings = self.replica.settings();
-        let (per_key, configuration) = (settings.order == Ordering::Partial, settings.configuration.clone());
-        let is_unused_founder = logged_bytes == 0 && configuration.epoch.0 == 0;
-        let listing = GroupListing { id: self.id, namespace: self.name.clone(), per_key, configuration, is_unused_founder };
+        let (is_per_key, configuration) = (settings.order == Ordering::Partial, settings.configuration.clone());
+        let is_new_founder = logged_bytes == 0 && configuration.epoch.0 == 0;
+        let listing = GroupListing { id: self.id, namespace: self.name.clone(), is_per_key, configuration, is_new_founder };
         GroupRegistration { entry, listing, logged_bytes, checkpoint_bytes }
     }
 
@@ -150,7 +150,7 @@ impl<M: StateMachine> LocalReplica<M> {
 
     /// Whether the group or the node is shutting down.
     pub fn is_stopping(&self) -> bool {
-        self.stopping
+        self.is_stopping
     }
 
     /// Whether commands that need disk space are rejected.
@@ -159,71 +159,73 @@ impl<M: StateMachine> LocalReplica<M> {
     }
 
     /// Queues an event for the replica's next step.
-    pub(crate) fn offer(&mut self, event: Event) {
+    pub(crate) fn offer_event(&mut self, event: Event) {
         self.has_new_events = true;
         self.replica.offer(event);
     }
 
     /// Offers an event from a node, if that node has a replica id in this group.
-    pub(crate) fn offer_from(&mut self, node: u64, event: impl FnOnce(ReplicaId) -> Event) {
-        if let Some(id) = self.member_ids.id(node) {
-            self.offer(event(id));
+    pub(crate) fn offer_event_from(&mut self, node: u64, make_event: impl FnOnce(ReplicaId) -> Event) {
+        if let Some(id) = self.member_ids.replica_id(node) {
+            self.offer_event(make_event(id));
         }
     }
 
     /// Learns the member ids of a configuration reported by a peer, unless the replica has already reached its epoch.
     pub(crate) fn learn_member_ids(&mut self, configuration: &Configuration) {
         if configuration.epoch > self.epoch() {
-            self.member_ids.learn(configuration);
+            self.member_ids.add_members(configuration);
         }
     }
 
     /// Submits a request to the replica on behalf of `waiter`.
-    pub(crate) fn request(&mut self, waiter: Waiter<M>, request: Request) {
+    pub(crate) fn submit_request(&mut self, waiter: Waiter<M>, request: Request) {
         if self.has_stale_disk && !matches!(request, Request::Read { consistency: Consistency::Eventual, .. }) {
             return self.respond(waiter, Err(Refused::Stopping));
         }
-        let token = Token(self.waiters.insert(waiter) as u64);
-        self.offer(Event::Request { token, request });
+        let request_id = RequestId(self.waiters.insert(waiter) as u64);
+        self.offer_event(Event::Request { request_id, request });
     }
 
     /// Sends the replies of a step to their waiters.
-    pub(super) fn send_replies(&mut self, replies: &mut Vec<(Token, Answer)>) {
+    pub(super) fn send_replies(&mut self, replies: &mut Vec<(RequestId, Answer)>) {
         if !self.deferred_reads.is_empty() && !self.replica.is_applying() {
-            for (callback, answer) in std::mem::take(&mut self.deferred_reads) {
-                self.respond(Waiter::ReadCallback(callback), answer);
+            for (callback, response) in std::mem::take(&mut self.deferred_reads) {
+                self.respond(Waiter::ReadCallback(callback), response);
             }
         }
-        for (token, answer) in replies.drain(..) {
+        for (token, response) in replies.drain(..) {
             if let Some(waiter) = self.waiters.try_remove(token.0 as usize) {
-                self.respond(waiter, answer);
+                self.respond(waiter, response);
             }
         }
     }
 
-    fn respond(&mut self, waiter: Waiter<M>, answer: Answer) {
-        self.cached_status.failed += u64::from(answer.is_err());
+    fn respond(&mut self, waiter: Waiter<M>, response: Answer) {
+        self.cached_status.failed_count += u64::from(response.is_err());
         match waiter {
             Waiter::Internal => {}
-            Waiter::Reply(reply) => drop(reply.send(answer)),
-            Waiter::Token(waiter) => waiter.respond(answer, self.position()),
-            Waiter::Snapshot(reply) => self.engine_requests.push(EngineRequest::Snapshot(reply, answer.is_ok())),
-            Waiter::ReadCallback(callback) if answer.is_ok() && self.replica.is_applying() => self.deferred_reads.push((callback, answer)),
-            Waiter::ReadCallback(callback) => callback(answer.map(|reply| (self.replica.machine(), reply.stamp))),
+            Waiter::Reply(reply) => drop(reply.send(response)),
+            Waiter::Token(waiter) => waiter.respond(response, self.applied_position()),
+            Waiter::Snapshot(reply) => self.engine_requests.push(EngineRequest::Snapshot(reply, response.is_ok())),
+            Waiter::ReadCallback(callback) if response.is_ok() && self.replica.is_applying() => {
+                self.deferred_reads.push((callback, response))
+            }
+            Waiter::ReadCallback(callback) => callback(response.map(|reply| (self.replica.machine(), reply.stamp))),
         }
     }
 
     /// Proposes a command and ignores its result.
     pub fn propose(&mut self, body: Bytes) {
         let timeout = Duration::from_secs(5);
-        self.request(Waiter::Internal, Request::Command { session: None, body, timeout });
+        self.submit_request(Waiter::Internal, Request::Command { session: None, body, timeout });
     }
 
     /// Requests that the engine store all applied changes, after a read barrier if one completes before the deadline.
     pub(crate) fn request_snapshot(&mut self, deadline: Instant, reply: oneshot::Sender<SnapshotSource>) {
         let timeout = self.time_left(deadline);
-        let everything = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query: None, timeout };
-        self.request(Waiter::Snapshot(reply), everything);
+        let read_barrier = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query: None, timeout };
+        self.submit_request(Waiter::Snapshot(reply), read_barrier);
     }
 
     /// The time remaining until `deadline`.
@@ -259,21 +261,21 @@ impl<M: StateMachine> LocalReplica<M> {
     }
 
     /// The applied position for read tokens; `None` until the group's feature level supports histories.
-    fn position(&self) -> Option<Position> {
+    fn applied_position(&self) -> Option<Position> {
         let configuration = &self.replica.settings().configuration;
         let (cluster, group, history) = (self.member_ids.public_cluster_id, self.id, configuration.history);
-        (configuration.level >= TOKEN_LEVEL).then(|| Position { cluster, group, history, applied: self.replica.mark().frontier })
+        (configuration.level >= TOKEN_FEATURE_LEVEL).then(|| Position { cluster, group, history, applied: self.replica.mark().frontier })
     }
 
     /// Builds the replica request whose response reflects everything that `token` covers.
-    pub(super) fn build_token_request(&self, token: &ReadToken, kind: TokenRequest, timeout: Duration) -> Result<Request, TokenRefused> {
+    pub(super) fn build_token_request(&self, token: &ReadToken, request: TokenRequest, timeout: Duration) -> Result<Request, TokenRefused> {
         let configuration = &self.replica.settings().configuration;
         let (cluster, history) = (self.member_ids.public_cluster_id, configuration.history);
         let consistency = |level: Freshness| match configuration.level {
-            0..TOKEN_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
+            0..TOKEN_FEATURE_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
             _ => Ok(token.consistency(level, cluster, self.id, history)?),
         };
-        Ok(match kind {
+        Ok(match request {
             TokenRequest::Read { level, body } => {
                 let consistency = consistency(level)?;
                 let footprint = self.replica.machine().query_footprint(&body);
@@ -287,9 +289,9 @@ impl<M: StateMachine> LocalReplica<M> {
                 Request::Read { consistency: Consistency::Eventual, footprint: Footprint::Everything, query: None, timeout }
             }
             TokenRequest::Write { session, body } => {
-                let after = token.required_frontier(Freshness::Causal, cluster, self.id, history)?;
-                match after {
-                    Some(after) => Request::CommandAfter { after, session, body, timeout },
+                let required_frontier = token.required_frontier(Freshness::Causal, cluster, self.id, history)?;
+                match required_frontier {
+                    Some(required_frontier) => Request::CommandAfter { required_frontier, session, body, timeout },
                     None => Request::Command { session, body, timeout },
                 }
             }

@@ -10,11 +10,11 @@ pub(super) enum Notice {
     /// A notice for every group of the driver.
     AllGroups(GroupNotice),
     /// The set of reachable nodes.
-    Connected(BTreeSet<u64>),
+    ConnectedNodes(BTreeSet<u64>),
     /// Start a group, and give it the node-wide notices that it has missed.
-    Start(Box<GroupLaunch>, Vec<GroupNotice>),
+    StartGroup(Box<GroupLaunch>, Vec<GroupNotice>),
     /// Remove a group, which has finished its work or run out of time.
-    Remove(GroupId),
+    RemoveGroup(GroupId),
     /// Exit the event loop.
     Stop,
 }

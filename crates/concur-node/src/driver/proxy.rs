@@ -26,7 +26,7 @@ type Thread = JoinHandle<Result<(), NodeError>>;
 pub(super) struct ReportBatch {
     pub(super) reports: Vec<Report>,
     /// Releases the driver, if it is waiting for its records to be flushed.
-    pub(super) flushed: Option<oneshot::Sender<()>>,
+    pub(super) flush_waiter: Option<oneshot::Sender<()>>,
 }
 
 /// The interface to the host for the driver of an additional thread.
@@ -41,7 +41,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Takes the pending notices. Returns whether there are any.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
-        self.mailbox.take(cx, &mut self.notices);
+        self.mailbox.take_notices(cx, &mut self.notices);
         !self.notices.is_empty()
     }
 
@@ -58,13 +58,13 @@ impl Proxy {
         if self.reports.is_empty() {
             return Ok(());
         }
-        let host_stopped = || io("the node's first thread has stopped")(std::io::ErrorKind::BrokenPipe.into());
+        let host_stopped_error = || io("the node's first thread has stopped")(std::io::ErrorKind::BrokenPipe.into());
         let reports = std::mem::take(&mut self.reports);
-        let (flushed, flush_receiver) =
+        let (flush_waiter, flush_receiver) =
             reports.iter().any(|report| matches!(report, Report::LastTicket(..))).then(oneshot::channel).unzip();
-        self.batches.send(ReportBatch { reports, flushed }).await.map_err(|_| host_stopped())?;
+        self.batches.send(ReportBatch { reports, flush_waiter }).await.map_err(|_| host_stopped_error())?;
         match flush_receiver {
-            Some(flushed) => flushed.await.map_err(|_| host_stopped()),
+            Some(flushed) => flushed.await.map_err(|_| host_stopped_error()),
             None => Ok(()),
         }
     }
@@ -75,7 +75,7 @@ pub(crate) struct GroupThread {
     mailbox: Arc<Mailbox>,
     batches: mpsc::Receiver<ReportBatch>,
     /// `None` once the thread has exited.
-    running: Option<(watch::Sender<()>, Thread)>,
+    live_thread: Option<(watch::Sender<()>, Thread)>,
 }
 
 impl GroupThread {
@@ -84,21 +84,21 @@ impl GroupThread {
         name: String,
         run: impl FnOnce(Proxy, watch::Receiver<()>) -> Result<(), NodeError> + Send + 'static,
     ) -> std::io::Result<Self> {
-        let (mailbox, (sender, batches), (begin, start_signal)) =
+        let (mailbox, (sender, batches), (start_sender, start_signal)) =
             (Arc::<Mailbox>::default(), mpsc::channel(BATCHES_MAX), watch::channel(()));
         let proxy = Proxy { mailbox: mailbox.clone(), notices: VecDeque::new(), reports: Vec::new(), batches: sender };
         let thread = std::thread::Builder::new().name(name).spawn(move || run(proxy, start_signal))?;
-        Ok(Self { mailbox, batches, running: Some((begin, thread)) })
+        Ok(Self { mailbox, batches, live_thread: Some((start_sender, thread)) })
     }
 
     /// Lets the driver start its event loop.
-    pub(super) fn begin(&self) {
-        self.running.iter().for_each(|(begin, _)| begin.send_replace(()));
+    pub(super) fn start_event_loop(&self) {
+        self.live_thread.iter().for_each(|(start_sender, _)| start_sender.send_replace(()));
     }
 
     pub(super) fn notify(&self, notice: Notice) {
         if !self.has_ended() {
-            self.mailbox.post(notice);
+            self.mailbox.push_notice(notice);
         }
     }
 
@@ -107,32 +107,34 @@ impl GroupThread {
         self.mailbox.has_capacity(cx)
     }
 
-    /// Appends the pending batches to `into`. Returns whether there were any or the thread has just exited, or the error with which it
+    /// Appends the pending batches to `output`. Returns whether there were any or the thread has just exited, or the error with which it
     /// exited.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, into: &mut Vec<ReportBatch>) -> Result<bool, NodeError> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, output: &mut Vec<ReportBatch>) -> Result<bool, NodeError> {
         if self.has_ended() {
             return Ok(false);
         }
-        match self.batches.poll_recv_many(cx, into, BATCHES_MAX) {
+        match self.batches.poll_recv_many(cx, output, BATCHES_MAX) {
             Poll::Ready(0) => self.join().map(|()| true),
-            taken => Ok(taken.is_ready()),
+            poll_result => Ok(poll_result.is_ready()),
         }
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.running.is_none()
+        self.live_thread.is_none()
     }
 
     /// Joins a thread that is exiting on its own and returns its result. A panic is propagated.
     pub(super) fn join(&mut self) -> Result<(), NodeError> {
-        self.running.take().map_or(Ok(()), |(_begin, thread)| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        self.live_thread
+            .take()
+            .map_or(Ok(()), |(_start_sender, thread)| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
 }
 
 impl Drop for GroupThread {
     fn drop(&mut self) {
-        if let Some((begin, thread)) = self.running.take() {
-            drop(begin);
+        if let Some((start_sender, thread)) = self.live_thread.take() {
+            drop(start_sender);
             // The node reports only its first error.
             drop(thread.join());
         }
@@ -148,32 +150,32 @@ struct MailboxState {
     notices: Vec<Notice>,
     bytes: usize,
     /// The wakers of the driver, which waits for notices, and of the host, which waits for capacity.
-    driver: Option<Waker>,
-    host: Option<Waker>,
+    driver_waker: Option<Waker>,
+    host_waker: Option<Waker>,
 }
 
 impl Mailbox {
-    fn post(&self, notice: Notice) {
+    fn push_notice(&self, notice: Notice) {
         let mut state = self.lock();
         state.bytes +=
             size_of::<Notice>() + if let Notice::Group(_, GroupNotice::Envelope { bytes, .. }) = &notice { bytes.len() } else { 0 };
         state.notices.push(notice);
-        let driver = state.driver.take();
+        let driver_waker = state.driver_waker.take();
         drop(state);
-        driver.into_iter().for_each(Waker::wake);
+        driver_waker.into_iter().for_each(Waker::wake);
     }
 
     fn has_capacity(&self, cx: &mut Context<'_>) -> bool {
         let mut state = self.lock();
-        state.host = (state.bytes >= NOTICE_BYTES_MAX).then(|| cx.waker().clone());
-        state.host.is_none()
+        state.host_waker = (state.bytes >= NOTICE_BYTES_MAX).then(|| cx.waker().clone());
+        state.host_waker.is_none()
     }
 
-    fn take(&self, cx: &mut Context<'_>, into: &mut VecDeque<Notice>) {
+    fn take_notices(&self, cx: &mut Context<'_>, output: &mut VecDeque<Notice>) {
         let mut state = self.lock();
-        into.extend(state.notices.drain(..));
-        (state.bytes, state.driver) = (0, Some(cx.waker().clone()));
-        state.host.take().into_iter().for_each(Waker::wake);
+        output.extend(state.notices.drain(..));
+        (state.bytes, state.driver_waker) = (0, Some(cx.waker().clone()));
+        state.host_waker.take().into_iter().for_each(Waker::wake);
     }
 
     fn lock(&self) -> MutexGuard<'_, MailboxState> {
@@ -199,14 +201,14 @@ mod tests {
 
     #[test]
     fn full_mailbox_keeps_notices_and_wakes_host_when_drained() {
-        let (mailbox, wakes, mut taken) = (Mailbox::default(), Arc::<WakeCounter>::default(), VecDeque::new());
-        let waker = Waker::from(wakes.clone());
-        let host = &mut Context::from_waker(&waker);
-        mailbox.post(Notice::Group(GroupId(1), GroupNotice::Envelope { from: 1, bytes: vec![0; NOTICE_BYTES_MAX].into() }));
-        assert!(!mailbox.has_capacity(host));
-        mailbox.post(Notice::Stop);
-        mailbox.take(&mut Context::from_waker(Waker::noop()), &mut taken);
-        assert_eq!((taken.len(), wakes.0.load(Relaxed), mailbox.has_capacity(host)), (2, 1, true));
+        let (mailbox, wake_counter, mut notices) = (Mailbox::default(), Arc::<WakeCounter>::default(), VecDeque::new());
+        let waker = Waker::from(wake_counter.clone());
+        let host_context = &mut Context::from_waker(&waker);
+        mailbox.push_notice(Notice::Group(GroupId(1), GroupNotice::Envelope { from: 1, bytes: vec![0; NOTICE_BYTES_MAX].into() }));
+        assert!(!mailbox.has_capacity(host_context));
+        mailbox.push_notice(Notice::Stop);
+        mailbox.take_notices(&mut Context::from_waker(Waker::noop()), &mut notices);
+        assert_eq!((notices.len(), wake_counter.0.load(Relaxed), mailbox.has_capacity(host_context)), (2, 1, true));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::handle::{GroupRequest, TokenRequest};
 use crate::peers::PeerInfo;
 use concur_core::{Records, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
-use concur_replica::{Event, Output, Refused, Reply, Request, ViewPart, ViewRequest};
+use concur_replica::{Event, Output, Refused, Reply, Request, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -30,15 +30,15 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     tasks: Option<Box<dyn GroupTasks<M>>>,
     requests: mpsc::Receiver<GroupRequest<M>>,
     request_buffer: Vec<GroupRequest<M>>,
-    out: Output,
-    /// `out` holds effects that have not been performed.
+    output: Output,
+    /// `output` holds effects that have not been performed.
     has_effects: bool,
     /// The state has changed since the background tasks last saw it.
     has_changed: bool,
     status_refreshed_at: Option<Instant>,
     reported_condition: GroupCondition,
     /// Any visit from this time on is a tick. The group requests such a visit only if `needs_tick` is set.
-    tick_at: Time,
+    next_tick_at: Time,
     needs_tick: bool,
     /// The engine cannot make changes durable.
     is_engine_stalled: bool,
@@ -62,35 +62,35 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     fn handle_notice(&mut self, notice: GroupNotice, io: &mut GroupIo<'_>) {
         let local = &mut self.local;
         match notice {
-            GroupNotice::Envelope { from, bytes } => local.offer_from(from, |from| Event::Message { from, bytes }),
-            GroupNotice::Durable(through) => local.offer(Event::Durable(through)),
-            GroupNotice::Stored(frontier) => local.offer(Event::Stored(*frontier)),
-            GroupNotice::Checkpoint => io.host.checkpoint(local.id, local.replica.checkpoint_lazily()),
+            GroupNotice::Envelope { from, bytes } => local.offer_event_from(from, |from| Event::Message { from, bytes }),
+            GroupNotice::LogDurable(ticket) => local.offer_event(Event::RecordsDurable(ticket)),
+            GroupNotice::StateStored(frontier) => local.offer_event(Event::StateStored(*frontier)),
+            GroupNotice::WriteCheckpoint => io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily()),
             GroupNotice::OpenView(view) => self.open_view(view, io),
             GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),
             GroupNotice::NewerConfiguration(configuration) => local.learn_member_ids(&configuration),
-            GroupNotice::Health(node, health) => local.offer_from(node, |id| Event::Peer(id, health)),
+            GroupNotice::PeerHealth(node, health) => local.offer_event_from(node, |id| Event::PeerHealth(id, health)),
             GroupNotice::PeerInfo(node, peer_info) => self.handle_peer_info(node, &peer_info),
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
             GroupNotice::StaleDisk => local.has_stale_disk = true,
-            GroupNotice::Leave => self.handle_leave(),
+            GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,
         }
     }
 
-    fn handle_view_part(&mut self, view: u64, part: Option<ViewPart>) {
-        self.local.offer(Event::View(view, part));
+    fn handle_view_chunk(&mut self, view: u64, chunk: Option<ViewChunk>) {
+        self.local.offer_event(Event::ViewChunkRead(view, chunk));
     }
 
     fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool {
         if !self.has_effects && (self.local.has_new_events || self.local.replica.wake_at() <= now) {
-            self.out.clear();
+            self.output.clear();
             (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
-            self.local.replica.step(clock.now(), clock.wall_ms(), &mut self.out);
-            self.has_changed |= self.out.state_changed;
-            // Notes about a single instance are not logged: there is one for every command.
-            for (note, _) in self.out.notes.iter().filter(|(_, instance)| instance.is_none()) {
+            self.local.replica.step(clock.now(), clock.wall_clock_ms(), &mut self.output);
+            self.has_changed |= self.output.has_state_changed;
+            // Trace notes about a single instance are not logged: there is one for every command.
+            for (note, _) in self.output.trace_notes.iter().filter(|(_, instance)| instance.is_none()) {
                 tracing::debug!(namespace = self.local.name, "{note}");
             }
         }
@@ -98,22 +98,22 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn send_messages(&mut self, io: &mut GroupIo<'_>) {
-        let mut deferrable = self.out.deferrable_sends.drain(..).peekable();
-        for (index, send) in self.out.sends.drain(..).enumerate() {
-            let (to, bytes) = (self.local.member_ids.node(send.to), send.bytes);
-            io.host.report(match deferrable.next_if_eq(&index) {
+        let mut deferrable_indexes = self.output.deferrable_sends.drain(..).peekable();
+        for (index, send) in self.output.sends.drain(..).enumerate() {
+            let (to, bytes) = (self.local.member_ids.node_id(send.to), send.bytes);
+            io.host.report(match deferrable_indexes.next_if_eq(&index) {
                 Some(_) => Report::SendDeferred { to, bytes },
-                None => Report::Send { to, urgent: send.urgent, bytes },
+                None => Report::Send { to, is_urgent: send.is_urgent, bytes },
             });
         }
     }
 
     fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool {
-        let (id, has_replies) = (self.local.id, !self.out.replies.is_empty());
-        self.local.send_replies(&mut self.out.replies);
-        if !self.out.records.is_empty() {
-            self.out.records.drain(..).for_each(|record| io.host.report(Report::Record(id, record)));
-            io.host.report(Report::LastTicket(id, self.out.last_ticket));
+        let (id, has_replies) = (self.local.id, !self.output.replies.is_empty());
+        self.local.send_replies(&mut self.output.replies);
+        if !self.output.records.is_empty() {
+            self.output.records.drain(..).for_each(|record| io.host.report(Report::AppendRecord(id, record)));
+            io.host.report(Report::LastTicket(id, self.output.last_ticket));
         }
         has_replies
     }
@@ -121,7 +121,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     fn finish_step(&mut self, io: &mut GroupIo<'_>) {
         self.has_effects = false;
         if self.is_engine_stalled {
-            let changes = self.out.write_batch.iter().flat_map(|batch| &batch.changes);
+            let changes = self.output.write_batch.iter().flat_map(|batch| &batch.changes);
             io.host.report(Report::UnstoredBytes(changes.filter_map(|change| Some(change.key.len() + change.value.as_ref()?.len())).sum()));
         }
         with_engine(io, |write_behind| self.store_changes(write_behind));
@@ -137,15 +137,16 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.local.engine_requests.drain(..).for_each(|request| io.host.report(Report::EngineRequest(self.local.id, request)));
         }
         let time = clock.time_of(now);
-        let is_tick_due = time >= self.tick_at;
+        let is_tick_due = time >= self.next_tick_at;
         if is_tick_due {
-            self.tick_at = next_tick(time);
+            self.next_tick_at = next_tick(time);
             self.tick(clock, io);
         }
-        let is_refresh_due = is_tick_due || self.status_refreshed_at.is_none_or(|at| now.saturating_duration_since(at) >= STATUS_AGE_MAX);
+        let is_refresh_due = is_tick_due
+            || self.status_refreshed_at.is_none_or(|refreshed_at| now.saturating_duration_since(refreshed_at) >= STATUS_AGE_MAX);
         if is_refresh_due {
             self.status_refreshed_at = Some(now);
-            self.local.refresh_status(io.nodes);
+            self.local.refresh_status(io.connected_nodes);
         }
         let has_changed = std::mem::take(&mut self.has_changed);
         if let Some(tasks) = &mut self.tasks {
@@ -158,18 +159,18 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             }
         }
         let condition = self.local.condition();
-        self.needs_tick |= !condition.has_leader || self.local.stopping;
+        self.needs_tick |= !condition.has_leader || self.local.is_stopping;
         if std::mem::replace(&mut self.reported_condition, condition) != condition {
-            io.host.report(Report::Condition(self.local.id, condition));
+            io.host.report(Report::ConditionChanged(self.local.id, condition));
         }
     }
 
-    fn wake_at(&self) -> Time {
+    fn next_wake_at(&self) -> Time {
         let has_task_work = self.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work());
         if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() {
             return Time(0);
         }
-        let tick_at = if self.needs_tick { self.tick_at } else { self.tick_at + (IDLE_TICK_INTERVAL - TICK_INTERVAL) };
+        let tick_at = if self.needs_tick { self.next_tick_at } else { self.next_tick_at + (IDLE_TICK_INTERVAL - TICK_INTERVAL) };
         tick_at.min(self.local.replica.wake_at())
     }
 
@@ -201,11 +202,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
 }
 
 impl<M: StateMachine> ReplicaGroup<M> {
-    /// `out` holds the effects of the replica's start.
+    /// Creates the group. `output` holds the effects of the replica's start.
     pub(crate) fn new(
         local: LocalReplica<M>,
         tasks: Option<Box<dyn GroupTasks<M>>>,
-        out: Output,
+        output: Output,
         requests: mpsc::Receiver<GroupRequest<M>>,
     ) -> Self {
         Self {
@@ -213,12 +214,12 @@ impl<M: StateMachine> ReplicaGroup<M> {
             tasks,
             requests,
             request_buffer: Vec::new(),
-            out,
+            output,
             has_effects: true,
             has_changed: true,
             status_refreshed_at: None,
             reported_condition: GroupCondition::default(),
-            tick_at: Time(0),
+            next_tick_at: Time(0),
             needs_tick: true,
             is_engine_stalled: false,
             is_closing: false,
@@ -235,39 +236,39 @@ impl<M: StateMachine> ReplicaGroup<M> {
             }
             GroupRequest::Command { session, body, deadline, reply } => {
                 let timeout = local.time_left(deadline);
-                local.request(Waiter::Reply(reply), Request::Command { session, body, timeout });
+                local.submit_request(Waiter::Reply(reply), Request::Command { session, body, timeout });
             }
-            GroupRequest::Token { kind: TokenRequest::Write { body, .. }, reply, .. }
+            GroupRequest::Token { request: TokenRequest::Write { body, .. }, reply, .. }
                 if local.rejects_growth && self.tasks.as_ref().is_none_or(|tasks| tasks.needs_space(&body)) =>
             {
                 let _ = reply.send(Err(Refused::Busy.into()));
             }
-            GroupRequest::Token { token, kind, deadline, reply } => {
-                let wrote = kind.is_write();
+            GroupRequest::Token { token, request: kind, deadline, reply } => {
+                let is_write = kind.is_write();
                 match local.build_token_request(&token, kind, local.time_left(deadline)) {
-                    Ok(request) => local.request(Waiter::Token(TokenWaiter { token, wrote, reply }), request),
-                    Err(refused) => drop(reply.send(Err(refused))),
+                    Ok(request) => local.submit_request(Waiter::Token(TokenWaiter { token, is_write, reply }), request),
+                    Err(rejection) => drop(reply.send(Err(rejection))),
                 }
             }
             GroupRequest::OpenSession { session, deadline, reply } => {
                 let timeout = local.time_left(deadline);
-                local.request(Waiter::Reply(reply), Request::OpenSession { session, timeout });
+                local.submit_request(Waiter::Reply(reply), Request::OpenSession { session, timeout });
             }
             GroupRequest::Query { consistency, body, deadline, reply } => {
                 let (timeout, footprint) = (local.time_left(deadline), local.replica.machine().query_footprint(&body));
-                local.request(Waiter::Reply(reply), Request::Read { consistency, footprint, query: Some(body), timeout });
+                local.submit_request(Waiter::Reply(reply), Request::Read { consistency, footprint, query: Some(body), timeout });
             }
             GroupRequest::Read { consistency, footprint, deadline, callback } => {
                 let timeout = local.time_left(deadline);
-                local.request(Waiter::ReadCallback(callback), Request::Read { consistency, footprint, query: None, timeout });
+                local.submit_request(Waiter::ReadCallback(callback), Request::Read { consistency, footprint, query: None, timeout });
             }
-            GroupRequest::Change { reply, .. } if !local.dynamic => {
-                let (body, stamp) = (Outcome::Refused(ChangeError::Static).to_bytes(), local.replica.stamp_now());
+            GroupRequest::Change { reply, .. } if !local.dynamic_membership => {
+                let (body, stamp) = (Outcome::Refused(ChangeError::Static).to_bytes(), local.replica.current_stamp());
                 let _ = reply.send(Ok(Reply { body, stamp }));
             }
             GroupRequest::Change { change, deadline, reply } => {
                 let timeout = local.time_left(deadline);
-                local.request(Waiter::Reply(reply), Request::Change { change, timeout });
+                local.submit_request(Waiter::Reply(reply), Request::Change { change, timeout });
             }
             GroupRequest::Snapshot { deadline, reply } => local.request_snapshot(deadline, reply),
             GroupRequest::Status(reply) => {
@@ -282,14 +283,14 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
-        self.local.offer_from(node, |id| Event::Level(id, peer_info.level));
+        self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, peer_info.feature_level));
         let own_cluster_id = self.local.replica.settings().configuration.cluster_id;
         if own_cluster_id != 0 && peer_info.cluster_id != 0 && peer_info.cluster_id != own_cluster_id {
             self.local.replica.confirm_configuration();
         }
     }
 
-    /// Lets clients and operators see whether writes are rejected, and why.
+    /// Records whether writes are rejected, and why, so that clients and operators can see it.
     fn handle_storage_status(&mut self, status: StorageStatus) {
         (self.is_engine_stalled, self.needs_tick) = (status.is_engine_stalled, true);
         self.local.rejects_growth = status.rejects_growth;
@@ -300,16 +301,16 @@ impl<M: StateMachine> ReplicaGroup<M> {
         self.local.cached_status.errors = status.errors;
     }
 
-    fn handle_leave(&mut self) {
-        self.local.stopping = true;
-        self.local.offer(Event::Leave);
+    fn handle_begin_shutdown(&mut self) {
+        self.local.is_stopping = true;
+        self.local.offer_event(Event::Shutdown);
     }
 
     /// Opens a view of the group's state for a peer.
     fn open_view(&mut self, view: u64, io: &mut GroupIo<'_>) {
         let reader = io.write_behind.lock().reader();
         match reader {
-            Some(engine) => io.views.open(self.local.id, view, engine, self.local.replica.settings().transfer_bytes_max),
+            Some(engine) => io.views.open_view(self.local.id, view, engine, self.local.replica.settings().snapshot_chunk_bytes),
             None => io.views.unavailable(self.local.id, view),
         }
     }
@@ -320,7 +321,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
 
     fn tick(&mut self, clock: &Clock, io: &mut GroupIo<'_>) {
         if let Some(tasks) = &mut self.tasks {
-            tasks.tick(&mut self.local, clock.wall_ms());
+            tasks.tick(&mut self.local, clock.wall_clock_ms());
         }
         let LocalReplica { id, replica, now, .. } = &mut self.local;
         let mut has_deferred_writes = false;
@@ -330,33 +331,33 @@ impl<M: StateMachine> ReplicaGroup<M> {
             replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
             Ok(())
         });
-        self.needs_tick = has_deferred_writes || replica.is_fetching();
+        self.needs_tick = has_deferred_writes || replica.is_fetching_snapshot();
     }
 
-    /// Passes the step's snapshot parts and applied changes to the engine.
+    /// Passes the step's snapshot chunks and applied changes to the engine.
     fn store_changes(&mut self, write_behind: &mut WriteBehindQueue) -> Result<(), EngineError> {
         let (id, replica) = (self.local.id, &mut self.local.replica);
-        self.out.snapshot_parts.drain(..).try_for_each(|part| write_behind.install_part(id, part, replica))?;
-        if let Some(install) = self.out.install.take() {
+        self.output.snapshot_chunks.drain(..).try_for_each(|chunk| write_behind.install_chunk(id, chunk, replica))?;
+        if let Some(install) = self.output.installed_snapshot.take() {
             write_behind.finish_install(id, install, replica)?;
         }
-        if !replica.is_fetching() {
+        if !replica.is_fetching_snapshot() {
             write_behind.abort_install(id)?;
         }
         replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
-        let Some(batch) = self.out.write_batch.take() else { return Ok(()) };
-        let is_urgent = batch.urgent;
+        let Some(batch) = self.output.write_batch.take() else { return Ok(()) };
+        let is_urgent = batch.is_urgent;
         write_behind.write(id, batch)?;
         if is_urgent { write_behind.sync() } else { write_behind.advance_index(id, replica) }
     }
 
     fn read_views(&mut self, io: &mut GroupIo<'_>) {
-        for request in self.out.view_requests.drain(..) {
+        for request in self.output.view_requests.drain(..) {
             match request {
-                ViewRequest::Open(view) => self.local.engine_requests.push(EngineRequest::View(view)),
+                ViewRequest::Open(view) => self.local.engine_requests.push(EngineRequest::OpenView(view)),
                 ViewRequest::Next(view) => {
-                    if let Some(part) = io.views.next(self.local.id, view) {
-                        self.local.offer(Event::View(view, Some(part)));
+                    if let Some(chunk) = io.views.next_chunk(self.local.id, view) {
+                        self.local.offer_event(Event::ViewChunkRead(view, Some(chunk)));
                     }
                 }
             }
@@ -364,8 +365,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     fn report_configuration(&mut self, io: &mut GroupIo<'_>) {
-        let Some(configuration) = self.out.configuration.take() else { return };
-        self.local.member_ids.learn(&configuration);
+        let Some(configuration) = self.output.configuration.take() else { return };
+        self.local.member_ids.add_members(&configuration);
         if configuration.epoch.0 > 0 {
             let members: Vec<String> =
                 configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect();
@@ -377,7 +378,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 "the membership or the strategy changed"
             );
         }
-        io.host.report(Report::Configuration(self.local.id, configuration));
+        io.host.report(Report::ConfigurationChanged(self.local.id, configuration));
     }
 }
 

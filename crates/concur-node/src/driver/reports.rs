@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 pub(crate) trait ReportSink {
     fn report(&mut self, report: Report);
     /// Reports a checkpoint, whose records are produced lazily if the host is on the same thread.
-    fn checkpoint(&mut self, group: GroupId, records: Records);
+    fn report_checkpoint(&mut self, group: GroupId, records: Records);
 }
 
 /// The host's description of a started group.
@@ -30,29 +30,29 @@ pub(crate) struct GroupRegistration {
 /// A message from a driver to the host.
 pub(crate) enum Report {
     /// An envelope to send to a node.
-    Send { to: u64, urgent: bool, bytes: Bytes },
+    Send { to: u64, is_urgent: bool, bytes: Bytes },
     /// An envelope that may be delayed briefly and coalesced with the next.
     SendDeferred { to: u64, bytes: Bytes },
     /// A record for the log.
-    Record(GroupId, Bytes),
-    /// The ticket of the group's last record. The host responds with a `Durable` notice.
+    AppendRecord(GroupId, Bytes),
+    /// The ticket of the group's last record. The host responds with a `LogDurable` notice.
     LastTicket(GroupId, Ticket),
     /// Records that replace all earlier ones of the group.
     Checkpoint(GroupId, Vec<Bytes>),
     /// The group's configuration changed.
-    Configuration(GroupId, Arc<Configuration>),
+    ConfigurationChanged(GroupId, Arc<Configuration>),
     /// The group's condition changed.
-    Condition(GroupId, GroupCondition),
+    ConditionChanged(GroupId, GroupCondition),
     /// A request to the engine.
     EngineRequest(GroupId, EngineRequest),
     /// This many more bytes were applied but cannot be written to disk.
     UnstoredBytes(usize),
     /// The engine rejected a command because it has failed.
     EngineFailed(EngineError),
-    /// The result of a `Start` notice.
-    Started(GroupId, Box<Result<GroupRegistration, NodeError>>),
+    /// The result of a `StartGroup` notice.
+    GroupStarted(GroupId, Box<Result<GroupRegistration, NodeError>>),
     /// The group was removed from its driver. These records replace all of its earlier ones.
-    Stopped(GroupId, Vec<Bytes>),
+    GroupStopped(GroupId, Vec<Bytes>),
 }
 
 /// A request to the engine.
@@ -60,7 +60,7 @@ pub(crate) enum EngineRequest {
     /// Store all applied changes. The flag is true if they include every acknowledged write.
     Snapshot(oneshot::Sender<SnapshotSource>, bool),
     /// Store all applied changes, and open a view with this id to send a snapshot to a peer.
-    View(u64),
+    OpenView(u64),
     /// Store all applied changes durably, so that a group can start from them.
     StartGroup,
     /// Return unused space to the file system.
@@ -70,7 +70,7 @@ pub(crate) enum EngineRequest {
 /// The state of a group that the host uses for node-wide decisions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct GroupCondition {
-    /// The group knows its proposer.
+    /// The group knows its leader or acting leader.
     pub(crate) has_leader: bool,
     /// The group's configuration does not list this node.
     pub(crate) is_removed: bool,
@@ -79,5 +79,5 @@ pub(crate) struct GroupCondition {
     /// The node is shutting down, and the group has no work left.
     pub(crate) is_drained: bool,
     /// The epoch of the stored state, and its number of instances.
-    pub(crate) stored_at: (u64, u64),
+    pub(crate) stored_position: (u64, u64),
 }

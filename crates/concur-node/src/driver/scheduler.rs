@@ -24,7 +24,7 @@ pub(super) struct Scheduler<G: ?Sized = dyn Group> {
 
 struct Slot<G: ?Sized> {
     group: Box<G>,
-    signal: Arc<GroupWaker>,
+    group_waker: Arc<GroupWaker>,
     waker: Waker,
     /// The group's key in `timers`, or `None` while it is active.
     wake_at: Option<Time>,
@@ -40,8 +40,8 @@ impl<G: ?Sized> Default for Scheduler<G> {
 impl<G: ?Sized> Scheduler<G> {
     /// Adds a group, which is active and is polled at the next opportunity.
     pub(super) fn insert(&mut self, id: GroupId, group: Box<G>) {
-        let signal = Arc::new(GroupWaker { id, is_queued: AtomicBool::new(false), ready_list: self.ready_list.clone() });
-        self.slots.insert(id, Slot { group, waker: signal.clone().into(), signal, wake_at: None });
+        let group_waker = Arc::new(GroupWaker { id, is_queued: AtomicBool::new(false), ready_list: self.ready_list.clone() });
+        self.slots.insert(id, Slot { group, waker: group_waker.clone().into(), group_waker, wake_at: None });
         self.active.push(id);
         self.unfinished_polls.push(id);
     }
@@ -76,21 +76,21 @@ impl<G: ?Sized> Scheduler<G> {
         }
     }
 
-    /// Calls `poll` on the groups that were woken, each with its own waker. Those for which it returns true become active.
+    /// Calls `poll` on the groups that were woken, each with its own waker. A group becomes active if `poll` returns true.
     pub(super) fn poll_woken(&mut self, cx: &Context<'_>, mut poll: impl FnMut(&mut G, &mut Context<'_>) -> bool) {
-        let mut woken = std::mem::take(&mut self.poll_buffer);
-        self.ready_list.drain_into(&mut woken, cx.waker());
-        woken.append(&mut self.unfinished_polls);
-        for id in woken.drain(..) {
+        let mut woken_groups = std::mem::take(&mut self.poll_buffer);
+        self.ready_list.drain_into(&mut woken_groups, cx.waker());
+        woken_groups.append(&mut self.unfinished_polls);
+        for id in woken_groups.drain(..) {
             let Some(slot) = self.slots.get_mut(&id) else { continue };
             // This pairs with the swap in `wake`, so the poll sees the request of every wakeup that found the flag set.
-            slot.signal.is_queued.swap(false, Ordering::AcqRel);
+            slot.group_waker.is_queued.swap(false, Ordering::AcqRel);
             if poll(&mut slot.group, &mut Context::from_waker(&slot.waker)) {
                 self.unfinished_polls.push(id);
                 self.activate(id);
             }
         }
-        self.poll_buffer = woken;
+        self.poll_buffer = woken_groups;
     }
 
     pub(super) fn has_active(&self) -> bool {
@@ -131,15 +131,15 @@ struct ReadyList(Mutex<ReadyState>);
 #[derive(Default)]
 struct ReadyState {
     groups: Vec<GroupId>,
-    driver: Option<Waker>,
+    driver_waker: Option<Waker>,
 }
 
 impl ReadyList {
-    fn drain_into(&self, groups: &mut Vec<GroupId>, driver: &Waker) {
+    fn drain_into(&self, groups: &mut Vec<GroupId>, driver_waker: &Waker) {
         let mut state = self.lock();
         groups.append(&mut state.groups);
-        if !state.driver.as_ref().is_some_and(|registered| registered.will_wake(driver)) {
-            state.driver = Some(driver.clone());
+        if !state.driver_waker.as_ref().is_some_and(|registered_waker| registered_waker.will_wake(driver_waker)) {
+            state.driver_waker = Some(driver_waker.clone());
         }
     }
 
@@ -164,9 +164,9 @@ impl Wake for GroupWaker {
         if !self.is_queued.swap(true, Ordering::AcqRel) {
             let mut state = self.ready_list.lock();
             state.groups.push(self.id);
-            let driver = state.driver.take();
+            let driver_waker = state.driver_waker.take();
             drop(state);
-            driver.into_iter().for_each(Waker::wake);
+            driver_waker.into_iter().for_each(Waker::wake);
         }
     }
 }
@@ -181,39 +181,39 @@ mod tests {
         requests: mpsc::UnboundedReceiver<()>,
     }
 
-    /// 100 groups, whose timers are due at their ids.
+    /// Creates 100 groups, whose timers are due at their ids.
     fn idle_groups() -> (Scheduler<FakeGroup>, Vec<mpsc::UnboundedSender<()>>) {
         let mut scheduler = Scheduler::default();
-        let insert = |id| {
+        let insert_group = |id| {
             let (sender, requests) = mpsc::unbounded_channel();
             scheduler.insert(GroupId(id), Box::new(FakeGroup { id, requests }));
             sender
         };
-        let senders = (1..=100).map(insert).collect();
-        assert_eq!(iterate(&mut scheduler, Time(0)).1.len(), 100);
+        let senders = (1..=100).map(insert_group).collect();
+        assert_eq!(run_iteration(&mut scheduler, Time(0)).1.len(), 100);
         (scheduler, senders)
     }
 
     /// Returns the groups that were polled, and those that were visited.
-    fn iterate(scheduler: &mut Scheduler<FakeGroup>, now: Time) -> (Vec<u64>, Vec<u64>) {
-        let (mut polled, mut visited) = (Vec::new(), Vec::new());
+    fn run_iteration(scheduler: &mut Scheduler<FakeGroup>, now: Time) -> (Vec<u64>, Vec<u64>) {
+        let (mut polled_groups, mut visited_groups) = (Vec::new(), Vec::new());
         scheduler.poll_woken(&Context::from_waker(Waker::noop()), |group, cx| {
-            polled.push(group.id);
+            polled_groups.push(group.id);
             group.requests.poll_recv(cx).is_ready()
         });
         scheduler.activate_due(now);
         scheduler.finish_iteration(|group| {
-            visited.push(group.id);
+            visited_groups.push(group.id);
             Time(now.0 + group.id)
         });
-        (polled, visited)
+        (polled_groups, visited_groups)
     }
 
     #[test]
     fn idle_groups_are_visited_only_for_their_own_timers() {
         let (mut scheduler, _senders) = idle_groups();
-        assert_eq!((iterate(&mut scheduler, Time(0)), scheduler.next_timer()), ((vec![], vec![]), Some(Time(1))));
-        assert_eq!(iterate(&mut scheduler, Time(2)), (vec![], vec![1, 2]));
+        assert_eq!((run_iteration(&mut scheduler, Time(0)), scheduler.next_timer()), ((vec![], vec![]), Some(Time(1))));
+        assert_eq!(run_iteration(&mut scheduler, Time(2)), (vec![], vec![1, 2]));
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         let (mut scheduler, senders) = idle_groups();
         for _ in 0..2 {
             senders[41].send(()).and(senders[41].send(())).unwrap();
-            let iterations = [(); 4].map(|()| iterate(&mut scheduler, Time(0)));
+            let iterations = [(); 4].map(|()| run_iteration(&mut scheduler, Time(0)));
             assert_eq!(iterations, [(vec![42], vec![42]), (vec![42], vec![42]), (vec![42], vec![]), (vec![], vec![])]);
         }
     }
@@ -231,6 +231,6 @@ mod tests {
         let (mut scheduler, senders) = idle_groups();
         senders[0].send(()).unwrap();
         assert!(scheduler.remove(GroupId(1)).is_some() && scheduler.remove(GroupId(1)).is_none());
-        assert_eq!((iterate(&mut scheduler, Time(1)), scheduler.next_timer()), ((vec![], vec![]), Some(Time(2))));
+        assert_eq!((run_iteration(&mut scheduler, Time(1)), scheduler.next_timer()), ((vec![], vec![]), Some(Time(2))));
     }
 }

@@ -36,31 +36,31 @@ pub(crate) fn start_on_threads(
     write_behind: &SharedWriteBehind,
     clock: Clock,
 ) -> Result<GroupPlacement, NodeError> {
-    let (total, count) = (launches.len(), threads_max.min(launches.len()).max(1));
-    let mut shares: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
-    launches.into_iter().enumerate().for_each(|(index, launch)| shares[index % count].push(launch));
-    let (senders, receivers): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
-    let mut shares = shares.into_iter().zip(senders);
-    let local_share = shares.next();
+    let (group_count, thread_count) = (launches.len(), threads_max.min(launches.len()).max(1));
+    let mut launches_by_thread: Vec<Vec<_>> = (0..thread_count).map(|_| Vec::new()).collect();
+    launches.into_iter().enumerate().for_each(|(index, launch)| launches_by_thread[index % thread_count].push(launch));
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..thread_count).map(|_| mpsc::channel()).unzip();
+    let mut launches_by_thread = launches_by_thread.into_iter().zip(senders);
+    let local_launches = launches_by_thread.next();
 
-    let spawn = |(number, (share, sender))| spawn_driver(number, share, sender, write_behind, clock);
-    let mut threads = (1..).zip(shares).map(spawn).collect::<Result<Vec<_>, _>>()?;
-    let groups = local_share.map_or(Ok(Vec::new()), |(share, sender)| start_groups(share, &sender))?;
-    let receive = |thread: usize| match receivers[thread].recv() {
+    let spawn_thread = |(thread_index, (thread_launches, sender))| spawn_driver(thread_index, thread_launches, sender, write_behind, clock);
+    let mut threads = (1..).zip(launches_by_thread).map(spawn_thread).collect::<Result<Vec<_>, _>>()?;
+    let groups = local_launches.map_or(Ok(Vec::new()), |(thread_launches, sender)| start_groups(thread_launches, &sender))?;
+    let receive_registration = |thread: usize| match receivers[thread].recv() {
         Ok(registration) => Ok((thread, registration)),
         Err(_) => Err(threads[thread - 1].join().expect_err("a thread exits during startup only on an error")),
     };
-    let registrations = (0..total).map(|index| index % count).map(receive).collect::<Result<_, _>>()?;
+    let registrations = (0..group_count).map(|index| index % thread_count).map(receive_registration).collect::<Result<_, _>>()?;
     Ok(GroupPlacement { groups, threads, registrations })
 }
 
 /// Spawns a thread that has no groups yet.
-pub(crate) fn spawn_idle_driver(number: usize, write_behind: &SharedWriteBehind, clock: Clock) -> Result<GroupThread, NodeError> {
-    spawn_driver(number, Vec::new(), mpsc::channel().0, write_behind, clock)
+pub(crate) fn spawn_idle_driver(thread_index: usize, write_behind: &SharedWriteBehind, clock: Clock) -> Result<GroupThread, NodeError> {
+    spawn_driver(thread_index, Vec::new(), mpsc::channel().0, write_behind, clock)
 }
 
 fn spawn_driver(
-    number: usize,
+    thread_index: usize,
     launches: Vec<GroupLaunch>,
     registrations: mpsc::Sender<GroupRegistration>,
     write_behind: &SharedWriteBehind,
@@ -72,16 +72,16 @@ fn spawn_driver(
         let groups = start_groups(launches, &registrations)?;
         runtime.block_on(run_driver(groups, write_behind, proxy, clock, start_signal))
     };
-    GroupThread::spawn(format!("groups-{number}"), run).map_err(io("cannot start a thread for groups"))
+    GroupThread::spawn(format!("groups-{thread_index}"), run).map_err(io("cannot start a thread for groups"))
 }
 
 fn start_groups(launches: Vec<GroupLaunch>, registrations: &mpsc::Sender<GroupRegistration>) -> Result<LocalGroups, NodeError> {
-    let start = |launch: GroupLaunch| {
+    let start_group = |launch: GroupLaunch| {
         let StartedGroup { group, registration } = (launch.start)()?;
         drop(registrations.send(registration));
         Ok((launch.id, group))
     };
-    launches.into_iter().map(start).collect()
+    launches.into_iter().map(start_group).collect()
 }
 
 /// Runs the driver of an additional thread, from when the host starts until the host stops it or is dropped.

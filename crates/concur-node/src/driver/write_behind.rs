@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
 use concur_peers::PACKED_FORMAT_LEVEL;
-use concur_replica::{InstalledSnapshot, Replica, SnapshotPart, WriteBatch, configuration_of};
+use concur_replica::{FetchedChunk, InstalledSnapshot, Replica, WriteBatch, configuration_of};
 use concur_store::engine::{
     EngineCommand, EngineError, EngineEvent, EngineOptions, EngineReader, EngineThread, GroupWrite, RedbEngine, RedbStoredState,
     SubmitError,
@@ -48,7 +48,8 @@ impl SharedWriteBehind {
         Self(Arc::new(Mutex::new(write_behind)))
     }
 
-    /// The lock is never held across an await. A panic while holding it stops the node and leaves only complete commands in the queue.
+    /// Locks the queue. The lock is never held across an await. A panic while holding it stops the node and leaves only complete commands
+    /// in the queue.
     pub(crate) fn lock(&self) -> MutexGuard<'_, WriteBehindQueue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -57,43 +58,43 @@ impl SharedWriteBehind {
 /// The changes and commands that have not yet been submitted to the engine.
 pub(crate) struct WriteBehindQueue {
     engine: EngineThread,
-    failed: bool,
+    has_failed: bool,
     /// Optional writes are deferred, because disk space is low or the engine's readers are waiting.
     pub(super) defers_maintenance: bool,
-    buffered: BTreeMap<GroupId, BufferedChanges>,
+    buffered_changes: BTreeMap<GroupId, BufferedChanges>,
     /// Commands that did not fit in the engine's queue, in order.
     commands: VecDeque<EngineCommand>,
-    unsynced: bool,
+    has_unsynced_writes: bool,
     /// Each group's most recent stored state: the one that it started with, or a snapshot whose installation has begun.
     stored_states: BTreeMap<GroupId, RedbStoredState>,
     /// The groups whose snapshot the engine is installing.
-    installing: BTreeSet<GroupId>,
+    installing_groups: BTreeSet<GroupId>,
     /// For each state machine that reports its full state, the earliest time of the next read.
-    next_full_read: BTreeMap<GroupId, Instant>,
+    next_full_read_at: BTreeMap<GroupId, Instant>,
 }
 
 impl WriteBehindQueue {
     /// Starts the engine's thread, and returns the queue and the receiver of engine events.
     pub(crate) fn start(engine: RedbEngine) -> std::io::Result<(Self, mpsc::UnboundedReceiver<EngineEvent>)> {
         let (events, receiver) = mpsc::unbounded_channel();
-        let report = move |event| {
+        let report_event = move |event| {
             if !matches!(event, EngineEvent::Written(..)) {
                 let _ = events.send(event);
             }
         };
-        let engine = EngineThread::spawn(engine, EngineOptions::default(), report)?;
-        let (buffered, commands, stored_states, installing, next_full_read) = Default::default();
+        let engine = EngineThread::spawn(engine, EngineOptions::default(), report_event)?;
+        let (buffered_changes, commands, stored_states, installing_groups, next_full_read_at) = Default::default();
         Ok((
             Self {
                 engine,
-                failed: false,
+                has_failed: false,
                 defers_maintenance: false,
-                buffered,
+                buffered_changes,
                 commands,
-                unsynced: false,
+                has_unsynced_writes: false,
                 stored_states,
-                installing,
-                next_full_read,
+                installing_groups,
+                next_full_read_at,
             },
             receiver,
         ))
@@ -106,47 +107,47 @@ impl WriteBehindQueue {
 
     /// Stops submitting commands to a failed engine.
     pub(crate) fn mark_engine_failed(&mut self) {
-        self.failed = true;
-        self.buffered.clear();
+        self.has_failed = true;
+        self.buffered_changes.clear();
         self.commands.clear();
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed
+        self.has_failed
     }
 
     /// Buffers a group's changes.
     pub(crate) fn write(&mut self, group: GroupId, batch: WriteBatch) -> Result<(), EngineError> {
-        if self.failed {
+        if self.has_failed {
             return Ok(());
         }
-        if batch.urgent {
+        if batch.is_urgent {
             self.engine.expedite_sync();
         }
-        let buffered = self.buffered.entry(group).or_default();
+        let group_changes = self.buffered_changes.entry(group).or_default();
         if batch.is_full_state {
-            *buffered = BufferedChanges { is_full_state: true, ..BufferedChanges::default() };
+            *group_changes = BufferedChanges { is_full_state: true, ..BufferedChanges::default() };
         }
-        buffered.bytes +=
+        group_changes.bytes +=
             batch.changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 32).sum::<usize>();
         let changes = batch.changes.into_iter().map(|change| (change.key, change.value));
-        if buffered.changes.is_empty() {
+        if group_changes.changes.is_empty() {
             // This reuses the allocation, which is large after a mass deletion.
-            buffered.changes = changes.collect();
+            group_changes.changes = changes.collect();
         } else {
-            buffered.changes.extend(changes);
+            group_changes.changes.extend(changes);
         }
-        buffered.mark = batch.mark.to_bytes();
-        if buffered.bytes > 2 * BUFFERED_BYTES_MAX {
+        group_changes.mark = batch.mark.to_bytes();
+        if group_changes.bytes > 2 * BUFFERED_BYTES_MAX {
             // The engine accepts no writes while it verifies its file, but other members keep proposing. Block to bound the buffer.
             self.engine.reader().wait_until_verified()?;
         }
-        if buffered.bytes >= FLUSH_THRESHOLD_BYTES { self.flush() } else { Ok(()) }
+        if group_changes.bytes >= FLUSH_THRESHOLD_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Keeps the index in step with changes that were flushed between ticks.
     pub(crate) fn advance_index<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
-        if self.buffered.contains_key(&group) { Ok(()) } else { self.run_maintenance(group, replica).map(drop) }
+        if self.buffered_changes.contains_key(&group) { Ok(()) } else { self.run_maintenance(group, replica).map(drop) }
     }
 
     /// Reports to the replica whether the engine is still verifying its file. If the engine is keeping up, packs part of its file or
@@ -155,7 +156,7 @@ impl WriteBehindQueue {
     fn run_maintenance<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<bool, EngineError> {
         let is_verifying = !self.engine.reader().is_verified();
         replica.set_engine_verifying(is_verifying);
-        if self.failed || !replica.can_use_packed_format() {
+        if self.has_failed || !replica.can_use_packed_format() {
             return Ok(is_verifying);
         }
         if is_verifying || self.defers_maintenance || !self.commands.is_empty() {
@@ -172,7 +173,7 @@ impl WriteBehindQueue {
         } else {
             return Ok(true);
         };
-        self.unsynced = true;
+        self.has_unsynced_writes = true;
         self.enqueue(command).map(|()| true)
     }
 
@@ -184,48 +185,48 @@ impl WriteBehindQueue {
         replica: &mut Replica<M>,
         now: Option<Instant>,
     ) -> Result<bool, EngineError> {
-        let is_busy = || self.failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
+        let is_busy = || self.has_failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
         let should_defer = replica.reports_full_state()
-            && now.is_some_and(|now| self.next_full_read.get(&group).is_some_and(|until| now < *until) || is_busy());
+            && now.is_some_and(|now| self.next_full_read_at.get(&group).is_some_and(|next_read_at| now < *next_read_at) || is_busy());
         let start = Instant::now();
         if !should_defer && let Some(batch) = replica.take_unflushed() {
             let end = Instant::now();
-            self.next_full_read.insert(group, end + (FULL_READ_BACKOFF_FACTOR * (end - start)).min(FULL_READ_BACKOFF_MAX));
+            self.next_full_read_at.insert(group, end + (FULL_READ_BACKOFF_FACTOR * (end - start)).min(FULL_READ_BACKOFF_MAX));
             self.write(group, batch)?;
         }
         Ok(self.run_maintenance(group, replica)? || should_defer)
     }
 
-    /// Passes one part of an incoming snapshot to the engine, so that little work remains when the last part arrives.
-    pub(crate) fn install_part<M: StateMachine>(
+    /// Passes one chunk of an incoming snapshot to the engine, so that little work remains when the last chunk arrives.
+    pub(crate) fn install_chunk<M: StateMachine>(
         &mut self,
         group: GroupId,
-        part: SnapshotPart,
+        chunk: FetchedChunk,
         replica: &mut Replica<M>,
     ) -> Result<(), EngineError> {
-        if part.first {
+        if chunk.is_first {
             let stored_state = self.stored_states[&group].next_generation();
             replica.attach_staged_snapshot(Arc::new(stored_state.clone()));
             self.stored_states.insert(group, stored_state);
-            self.installing.insert(group);
-            if configuration_of(&part.entries.to_vec())
-                .is_ok_and(|stored| stored.is_some_and(|configuration| configuration.level >= PACKED_FORMAT_LEVEL))
-            {
+            self.installing_groups.insert(group);
+            if configuration_of(&chunk.entries.to_vec()).is_ok_and(|stored_configuration| {
+                stored_configuration.is_some_and(|configuration| configuration.level >= PACKED_FORMAT_LEVEL)
+            }) {
                 self.commands.push_back(EngineCommand::Pack);
             }
             self.commands.push_back(EngineCommand::BeginInstall(group));
         }
-        self.commands.push_back(EngineCommand::InstallEncoded(group, part.entries));
-        self.submit()
+        self.commands.push_back(EngineCommand::InstallEncoded(group, chunk.entries));
+        self.submit_commands()
     }
 
-    /// Discards the installed parts of a snapshot that the group is no longer fetching.
+    /// Discards the installed chunks of a snapshot that the group is no longer fetching.
     pub(crate) fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        if !self.installing.remove(&group) {
+        if !self.installing_groups.remove(&group) {
             return Ok(());
         }
         self.commands.push_back(EngineCommand::AbortInstall(group));
-        self.submit()
+        self.submit_commands()
     }
 
     /// Whether commands are waiting for the engine, so that snapshot fetches should pause.
@@ -233,7 +234,7 @@ impl WriteBehindQueue {
         !self.commands.is_empty()
     }
 
-    /// Replaces a group's state with the snapshot whose parts were installed.
+    /// Replaces a group's state with the snapshot whose chunks were installed.
     pub(crate) fn finish_install<M: StateMachine>(
         &mut self,
         group: GroupId,
@@ -241,65 +242,65 @@ impl WriteBehindQueue {
         replica: &mut Replica<M>,
     ) -> Result<(), EngineError> {
         replica.attach_stored_state(Arc::new(self.stored_states[&group].clone()));
-        self.installing.remove(&group);
-        self.buffered.remove(&group);
+        self.installing_groups.remove(&group);
+        self.buffered_changes.remove(&group);
         self.commands.push_back(EngineCommand::FinishInstall(group, install.mark.to_bytes()));
-        self.submit()
+        self.submit_commands()
     }
 
     /// Submits all buffered changes to the engine.
     pub(crate) fn flush(&mut self) -> Result<(), EngineError> {
-        self.submit()?;
+        self.submit_commands()?;
         if !self.commands.is_empty() {
             return Ok(());
         }
         self.enqueue_buffered();
-        self.submit()
+        self.submit_commands()
     }
 
     /// Enqueues all buffered changes after the waiting commands.
     fn enqueue_buffered(&mut self) {
-        for (group, buffered) in std::mem::take(&mut self.buffered) {
+        for (group, buffered) in std::mem::take(&mut self.buffered_changes) {
             let write = GroupWrite { group, batch: buffered.changes, mark: buffered.mark };
             self.commands.push_back(if buffered.is_full_state { EngineCommand::Replace(write) } else { EngineCommand::Write(write) });
-            self.unsynced = true;
+            self.has_unsynced_writes = true;
         }
     }
 
     /// Requests a sync if the engine has received changes since the last one.
     pub(crate) fn sync(&mut self) -> Result<(), EngineError> {
         self.flush()?;
-        if std::mem::take(&mut self.unsynced) {
+        if std::mem::take(&mut self.has_unsynced_writes) {
             self.commands.push_back(EngineCommand::Sync);
         }
-        self.submit()
+        self.submit_commands()
     }
 
     /// Enqueues a command after all earlier changes.
     pub(crate) fn enqueue(&mut self, command: EngineCommand) -> Result<(), EngineError> {
         self.enqueue_buffered();
         self.commands.push_back(command);
-        self.submit()
+        self.submit_commands()
     }
 
     /// A reader of the engine's state; `None` if the engine has failed.
     pub(crate) fn reader(&self) -> Option<Arc<dyn EngineReader>> {
-        (!self.failed).then(|| self.engine.reader())
+        (!self.has_failed).then(|| self.engine.reader())
     }
 
     /// Whether the buffer has exceeded its limit, so that new commands should be rejected.
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.buffered.values().map(|buffered| buffered.bytes).sum::<usize>() > BUFFERED_BYTES_MAX
+        self.buffered_changes.values().map(|buffered| buffered.bytes).sum::<usize>() > BUFFERED_BYTES_MAX
     }
 
-    fn submit(&mut self) -> Result<(), EngineError> {
-        if self.failed {
+    fn submit_commands(&mut self) -> Result<(), EngineError> {
+        if self.has_failed {
             self.commands.clear();
         }
         while let Some(command) = self.commands.pop_front() {
             match self.engine.submit(command) {
                 Ok(()) => {}
-                Err(SubmitError::Busy(command)) => {
+                Err(SubmitError::QueueFull(command)) => {
                     self.commands.push_front(command);
                     return Ok(());
                 }
@@ -313,5 +314,5 @@ impl WriteBehindQueue {
 /// Returns a replica's entire state as one write batch.
 pub(crate) fn full_state_batch<M: StateMachine>(replica: &Replica<M>) -> WriteBatch {
     let changes = replica.snapshot().1.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
-    WriteBatch { changes, mark: replica.mark(), urgent: true, is_full_state: true }
+    WriteBatch { changes, mark: replica.mark(), is_urgent: true, is_full_state: true }
 }

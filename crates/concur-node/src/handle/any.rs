@@ -18,7 +18,7 @@ pub trait AnyHandle: Any + Send + Sync {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default: Freshness,
+        default_level: Freshness,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<(Freshness, TokenResult)>;
@@ -34,12 +34,12 @@ impl<M: StateMachine> AnyHandle for Handle<M> {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default: Freshness,
+        default_level: Freshness,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<(Freshness, TokenResult)> {
         let handle = self.clone();
-        Box::pin(async move { Handle::read(&handle, token, options, default, body, timeout).await })
+        Box::pin(async move { Handle::read(&handle, token, options, default_level, body, timeout).await })
     }
 
     fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concur_core::{SessionId, StateMachine};
 use std::time::Duration;
 
-/// A client session with one group, known to all its members. A command whose outcome is unknown ([`Refused::Unauthenticated`]) can be
+/// A client session with one group, known to all its members. A command whose outcome is unknown ([`Refused::Unknown`]) can be
 /// [retried](Session::retry) on any member, and is applied only once.
 ///
 /// A session expires after ten minutes of inactivity ([`Refused::NoSession`]).
@@ -14,7 +14,7 @@ use std::time::Duration;
 pub struct Session {
     id: SessionId,
     /// The sequence number of the latest command, starting at 1.
-    number: u64,
+    sequence_number: u64,
     last_command: Bytes,
 }
 
@@ -27,7 +27,7 @@ impl Session {
     pub async fn open<M: StateMachine>(handle: &Handle<M>, timeout: Duration) -> Result<Self, Refused> {
         let id = SessionId(random().max(1));
         handle.open_session(id, timeout).await?;
-        Ok(Self { id, number: 0, last_command: Bytes::new() })
+        Ok(Self { id, sequence_number: 0, last_command: Bytes::new() })
     }
 
     /// Sends the next command through a member, and waits for its reply.
@@ -36,7 +36,7 @@ impl Session {
     ///
     /// Fails in the same cases as [`Handle::execute`], and with [`Refused::NoSession`] if the session has expired.
     pub async fn execute<M: StateMachine>(&mut self, handle: &Handle<M>, command: Bytes, timeout: Duration) -> Answer {
-        (self.number, self.last_command) = (self.number + 1, command);
+        (self.sequence_number, self.last_command) = (self.sequence_number + 1, command);
         self.retry(handle, timeout).await
     }
 
@@ -46,10 +46,10 @@ impl Session {
     ///
     /// Fails in the same cases as [`execute`](Self::execute), and with [`Refused::NoSession`] if no command has been sent yet.
     pub async fn retry<M: StateMachine>(&self, handle: &Handle<M>, timeout: Duration) -> Answer {
-        if self.number == 0 {
+        if self.sequence_number == 0 {
             return Err(Refused::NoSession);
         }
-        let position = SessionPosition { session: self.id, number: self.number, received_below: self.number };
+        let position = SessionPosition { session: self.id, number: self.sequence_number, received_below: self.sequence_number };
         handle.execute(Some(position), self.last_command.clone(), timeout).await
     }
 }

@@ -43,7 +43,7 @@ pub struct GroupStatus {
     /// This node's state in the group.
     #[serde(skip)]
     pub state: MemberState,
-    /// The name of `state`: "voter", "observer", "joining", "sealed" or "removed".
+    /// The name of `state`: "voter", "observer", "joining", "sealed" (the epoch has ended with a reconfiguration entry) or "removed".
     pub seat: &'static str,
     /// A description of this node's pending membership change, if any.
     pub change: Option<String>,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The lowest feature level at which members track their history number, which is needed to validate a token.
-pub(crate) const TOKEN_LEVEL: u32 = 2;
+pub(crate) const TOKEN_FEATURE_LEVEL: u32 = 2;
 
 /// The share of a read's timeout after which it falls back to a weaker level, if the client allows that.
 const FIRST_ATTEMPT_SHARE: f64 = 0.75;
@@ -73,16 +73,16 @@ impl<M: StateMachine> Handle<M> {
     /// # Errors
     ///
     /// Returns [`TokenRefused`] if the token is from another history, some member does not support tokens, or the request itself fails.
-    pub async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
-        let _reservation = match &kind {
+    pub async fn with_token(&self, token: ReadToken, request: TokenRequest, timeout: Duration) -> TokenResult {
+        let _reservation = match &request {
             TokenRequest::Write { body, .. } => Some(self.budget.reserve(body.len())?),
             _ => None,
         };
         let deadline = Instant::now() + timeout;
-        self.request(|reply| GroupRequest::Token { token, kind, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::Token { token, request, deadline, reply }).await?
     }
 
-    /// Runs a query at the level in `options`, or else at `default`. Also returns the level that was served.
+    /// Runs a query at the level in `options`, or else at `default_level`. Also returns the level that was served.
     ///
     /// # Errors
     ///
@@ -91,31 +91,31 @@ impl<M: StateMachine> Handle<M> {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default: Freshness,
+        default_level: Freshness,
         body: Bytes,
         timeout: Duration,
     ) -> (Freshness, TokenResult) {
-        let read = |level, timeout| self.with_token(token.clone(), TokenRequest::Read { level, body: body.clone() }, timeout);
-        let mut level = options.level.unwrap_or(default);
+        let read_at_level = |level, timeout| self.with_token(token.clone(), TokenRequest::Read { level, body: body.clone() }, timeout);
+        let mut level = options.level.unwrap_or(default_level);
         let may_degrade = options.degrade && level != Freshness::Eventual;
         let first_timeout = if may_degrade { timeout.mul_f64(FIRST_ATTEMPT_SHARE) } else { timeout };
-        let mut answer = read(level, first_timeout).await;
-        if options.level.is_none() && matches!(answer, Err(TokenRefused::TooEarly)) {
+        let mut response = read_at_level(level, first_timeout).await;
+        if options.level.is_none() && matches!(response, Err(TokenRefused::TooEarly)) {
             level = Freshness::Strong;
-            answer = read(level, first_timeout).await;
+            response = read_at_level(level, first_timeout).await;
         }
-        if may_degrade && matches!(answer, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
+        if may_degrade && matches!(response, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
             level = Freshness::Eventual;
-            answer = read(level, timeout - first_timeout).await;
+            response = read_at_level(level, timeout - first_timeout).await;
         }
-        (level, answer)
+        (level, response)
     }
 }
 
 /// A caller that waits for a reply and an updated token.
 pub(crate) struct TokenWaiter {
     pub(crate) token: ReadToken,
-    pub(crate) wrote: bool,
+    pub(crate) is_write: bool,
     pub(crate) reply: oneshot::Sender<TokenResult>,
 }
 
@@ -128,9 +128,9 @@ impl TokenRequest {
 
 impl TokenWaiter {
     /// Sends the response, with the token advanced to the given [`Position`](concur_core::Position).
-    pub(crate) fn respond(self, answer: Answer, position: Option<concur_core::Position>) {
-        let Self { mut token, wrote, reply } = self;
-        position.into_iter().for_each(|position| token.record(position, wrote));
-        let _ = reply.send(answer.map(|reply| (reply, token)).map_err(TokenRefused::from));
+    pub(crate) fn respond(self, response: Answer, position: Option<concur_core::Position>) {
+        let Self { mut token, is_write, reply } = self;
+        position.into_iter().for_each(|position| token.record(position, is_write));
+        let _ = reply.send(response.map(|reply| (reply, token)).map_err(TokenRefused::from));
     }
 }

@@ -19,8 +19,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// `concur member add` changes one namespace at a time, and `default` last. A node that only some namespaces list waits for the rest, until
 /// the list has been stable for this long (with and without `default` in it).
-const SETTLE_WITH_DEFAULT: Duration = Duration::from_secs(1);
-const SETTLE_WITHOUT_DEFAULT: Duration = Duration::from_secs(10);
+const STABLE_PERIOD_WITH_DEFAULT: Duration = Duration::from_secs(1);
+const STABLE_PERIOD_WITHOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a restarting member waits for responses.
 const RESTART_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub(crate) struct MembershipQuery<'a> {
     /// This node's peer address.
     pub(crate) own_address: &'a str,
     /// The members' peer addresses.
-    pub(crate) members: Vec<&'a str>,
+    pub(crate) member_addresses: Vec<&'a str>,
     /// Connects to the members.
     pub(crate) dialer: &'a Dialer,
 }
@@ -39,20 +39,21 @@ pub(crate) struct MembershipQuery<'a> {
 impl JoinRecord {
     /// Queries the members until one accepts this node, so the operator can still run `concur member add` in the meantime. Must be called
     /// outside a runtime.
-    pub(crate) fn request(query: &MembershipQuery<'_>) -> Result<Self, NodeError> {
+    pub(crate) fn request_from_members(query: &MembershipQuery<'_>) -> Result<Self, NodeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io("cannot start a runtime"))?;
         runtime.block_on(query.run())
     }
 
     /// Builds the join record from the members' replies, if they allow this node to join.
-    fn from_replies(query: &MembershipQuery<'_>, cluster: u64, replies: &[ClusterReply]) -> Result<Self, QueryError> {
-        let malformed = || QueryError::Permanent("cannot decode a member's response: upgrade that member or this node".into());
-        let groups = newest_groups(replies).ok_or_else(malformed)?;
-        let own = own_addresses(query.own_address);
+    fn from_replies(query: &MembershipQuery<'_>, link_cluster_id: u64, replies: &[ClusterReply]) -> Result<Self, QueryError> {
+        let decode_error = || QueryError::Permanent("cannot decode a member's response: upgrade that member or this node".into());
+        let groups = newest_groups(replies).ok_or_else(decode_error)?;
+        let addresses = own_addresses(query.own_address);
         // Match by address first, because a member that is being replaced may still have the name.
         let members = || groups.iter().flat_map(|group| &group.configuration.members);
-        let listed = members().find(|member| own.contains(&member.peer)).or_else(|| members().find(|member| member.name == query.name));
-        let name = listed.ok_or_else(malformed)?.name.clone();
+        let own_entry =
+            members().find(|member| addresses.contains(&member.peer)).or_else(|| members().find(|member| member.name == query.name));
+        let name = own_entry.ok_or_else(decode_error)?.name.clone();
         let is_voter = |group: &JoinedGroup| group.configuration.member_by_name(&name).is_some_and(|member| member.role.votes());
         if groups.iter().any(is_voter) {
             return Err(QueryError::Retryable(format!(
@@ -60,16 +61,16 @@ impl JoinRecord {
                 directory, or run `concur member replace {name}` to rebuild it from its peers"
             )));
         }
-        Ok(Self { cluster, requested_name: query.name.to_owned(), name, groups })
+        Ok(Self { link_cluster_id, requested_name: query.name.to_owned(), name, groups })
     }
 
     /// How long to wait for further namespaces to list this node.
-    fn settling_time(&self, replies: &[ClusterReply]) -> Duration {
+    fn required_stable_period(&self, replies: &[ClusterReply]) -> Duration {
         let has_group = |id: &u64| self.groups.iter().any(|group| group.id.0 == *id);
         match (has_group(&group_id("default").0), replies.iter().flat_map(|reply| &reply.other_groups).all(has_group)) {
             (true, true) => Duration::ZERO,
-            (true, false) => SETTLE_WITH_DEFAULT,
-            (false, _) => SETTLE_WITHOUT_DEFAULT,
+            (true, false) => STABLE_PERIOD_WITH_DEFAULT,
+            (false, _) => STABLE_PERIOD_WITHOUT_DEFAULT,
         }
     }
 }
@@ -78,21 +79,21 @@ impl MembershipQuery<'_> {
     async fn run(&self) -> Result<JoinRecord, NodeError> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let mut reason = "no other members are configured: list them with --initial-cluster".to_owned();
-        let mut logged = BTreeSet::new();
-        let (mut namespaces, mut since) = (Vec::new(), Instant::now());
+        let mut logged_reasons = BTreeSet::new();
+        let (mut namespaces, mut stable_since) = (Vec::new(), Instant::now());
         loop {
             let (mut replies, mut errors) = self.query_all(RESPONSE_TIMEOUT).await;
             if let Some(cluster) = replies.first().map(|reply| reply.cluster) {
                 replies.retain(|reply| reply.cluster == cluster);
                 match JoinRecord::from_replies(self, cluster, &replies) {
-                    Ok(joined) => {
-                        let listed: Vec<String> = joined.groups.iter().map(|group| group.namespace.clone()).collect();
-                        if listed != namespaces {
-                            tracing::info!(namespaces = listed.join(", "), "the cluster lists this node");
-                            (namespaces, since) = (listed, Instant::now());
+                    Ok(join_record) => {
+                        let listed_namespaces: Vec<String> = join_record.groups.iter().map(|group| group.namespace.clone()).collect();
+                        if listed_namespaces != namespaces {
+                            tracing::info!(namespaces = listed_namespaces.join(", "), "the cluster lists this node");
+                            (namespaces, stable_since) = (listed_namespaces, Instant::now());
                         }
-                        if since.elapsed() >= joined.settling_time(&replies) {
-                            return Ok(joined);
+                        if stable_since.elapsed() >= join_record.required_stable_period(&replies) {
+                            return Ok(join_record);
                         }
                         tokio::time::sleep(RETRY_INTERVAL).await;
                         continue;
@@ -105,7 +106,7 @@ impl MembershipQuery<'_> {
                     QueryError::Permanent(reason) => return Err(NodeError::Join { why: reason }),
                     QueryError::Retryable(reason) => reason,
                 };
-                if logged.insert(reason.clone()) {
+                if logged_reasons.insert(reason.clone()) {
                     tracing::warn!("not joined yet: {reason}");
                 }
             }
@@ -117,11 +118,11 @@ impl MembershipQuery<'_> {
     }
 
     /// Queries all members concurrently, because a namespace may exist on only some of them.
-    async fn query_all(&self, time_max: Duration) -> (Vec<ClusterReply>, Vec<QueryError>) {
-        let others = self.members.iter().filter(|address| **address != self.own_address && !address.is_empty());
-        let responses = others.map(|address| async move {
+    async fn query_all(&self, timeout: Duration) -> (Vec<ClusterReply>, Vec<QueryError>) {
+        let other_addresses = self.member_addresses.iter().filter(|address| **address != self.own_address && !address.is_empty());
+        let responses = other_addresses.map(|address| async move {
             let response =
-                tokio::time::timeout(time_max, query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)))
+                tokio::time::timeout(timeout, query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)))
                     .await;
             response.unwrap_or_else(|_| Err(QueryError::Retryable(format!("{address} did not respond"))))
         });
@@ -135,9 +136,9 @@ impl MembershipQuery<'_> {
         (replies, errors)
     }
 
-    /// Queries once for the groups that list this member of `cluster`. `is_ours` excludes the groups of another cluster with the same
-    /// names.
-    pub(crate) fn query_groups(&self, cluster: u64, is_ours: impl Fn(&JoinedGroup) -> bool) -> Result<Vec<JoinedGroup>, NodeError> {
+    /// Queries once for the groups that list this member of `cluster`. `is_own_cluster` excludes the groups of another cluster with the
+    /// same names.
+    pub(crate) fn query_groups(&self, cluster: u64, is_own_cluster: impl Fn(&JoinedGroup) -> bool) -> Result<Vec<JoinedGroup>, NodeError> {
         let run_query = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let (replies, _) = runtime.block_on(self.query_all(RESTART_RESPONSE_TIMEOUT));
@@ -150,7 +151,7 @@ impl MembershipQuery<'_> {
             std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, run_query)?.join().unwrap_or(Ok(Vec::new())));
         let mut replies = replies.map_err(io("cannot query the other members"))?;
         replies.retain(|reply| {
-            reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_ours))
+            reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_own_cluster))
         });
         Ok(newest_groups(&replies).unwrap_or_default())
     }
@@ -161,36 +162,45 @@ fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>> {
     let mut groups: Vec<JoinedGroup> = Vec::new();
     for group in replies.iter().flat_map(|reply| &reply.groups) {
         let (id, configuration) = (GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?);
-        match groups.iter_mut().find(|known| known.id == id) {
-            Some(known) if known.configuration.epoch < configuration.epoch => known.configuration = configuration,
+        match groups.iter_mut().find(|known_group| known_group.id == id) {
+            Some(known_group) if known_group.configuration.epoch < configuration.epoch => known_group.configuration = configuration,
             Some(_) => {}
-            None => groups.push(JoinedGroup { id, namespace: group.namespace.clone(), per_key: group.per_key, configuration }),
+            None => groups.push(JoinedGroup { id, namespace: group.namespace.clone(), is_per_key: group.per_key, configuration }),
         }
     }
     Some(groups)
 }
 
-/// Queries the configurations of one node in the caller's own cluster.
+/// Queries another node of this cluster for its configurations.
 pub(crate) async fn query_configurations(
     dialer: &Dialer,
     address: &str,
     name: &str,
     token: &str,
-    own: &str,
+    own_address: &str,
 ) -> Result<MembershipReport, String> {
-    match tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own))).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own_address))).await {
         Ok(Ok(reply)) => {
-            let read = |group: &Group| Some((GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?));
-            Ok(MembershipReport { cluster: reply.cluster, configurations: reply.groups.iter().filter_map(read).collect() })
+            let decode_configuration = |group: &Group| Some((GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?));
+            Ok(MembershipReport {
+                link_cluster_id: reply.cluster,
+                configurations: reply.groups.iter().filter_map(decode_configuration).collect(),
+            })
         }
         Ok(Err(QueryError::Permanent(reason) | QueryError::Retryable(reason))) => Err(reason),
         Err(_) => Err("no response".into()),
     }
 }
 
-async fn query_peer(dialer: &Dialer, address: &str, name: &str, token: &str, peers: Vec<String>) -> Result<ClusterReply, QueryError> {
+async fn query_peer(
+    dialer: &Dialer,
+    address: &str,
+    name: &str,
+    token: &str,
+    peer_addresses: Vec<String>,
+) -> Result<ClusterReply, QueryError> {
     let channel = connect(dialer, address).await.map_err(|error| QueryError::Retryable(format!("{address}: {error}")))?;
-    let request = ClusterRequest { name: name.into(), token: token.into(), peers, level: FEATURE_LEVEL };
+    let request = ClusterRequest { name: name.into(), token: token.into(), peer_addresses, level: FEATURE_LEVEL };
     match PeerClient::new(channel).cluster(request).await {
         Ok(reply) => Ok(reply.into_inner()),
         Err(status) if status.code() == tonic::Code::FailedPrecondition => Err(QueryError::Permanent(status.message().into())),
@@ -199,10 +209,11 @@ async fn query_peer(dialer: &Dialer, address: &str, name: &str, token: &str, pee
 }
 
 /// The forms in which the member list may have this node's peer address: `localhost` is equivalent to 127.0.0.1.
-fn own_addresses(own: &str) -> Vec<String> {
-    let (name, loopback) = ("localhost:", "127.0.0.1:");
-    let other = if own.contains(name) { own.replace(name, loopback) } else { own.replace(loopback, name) };
-    let mut addresses = vec![own.to_owned(), other];
+fn own_addresses(own_address: &str) -> Vec<String> {
+    let (localhost, loopback) = ("localhost:", "127.0.0.1:");
+    let alternative =
+        if own_address.contains(localhost) { own_address.replace(localhost, loopback) } else { own_address.replace(loopback, localhost) };
+    let mut addresses = vec![own_address.to_owned(), alternative];
     addresses.dedup();
     addresses
 }

@@ -25,47 +25,52 @@ struct SenderLabel {
 /// Bytes, round-trip times and failures per member. Clones share the same counters.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerMetrics {
-    round_trips: Family<ReceiverLabel, Histogram, DurationBuckets>,
-    sent: Family<ReceiverLabel, Counter>,
-    failed: Family<ReceiverLabel, Counter>,
-    received: Family<SenderLabel, Counter>,
+    round_trip_seconds: Family<ReceiverLabel, Histogram, DurationBuckets>,
+    sent_bytes: Family<ReceiverLabel, Counter>,
+    failures: Family<ReceiverLabel, Counter>,
+    received_bytes: Family<SenderLabel, Counter>,
 }
 
 /// Metrics of the stream to one member.
 #[derive(Debug, Clone)]
 pub(crate) struct OutboundMetrics {
     /// The round-trip time in seconds.
-    pub(crate) round_trips: Histogram,
+    pub(crate) round_trip_seconds: Histogram,
     /// Bytes sent.
-    pub(crate) sent: Counter,
+    pub(crate) sent_bytes: Counter,
     /// Failed connection attempts and broken streams.
-    pub(crate) failed: Counter,
+    pub(crate) failures: Counter,
 }
 
 impl Default for PeerMetrics {
     fn default() -> Self {
-        let round_trips = Family::new_with_constructor(DurationBuckets { first: 0.0001, count: 16 });
-        Self { round_trips, sent: Family::default(), failed: Family::default(), received: Family::default() }
+        let round_trip_seconds = Family::new_with_constructor(DurationBuckets { first_bound_s: 0.0001, bucket_count: 16 });
+        Self { round_trip_seconds, sent_bytes: Family::default(), failures: Family::default(), received_bytes: Family::default() }
     }
 }
 
 impl PeerMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("etcd_network_peer_round_trip_time_seconds", "Round-trip time to peers in seconds", self.round_trips.clone());
-        registry.register("etcd_network_peer_sent_bytes", "Bytes sent to peers", self.sent.clone());
-        registry.register("etcd_network_peer_sent_failures", "Total number of failed connections to peers", self.failed.clone());
-        registry.register("etcd_network_peer_received_bytes", "Bytes received from peers", self.received.clone());
+        registry.register(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Round-trip time to peers in seconds",
+            self.round_trip_seconds.clone(),
+        );
+        registry.register("etcd_network_peer_sent_bytes", "Bytes sent to peers", self.sent_bytes.clone());
+        registry.register("etcd_network_peer_sent_failures", "Total number of failed connections to peers", self.failures.clone());
+        registry.register("etcd_network_peer_received_bytes", "Bytes received from peers", self.received_bytes.clone());
     }
 
     /// The metrics of the stream to a member.
     pub(crate) fn outbound(&self, node: u64) -> OutboundMetrics {
-        let to = ReceiverLabel { To: format!("{node:x}") };
-        let (round_trips, sent) = (self.round_trips.get_or_create_owned(&to), self.sent.get_or_create_owned(&to));
-        OutboundMetrics { round_trips, sent, failed: self.failed.get_or_create_owned(&to) }
+        let label = ReceiverLabel { To: format!("{node:x}") };
+        let (round_trip_seconds, sent_bytes) =
+            (self.round_trip_seconds.get_or_create_owned(&label), self.sent_bytes.get_or_create_owned(&label));
+        OutboundMetrics { round_trip_seconds, sent_bytes, failures: self.failures.get_or_create_owned(&label) }
     }
 
     /// The counter of the bytes received from a member.
     pub(crate) fn received_bytes(&self, node: u64) -> Counter {
-        self.received.get_or_create_owned(&SenderLabel { From: format!("{node:x}") })
+        self.received_bytes.get_or_create_owned(&SenderLabel { From: format!("{node:x}") })
     }
 }

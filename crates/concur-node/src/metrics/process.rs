@@ -12,43 +12,46 @@ const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 /// The gauges that are read at each scrape.
 #[derive(Debug, Default)]
 pub(super) struct ProcessMetrics {
-    resident: Gauge<u64, AtomicU64>,
-    virtual_size: Gauge<u64, AtomicU64>,
-    descriptors: Gauge<u64, AtomicU64>,
-    descriptors_max: Gauge<u64, AtomicU64>,
-    started: Gauge<f64, AtomicU64>,
-    cpu: Counter<f64, AtomicU64>,
+    resident_bytes: Gauge<u64, AtomicU64>,
+    virtual_bytes: Gauge<u64, AtomicU64>,
+    open_fds: Gauge<u64, AtomicU64>,
+    fds_max: Gauge<u64, AtomicU64>,
+    start_time_s: Gauge<f64, AtomicU64>,
+    cpu_seconds: Counter<f64, AtomicU64>,
 }
 
 impl ProcessMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("process_resident_memory_bytes", "Resident memory size in bytes", self.resident.clone());
-        registry.register("process_virtual_memory_bytes", "Virtual memory size in bytes", self.virtual_size.clone());
-        registry.register("process_open_fds", "Number of open file descriptors", self.descriptors.clone());
-        registry.register("process_max_fds", "Maximum number of open file descriptors", self.descriptors_max.clone());
-        registry.register("os_fd_used", "Number of open file descriptors", self.descriptors.clone());
-        registry.register("os_fd_limit", "Maximum number of open file descriptors", self.descriptors_max.clone());
-        registry.register("process_start_time_seconds", "Start time of the process in seconds since the Unix epoch", self.started.clone());
-        registry.register("process_cpu_seconds", "Total user and system CPU time in seconds", self.cpu.clone());
+        registry.register("process_resident_memory_bytes", "Resident memory size in bytes", self.resident_bytes.clone());
+        registry.register("process_virtual_memory_bytes", "Virtual memory size in bytes", self.virtual_bytes.clone());
+        registry.register("process_open_fds", "Number of open file descriptors", self.open_fds.clone());
+        registry.register("process_max_fds", "Maximum number of open file descriptors", self.fds_max.clone());
+        registry.register("os_fd_used", "Number of open file descriptors", self.open_fds.clone());
+        registry.register("os_fd_limit", "Maximum number of open file descriptors", self.fds_max.clone());
+        registry.register(
+            "process_start_time_seconds",
+            "Start time of the process in seconds since the Unix epoch",
+            self.start_time_s.clone(),
+        );
+        registry.register("process_cpu_seconds", "Total user and system CPU time in seconds", self.cpu_seconds.clone());
     }
 
     pub(super) fn refresh(&self) {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        self.resident.set(read_bytes_field(&status, "VmRSS:"));
-        self.virtual_size.set(read_bytes_field(&status, "VmSize:"));
-        self.descriptors.set(std::fs::read_dir("/proc/self/fd").map_or(0, |open| open.count() as u64));
+        self.resident_bytes.set(read_bytes_field(&status, "VmRSS:"));
+        self.virtual_bytes.set(read_bytes_field(&status, "VmSize:"));
+        self.open_fds.set(std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64));
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        self.descriptors_max
-            .set(value_after(&limits, "Max open files").and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0));
+        self.fds_max.set(value_after(&limits, "Max open files").and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0));
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         // The command name, in parentheses, may contain spaces.
         let fields: Vec<f64> = stat.rsplit(')').next().unwrap_or("").split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect();
-        let ticks = |field: usize| fields.get(field - 3).copied().unwrap_or(0.0) / CLOCK_TICKS_PER_SECOND;
-        let cpu = ticks(14) + ticks(15);
-        self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
-        let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
-        let booted: f64 = value_after(&system, "btime").and_then(|rest| rest.trim().parse().ok()).unwrap_or(0.0);
-        self.started.set(booted + ticks(22));
+        let seconds_in_field = |field: usize| fields.get(field - 3).copied().unwrap_or(0.0) / CLOCK_TICKS_PER_SECOND;
+        let cpu_s = seconds_in_field(14) + seconds_in_field(15);
+        self.cpu_seconds.inc_by((cpu_s - self.cpu_seconds.get()).max(0.0));
+        let system_stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        let boot_time_s: f64 = value_after(&system_stat, "btime").and_then(|rest| rest.trim().parse().ok()).unwrap_or(0.0);
+        self.start_time_s.set(boot_time_s + seconds_in_field(22));
     }
 }
 
@@ -71,9 +74,9 @@ mod tests {
     fn proc_files_yield_plausible_values() {
         let process = ProcessMetrics::default();
         process.refresh();
-        assert!(process.resident.get() > 1 << 20 && process.virtual_size.get() >= process.resident.get());
-        assert!(process.descriptors.get() >= 3 && process.descriptors_max.get() >= process.descriptors.get());
+        assert!(process.resident_bytes.get() > 1 << 20 && process.virtual_bytes.get() >= process.resident_bytes.get());
+        assert!(process.open_fds.get() >= 3 && process.fds_max.get() >= process.open_fds.get());
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
-        assert!(process.started.get() > 1e9 && process.started.get() < now + 10.0, "{}", process.started.get());
+        assert!(process.start_time_s.get() > 1e9 && process.start_time_s.get() < now + 10.0, "{}", process.start_time_s.get());
     }
 }

@@ -4,11 +4,11 @@
 //! info metric is a gauge; and there are no units and no end marker.
 
 /// Converts an OpenMetrics exposition to the Prometheus text format.
-pub(crate) fn from_open_metrics(page: &str) -> String {
-    let mut output = String::with_capacity(page.len() + 1024);
+pub(crate) fn from_open_metrics(exposition: &str) -> String {
+    let mut output = String::with_capacity(exposition.len() + 1024);
     // A metric's `TYPE` line follows its `HELP` line, and determines the name in both.
     let mut help = None;
-    for line in page.lines() {
+    for line in exposition.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             help = rest.split_once(' ');
             continue;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// Connects members within one process, without sockets. For as long as it exists, it checks each member's disk against the one seen
-/// before.
+/// Connects members within one process, without sockets. It remembers each member's disk, and rejects a member that returns with a stale
+/// copy.
 #[derive(Debug, Clone, Default)]
 pub struct InProcessTransport {
     network: Arc<Mutex<InProcessNetwork>>,
@@ -19,47 +19,47 @@ pub struct InProcessTransport {
 #[derive(Debug, Default)]
 struct InProcessNetwork {
     inboxes: BTreeMap<u64, mpsc::Sender<PeerEvent>>,
-    seen: BTreeMap<u64, DiskRecord>,
+    disk_records: BTreeMap<u64, DiskRecord>,
 }
 
 impl InProcessTransport {
     /// Adds a member, or returns why its disk is rejected.
-    fn join(&self, me: &LocalIdentity, inbox: mpsc::Sender<PeerEvent>) -> Result<(), String> {
-        let InProcessNetwork { inboxes, seen } = &mut *lock(&self.network);
-        let seen_disk = seen.entry(me.node).or_default();
-        seen_disk.verify(&me.start).map_err(|reason| stale_disk_message(&me.name, reason))?;
-        seen_disk.record_boot(&me.start);
-        for (&other, to) in inboxes.iter() {
+    fn join(&self, identity: &LocalIdentity, inbox: mpsc::Sender<PeerEvent>) -> Result<(), String> {
+        let InProcessNetwork { inboxes, disk_records } = &mut *lock(&self.network);
+        let disk_record = disk_records.entry(identity.node_id).or_default();
+        disk_record.verify(&identity.disk).map_err(|reason| stale_disk_message(&identity.name, reason))?;
+        disk_record.record_boot(&identity.disk);
+        for (&other_node, other_inbox) in inboxes.iter() {
             // All members run in one process, so they support the same feature level.
-            let peer_info = || PeerInfo { level: FEATURE_LEVEL, cluster_id: 0 };
-            let _ = to.try_send(PeerEvent::Hello(me.node, peer_info()));
-            let _ = to.try_send(PeerEvent::Health(me.node, Health::Up));
-            let _ = inbox.try_send(PeerEvent::Hello(other, peer_info()));
-            let _ = inbox.try_send(PeerEvent::Health(other, Health::Up));
+            let peer_info = || PeerInfo { feature_level: FEATURE_LEVEL, cluster_id: 0 };
+            let _ = other_inbox.try_send(PeerEvent::Hello(identity.node_id, peer_info()));
+            let _ = other_inbox.try_send(PeerEvent::Health(identity.node_id, Health::Up));
+            let _ = inbox.try_send(PeerEvent::Hello(other_node, peer_info()));
+            let _ = inbox.try_send(PeerEvent::Health(other_node, Health::Up));
         }
-        inboxes.insert(me.node, inbox);
+        inboxes.insert(identity.node_id, inbox);
         Ok(())
     }
 
-    fn leave(&self, me: u64) {
+    fn leave(&self, node_id: u64) {
         let InProcessNetwork { inboxes, .. } = &mut *lock(&self.network);
-        inboxes.remove(&me);
-        for to in inboxes.values() {
-            let _ = to.try_send(PeerEvent::Health(me, Health::Down));
+        inboxes.remove(&node_id);
+        for inbox in inboxes.values() {
+            let _ = inbox.try_send(PeerEvent::Health(node_id, Health::Down));
         }
     }
 
-    fn record_durable(&self, me: u64, log_durable: u64) {
-        if let Some(seen) = lock(&self.network).seen.get_mut(&me) {
-            seen.record_durable(log_durable);
+    fn record_durable(&self, node_id: u64, durable_position: u64) {
+        if let Some(disk_record) = lock(&self.network).disk_records.get_mut(&node_id) {
+            disk_record.record_durable(durable_position);
         }
     }
 
-    fn send(&self, me: u64, to: u64, frames: Vec<Bytes>) {
+    fn send(&self, from: u64, to: u64, frames: Vec<Bytes>) {
         let InProcessNetwork { inboxes, .. } = &*lock(&self.network);
         if let Some(inbox) = inboxes.get(&to) {
             // Links may lose messages, so drop these if the inbox is full.
-            let _ = inbox.try_send(PeerEvent::Frames(me, frames));
+            let _ = inbox.try_send(PeerEvent::Frames(from, frames));
         }
     }
 }
@@ -67,7 +67,7 @@ impl InProcessTransport {
 /// One member's links to the others.
 #[derive(Debug)]
 struct InProcessLinks {
-    me: u64,
+    node_id: u64,
     transport: InProcessTransport,
     /// The queued frames for each peer.
     frames: BTreeMap<u64, Vec<Bytes>>,
@@ -76,16 +76,16 @@ struct InProcessLinks {
 
 impl Peers {
     /// Connects to the other members in this process.
-    pub(crate) fn local(me: LocalIdentity, transport: InProcessTransport) -> Self {
+    pub(crate) fn in_process(identity: LocalIdentity, transport: InProcessTransport) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_MAX * 16);
         let mut peer_verdicts = PeerVerdicts::default();
-        let joined = transport.join(&me, sender);
-        let links = InProcessLinks { me: me.node, transport, frames: BTreeMap::new(), has_joined: joined.is_ok() };
-        if let Err(reason) = joined {
+        let join_result = transport.join(&identity, sender);
+        let links = InProcessLinks { node_id: identity.node_id, transport, frames: BTreeMap::new(), has_joined: join_result.is_ok() };
+        if let Err(reason) = join_result {
             tracing::error!("this node's disk was rejected: {reason}");
-            peer_verdicts.stale_disk = Some(reason);
+            peer_verdicts.stale_disk_reason = Some(reason);
         }
-        Self::new(me, Box::new(links), inbox, Arc::new(Mutex::new(peer_verdicts)))
+        Self::new(identity, Box::new(links), inbox, Arc::new(Mutex::new(peer_verdicts)))
     }
 }
 
@@ -106,20 +106,20 @@ impl Links for InProcessLinks {
 
     fn flush(&mut self) -> bool {
         for (&to, frames) in self.frames.iter_mut().filter(|(_, frames)| !frames.is_empty()) {
-            self.transport.send(self.me, to, std::mem::take(frames));
+            self.transport.send(self.node_id, to, std::mem::take(frames));
         }
         false
     }
 
-    fn report_durable(&mut self, log_durable: u64) {
-        self.transport.record_durable(self.me, log_durable);
+    fn report_durable(&mut self, durable_position: u64) {
+        self.transport.record_durable(self.node_id, durable_position);
     }
 
     fn query_membership(&self, _: String) {}
 
     fn close(&mut self) {
         if std::mem::take(&mut self.has_joined) {
-            self.transport.leave(self.me);
+            self.transport.leave(self.node_id);
         }
         self.frames.clear();
     }

@@ -12,29 +12,29 @@ pub(crate) const INBOX_MAX: usize = 256;
 /// The identity that this node presents to its peers.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalIdentity {
-    /// The cluster id.
-    pub(crate) cluster: u64,
+    /// The cluster id used on peer links.
+    pub(crate) link_cluster_id: u64,
     /// Distinguishes clusters that have the same members.
     pub(crate) token: String,
     /// The member name.
     pub(crate) name: String,
     /// The node id.
-    pub(crate) node: u64,
+    pub(crate) node_id: u64,
     /// Identifies this run and its disk.
-    pub(crate) start: DiskReport,
+    pub(crate) disk: DiskReport,
     /// The client URLs.
     pub(crate) client_urls: Vec<String>,
     /// The configured peer address.
-    pub(crate) peer: String,
+    pub(crate) peer_address: String,
     /// The highest feature level that this binary supports.
-    pub(crate) level: u32,
+    pub(crate) feature_level: u32,
     /// The name that the node was started with, if the member list has a different one; otherwise empty.
-    pub(crate) started_as: String,
+    pub(crate) display_name: String,
 }
 
 impl LocalIdentity {
     pub(crate) fn attributes(&self) -> Attributes {
-        Attributes { name: self.started_as.clone(), client_urls: self.client_urls.clone(), uids: Vec::new() }
+        Attributes { name: self.display_name.clone(), client_urls: self.client_urls.clone(), uids: Vec::new() }
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Attributes {
     /// The name that the member was started with, if the member list has a different one.
     pub(crate) name: String,
     pub(crate) client_urls: Vec<String>,
-    /// The member's [`uid`](Member::uid) in each of its groups; empty if not reported.
+    /// The member's [`uid`](Member::member_id) in each of its groups; empty if not reported.
     pub(crate) uids: Vec<u64>,
 }
 
@@ -53,7 +53,7 @@ wire_struct!(Attributes { name, client_urls, uids });
 impl Attributes {
     /// Whether these attributes belong to `member`, and not to an earlier member with the same name.
     pub(crate) fn belongs_to(&self, member: &Member) -> bool {
-        member.uid == 0 || self.uids.is_empty() || self.uids.contains(&member.uid)
+        member.member_id == 0 || self.uids.is_empty() || self.uids.contains(&member.member_id)
     }
 }
 
@@ -61,31 +61,38 @@ impl Attributes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
     /// The node id.
-    pub(crate) node: u64,
+    pub(crate) node_id: u64,
     /// The member name.
     pub(crate) name: String,
     /// The peer address: `host:port`, prefixed with `https://` for TLS.
     pub(crate) address: String,
     /// The other addresses that its groups list for it.
-    pub(crate) fallbacks: Vec<String>,
+    pub(crate) fallback_addresses: Vec<String>,
     /// Whether the peer votes in any group, in which case it must keep the disk with which it voted.
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
     /// The incarnation of that disk, if a configuration names it; else 0.
     pub(crate) incarnation: u64,
 }
 
 impl Peer {
-    pub(crate) fn new(node: u64, name: &str, address: &str) -> Self {
-        Self { node, name: name.to_owned(), address: address.to_owned(), fallbacks: Vec::new(), votes: false, incarnation: 0 }
+    pub(crate) fn new(node_id: u64, name: &str, address: &str) -> Self {
+        Self {
+            node_id,
+            name: name.to_owned(),
+            address: address.to_owned(),
+            fallback_addresses: Vec::new(),
+            is_voter: false,
+            incarnation: 0,
+        }
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> + Clone {
-        std::iter::once(&self.address).chain(&self.fallbacks)
+        std::iter::once(&self.address).chain(&self.fallback_addresses)
     }
 
     pub(crate) fn add_fallback(&mut self, address: &str) {
-        if !address.is_empty() && self.addresses().all(|known| known != address) {
-            self.fallbacks.push(address.to_owned());
+        if !address.is_empty() && self.addresses().all(|known_address| known_address != address) {
+            self.fallback_addresses.push(address.to_owned());
         }
     }
 }
@@ -95,10 +102,10 @@ impl Peer {
 pub(crate) struct GroupListing {
     pub(crate) id: GroupId,
     pub(crate) namespace: String,
-    pub(crate) per_key: bool,
+    pub(crate) is_per_key: bool,
     pub(crate) configuration: Arc<Configuration>,
-    /// This node considers itself a founder, but has not participated yet.
-    pub(crate) is_unused_founder: bool,
+    /// This node is configured as an initial member, but has not participated in the group yet.
+    pub(crate) is_new_founder: bool,
 }
 
 /// An event from a peer.
@@ -122,7 +129,7 @@ pub(crate) enum PeerEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerInfo {
     /// The highest feature level that the peer supports.
-    pub(crate) level: u32,
+    pub(crate) feature_level: u32,
     /// The cluster id in the peer's configuration, or 0.
     pub(crate) cluster_id: u64,
 }
@@ -131,22 +138,22 @@ pub(crate) struct PeerInfo {
 #[derive(Debug, Default)]
 pub(crate) struct PeerVerdicts {
     /// A peer detected that the disk is a stale copy.
-    pub(crate) stale_disk: Option<String>,
+    pub(crate) stale_disk_reason: Option<String>,
     /// The peers that reject the disk for another reason, with their messages.
-    pub(crate) rejections: BTreeMap<u64, String>,
+    pub(crate) disk_rejections: BTreeMap<u64, String>,
     /// A peer reported that this node was removed.
-    pub(crate) removed: bool,
+    pub(crate) is_removed: bool,
 }
 
 impl PeerVerdicts {
-    /// A node stops sending once it learns that its disk is a stale copy.
+    /// Whether the node must stop exchanging messages, which it does once it learns that its disk is a stale copy.
     pub(crate) fn must_isolate(&self) -> bool {
-        self.stale_disk.is_some()
+        self.stale_disk_reason.is_some()
     }
 }
 
-pub(crate) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn stale_disk_message(name: &str, reason: StaleDisk) -> String {
@@ -160,6 +167,6 @@ pub(crate) fn stale_disk_message(name: &str, reason: StaleDisk) -> String {
 /// The configurations that a cluster member reported.
 #[derive(Debug)]
 pub(crate) struct MembershipReport {
-    pub(crate) cluster: u64,
+    pub(crate) link_cluster_id: u64,
     pub(crate) configurations: Vec<(GroupId, Configuration)>,
 }

@@ -1,16 +1,17 @@
 //! Network streams to and from the other nodes.
 //!
 //! Each node dials every other node and sends on the stream that it dialled; it receives on the streams that the others dialled. A stream
-//! starts with a hello from each side, which identifies the cluster, the node, its disk and its run. A node rejects another cluster, a
-//! hello addressed to another node, and a voter whose disk was replaced and has therefore lost its promises. A learner may use any disk. A
-//! stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's record of each peer
-//! (`disk_history`), and both sides of a stream check.
+//! starts with a hello from each side, which identifies the cluster, the node, its disk and its run (one lifetime of its process). A node
+//! rejects another cluster, a hello addressed to another node, and a voter whose disk was replaced and has therefore lost its promises. A
+//! learner may use any disk. A stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's
+//! record of each peer (`disk_history`), and both sides of a stream check.
 //!
-//! Clusters with the same names have the same link ids, so a caller must also prove that it is the listed member (`handshake`). A node that
-//! cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
+//! Clusters with the same names have the same link ids, so a dialling peer must also prove that it is the listed member (`handshake`). A
+//! node that cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
 //!
 //! A stream consists of frames on the raw connection (`framing`), which the driver writes directly. If the other side rejects the preface,
-//! as an older release or an HTTP proxy does, the node redials and opens a gRPC stream. Each connection negotiates this separately.
+//! as a release without framing or an HTTP proxy does, the node redials and opens a gRPC stream. Each connection negotiates this
+//! separately.
 //!
 //! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest bulk message when the bulk queue is full.
 //! Urgent messages (elections, heartbeats) have their own queue, which is sent first. When the socket becomes writable, the queued
@@ -67,65 +68,68 @@ struct Streams {
     dialer: Dialer,
     outboxes: BTreeMap<u64, (Peer, Arc<Outbox>)>,
     /// The durable log position last reported to peers.
-    reported_durable: u64,
+    reported_durable_position: u64,
 }
 
 impl Peers {
     /// Creates the dialling side and the acceptor. Must be called on a runtime.
-    pub(crate) fn streams(me: LocalIdentity, data_dir: &Path, options: &NodeConfig, metrics: PeerMetrics) -> (Self, Acceptor) {
-        let (dialer, distances) = (options.dialer.clone(), Arc::new(options.distances.clone()));
+    pub(crate) fn over_streams(identity: LocalIdentity, data_dir: &Path, config: &NodeConfig, metrics: PeerMetrics) -> (Self, Acceptor) {
+        let (dialer, emulated_rtts) = (config.dialer.clone(), Arc::new(config.emulated_rtts.clone()));
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
         let (disk_history, peer_verdicts) = (Arc::new(DiskHistory::read(data_dir)), Arc::<Mutex<PeerVerdicts>>::default());
         let attributes = Arc::new(AttributeStore::read(data_dir));
-        attributes.all().into_iter().for_each(|(node, known)| drop(sender.try_send(PeerEvent::Attributes(node, known))));
+        attributes
+            .all()
+            .into_iter()
+            .for_each(|(node, member_attributes)| drop(sender.try_send(PeerEvent::Attributes(node, member_attributes))));
         let shared = SharedPeerState {
-            me: me.clone(),
+            local_identity: identity.clone(),
             directory: Arc::default(),
             attributes,
             verified_runs: Arc::default(),
-            reverse: Arc::default(),
+            reverse_connections: Arc::default(),
             disk_history,
             peer_verdicts: peer_verdicts.clone(),
             inbox: sender,
             metrics,
-            distances,
+            emulated_rtts,
         };
         tokio::spawn(persist_peer_state(shared.clone()));
         let inbound = InboundHandler::new(shared.clone());
         let acceptor = Acceptor::new(inbound.clone());
-        let streams = Streams { shared, inbound, dialer, outboxes: BTreeMap::new(), reported_durable: 0 };
-        (Self::new(me, Box::new(streams), inbox, peer_verdicts), acceptor)
+        let streams = Streams { shared, inbound, dialer, outboxes: BTreeMap::new(), reported_durable_position: 0 };
+        (Self::new(identity, Box::new(streams), inbox, peer_verdicts), acceptor)
     }
 }
 
 impl Links for Streams {
     fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64> {
-        let mut closed = Vec::new();
-        self.outboxes.retain(|node, (dialled, outbox)| {
-            let keep = peers.get(node).is_some_and(|peer| peer.address == dialled.address);
-            if !keep {
+        let mut closed_nodes = Vec::new();
+        self.outboxes.retain(|node, (dialled_peer, outbox)| {
+            let is_unchanged = peers.get(node).is_some_and(|peer| peer.address == dialled_peer.address);
+            if !is_unchanged {
                 outbox.close();
-                closed.push(*node);
+                closed_nodes.push(*node);
             }
-            keep
+            is_unchanged
         });
         for (&node, peer) in peers.iter().filter(|(_, peer)| !peer.address.is_empty()) {
             self.outboxes.entry(node).or_insert_with(|| {
                 let outbox = Arc::new(Outbox::default());
-                outbox.report_durable(self.reported_durable);
+                outbox.report_durable(self.reported_durable_position);
                 let task = DialTask { shared: self.shared.clone(), inbound: self.inbound.clone(), dialer: self.dialer.clone() };
                 tokio::spawn(task.run(peer.clone(), outbox.clone()));
                 (peer.clone(), outbox)
             });
         }
-        lock(&self.shared.peer_verdicts).rejections.retain(|node, _| peers.contains_key(node));
+        lock(&self.shared.peer_verdicts).disk_rejections.retain(|node, _| peers.contains_key(node));
         *lock(&self.shared.directory) = PeerDirectory { peers, groups };
-        closed
+        closed_nodes
     }
 
-    fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
+    fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes) {
         if let Some((_, outbox)) = self.outboxes.get(&to) {
-            outbox.push(urgent, bytes);
+            outbox.push(is_urgent, bytes);
         }
     }
 
@@ -136,19 +140,19 @@ impl Links for Streams {
     }
 
     fn flush(&mut self) -> bool {
-        self.outboxes.values().fold(false, |left, (_, outbox)| outbox.flush() | left)
+        self.outboxes.values().fold(false, |has_unsent, (_, outbox)| outbox.flush() | has_unsent)
     }
 
-    fn report_durable(&mut self, log_durable: u64) {
-        self.reported_durable = log_durable;
-        self.outboxes.values().for_each(|(_, outbox)| outbox.report_durable(log_durable));
+    fn report_durable(&mut self, durable_position: u64) {
+        self.reported_durable_position = durable_position;
+        self.outboxes.values().for_each(|(_, outbox)| outbox.report_durable(durable_position));
     }
 
     fn query_membership(&self, address: String) {
         let (dialer, sender) = (self.dialer.clone(), self.shared.inbox.clone());
-        let LocalIdentity { name, token, peer, .. } = self.shared.me.clone();
+        let LocalIdentity { name, token, peer_address, .. } = self.shared.local_identity.clone();
         tokio::spawn(async move {
-            match crate::join::query_configurations(&dialer, &address, &name, &token, &peer).await {
+            match crate::join::query_configurations(&dialer, &address, &name, &token, &peer_address).await {
                 Ok(report) => drop(sender.send(PeerEvent::MembershipReport(report)).await),
                 Err(reason) => tracing::info!(address, "an unknown node connected, and the query for its membership failed: {reason}"),
             }

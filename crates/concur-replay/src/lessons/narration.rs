@@ -1,6 +1,6 @@
 //! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out.
 
-use crate::format::{message_kind, millis, replicas};
+use crate::format::{format_millis, format_replicas, message_kind};
 use crate::page::Caption;
 use concur_sim::{MachineStatus, Observation, ObservationKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,9 +9,9 @@ use std::time::Duration;
 /// Message kinds that are sent within this time before a lesson count as periodic.
 const IDLE_SAMPLE: Duration = Duration::from_secs(3);
 
-/// Captions for everything from `start` on, each with the index of its observation.
+/// Captions for the observations from `start` on, each with the index of its observation.
 pub(super) fn narrate(observations: &[Observation], start: Duration) -> Vec<(usize, Caption)> {
-    let mut narrator = Narrator { periodic: periodic_kinds(observations, start), ..Narrator::default() };
+    let mut narrator = Narrator { periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
     let mut captions = Vec::new();
     for (index, observation) in observations.iter().enumerate() {
         if observation.at >= start {
@@ -27,68 +27,69 @@ pub(super) fn narrate(observations: &[Observation], start: Duration) -> Vec<(usi
 
 /// The kinds of message that an idle cluster sends before `start`.
 pub(super) fn periodic_kinds(observations: &[Observation], start: Duration) -> BTreeSet<&str> {
-    let idle = observations.iter().filter(|observation| (start.saturating_sub(IDLE_SAMPLE)..start).contains(&observation.at));
-    idle.filter_map(|observation| sent(observation).map(|(_, _, kind)| kind)).collect()
+    let idle_observations = observations.iter().filter(|observation| (start.saturating_sub(IDLE_SAMPLE)..start).contains(&observation.at));
+    idle_observations.filter_map(|observation| sent_message(observation).map(|(_, _, kind)| kind)).collect()
 }
 
 /// The sender, receiver and kind of a message.
-pub(super) fn sent(observation: &Observation) -> Option<(usize, usize, &str)> {
+pub(super) fn sent_message(observation: &Observation) -> Option<(usize, usize, &str)> {
     let ObservationKind::Sent { from, to, message, .. } = &observation.kind else { return None };
     Some((*from, *to, message_kind(message)))
 }
 
 #[derive(Default)]
 struct Narrator<'a> {
-    periodic: BTreeSet<&'a str>,
+    periodic_kinds: BTreeSet<&'a str>,
     roles: BTreeMap<usize, &'static str>,
     /// Each replica's message kinds and transitions that were mentioned since the last request or restart.
-    mentioned: BTreeSet<(usize, &'a str)>,
-    committed: BTreeSet<&'a str>,
+    mentioned_events: BTreeSet<(usize, &'a str)>,
+    committed_values: BTreeSet<&'a str>,
     /// When each operation was last requested.
-    requested: BTreeMap<&'a str, Duration>,
+    request_times: BTreeMap<&'a str, Duration>,
 }
 
 impl<'a> Narrator<'a> {
-    /// A sentence about an observation, unless it repeats an earlier one. `rest` begins with that observation.
-    fn describe(&mut self, observation: &'a Observation, rest: &'a [Observation]) -> Option<String> {
+    /// A sentence about an observation, unless it repeats an earlier one. `remaining` begins with that observation.
+    fn describe(&mut self, observation: &'a Observation, remaining: &'a [Observation]) -> Option<String> {
         let at = observation.at;
         match &observation.kind {
             ObservationKind::Request { node, operation, action } => {
-                self.mentioned.clear();
-                Some(match self.requested.insert(operation, at) {
-                    None => format!("A client asks r{node} to {action}; this is operation {operation}."),
+                self.mentioned_events.clear();
+                Some(match self.request_times.insert(operation, at) {
+                    None => format!("A client sends r{node} the request “{action}”; this is operation {operation}."),
                     Some(_) => format!("The client retries {operation} at r{node}."),
                 })
             }
             ObservationKind::Sent { from, message, .. } => {
                 let kind = message_kind(message);
-                if self.periodic.contains(kind) || !self.mentioned.insert((*from, kind)) {
+                if self.periodic_kinds.contains(kind) || !self.mentioned_events.insert((*from, kind)) {
                     return None;
                 }
-                let copies = rest.iter().take_while(|next| next.at == at).filter_map(sent);
-                let receivers: BTreeSet<usize> = copies.filter(|copy| (copy.0, copy.2) == (*from, kind)).map(|copy| copy.1).collect();
-                Some(format!("r{from} sends {kind} to {}.", replicas(receivers)))
+                let simultaneous_sends = remaining.iter().take_while(|next| next.at == at).filter_map(sent_message);
+                let receivers: BTreeSet<usize> =
+                    simultaneous_sends.filter(|copy| (copy.0, copy.2) == (*from, kind)).map(|copy| copy.1).collect();
+                Some(format!("r{from} sends {kind} to {}.", format_replicas(receivers)))
             }
             ObservationKind::Transition { node, name } => {
-                self.mentioned.insert((*node, name)).then(|| format!("r{node} reports “{name}”."))
+                self.mentioned_events.insert((*node, name)).then(|| format!("r{node} reports “{name}”."))
             }
             ObservationKind::State { node, view } if self.roles.get(node) != Some(&view.role) => {
                 Some(format!("r{node} becomes {} at ballot {}.", view.role, view.ballot))
             }
-            ObservationKind::Committed { node, value: Some(value), .. } if self.committed.insert(value) => {
-                let after = millis(at - *self.requested.get(value.as_str())?);
-                Some(format!("r{node} is the first to know that {value} is committed, {after} after the request."))
+            ObservationKind::Committed { node, value: Some(value), .. } if self.committed_values.insert(value) => {
+                let elapsed = format_millis(at - *self.request_times.get(value.as_str())?);
+                Some(format!("r{node} is the first to know that {value} is committed, {elapsed} after the request."))
             }
             ObservationKind::Reply { node, operation, result } => {
-                let after = millis(at - *self.requested.get(operation.as_str())?);
+                let elapsed = format_millis(at - *self.request_times.get(operation.as_str())?);
                 Some(match result {
-                    Ok(None) => format!("r{node} answers {operation} after {after}."),
-                    Ok(Some(value)) => format!("r{node} answers {operation} with the value {value} after {after}."),
-                    Err(reason) => format!("r{node} fails {operation} after {after}: {reason}."),
+                    Ok(None) => format!("r{node} replies to {operation} after {elapsed}."),
+                    Ok(Some(value)) => format!("r{node} replies to {operation} with the value {value} after {elapsed}."),
+                    Err(reason) => format!("r{node} fails {operation} after {elapsed}: {reason}."),
                 })
             }
             ObservationKind::Machine { status: MachineStatus::Up, .. } => {
-                self.mentioned.clear();
+                self.mentioned_events.clear();
                 None
             }
             _ => None,

@@ -1,7 +1,7 @@
 //! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
 use super::narration::narrate;
-use crate::format::{list, millis};
+use crate::format::{format_millis, join_list};
 use crate::page::Caption;
 use concur_core::Strategy;
 use concur_sim::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 /// How long a cluster runs before its lesson begins, so that its first election is over.
 pub(super) const WARM_UP: Duration = Duration::from_secs(12);
-pub(super) const ELECTION: Duration = Duration::from_millis(600);
-const HEARTBEAT: Duration = Duration::from_millis(150);
-const SYNC: Duration = Duration::from_millis(4);
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
+const SYNC_LATENCY: Duration = Duration::from_millis(4);
 /// How many seeds are tried when a lesson needs a certain outcome of random timeouts.
 pub(super) const SEEDS_MAX: u64 = 40;
 /// How long a script waits for any one event.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a lesson could not be written.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum LessonError {
     },
     /// An event that the script needs did not happen.
     #[error("a lesson on {strategy} timed out waiting for {event}; `concur check --strategy {strategy}` tests the protocol")]
-    Stalled {
+    Timeout {
         /// The strategy's name.
         strategy: &'static str,
         /// The missing event.
@@ -56,20 +56,20 @@ pub(super) struct Recording {
     pub(super) captions: Vec<Caption>,
 }
 
-/// A replica's answer to a client.
+/// A replica's reply to a client.
 pub(super) struct Reply {
     pub(super) at: Duration,
     pub(super) node: usize,
     pub(super) result: Result<Option<String>, String>,
 }
 
-/// A cluster whose links have different lengths, so that messages do not arrive at the same moment.
-pub(super) fn cluster(strategy: Strategy, replicas: usize, seed: u64) -> Schedule {
-    let mut schedule = Schedule::quiet(strategy, replicas, seed);
+/// A cluster whose links have different delays, so that messages do not arrive at the same moment.
+pub(super) fn cluster_schedule(strategy: Strategy, replicas: usize, seed: u64) -> Schedule {
+    let mut schedule = Schedule::for_script(strategy, replicas, seed);
     let one_way = |from: usize, to: usize| Duration::from_millis(if from == to { 0 } else { 10 + 10 * (from + to) as u64 });
     schedule.network.one_way = (0..replicas).map(|from| (0..replicas).map(|to| one_way(from, to)).collect()).collect();
     let tuning = &mut schedule.tuning;
-    (tuning.election, tuning.heartbeat, tuning.sync) = (ELECTION, HEARTBEAT, (SYNC, SYNC));
+    (tuning.election, tuning.heartbeat, tuning.sync) = (ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, (SYNC_LATENCY, SYNC_LATENCY));
     schedule
 }
 
@@ -77,19 +77,19 @@ pub(super) fn cluster(strategy: Strategy, replicas: usize, seed: u64) -> Schedul
 /// leader would add an epoch change to the logs.
 pub(super) fn cluster_led_by_first(strategy: Strategy) -> Result<Schedule, LessonError> {
     for seed in 1..=SEEDS_MAX {
-        let schedule = cluster(strategy, 3, seed);
+        let schedule = cluster_schedule(strategy, 3, seed);
         if !strategy.traits.has_leader || Script::start(&schedule)?.leader()? == 0 {
             return Ok(schedule);
         }
     }
-    Err(LessonError::Stalled { strategy: strategy.traits.name, event: "r0 to win an election" })
+    Err(LessonError::Timeout { strategy: strategy.traits.name, event: "r0 to win an election" })
 }
 
 /// The link and disk delays of a cluster, as a sentence.
 pub(super) fn describe_delays(schedule: &Schedule) -> String {
     let pairs = (0..schedule.replicas).flat_map(|from| (from + 1..schedule.replicas).map(move |to| (from, to)));
-    let links = pairs.map(|(from, to)| format!("{} (r{from}–r{to})", millis(schedule.network.one_way[from][to])));
-    format!("Messages take {}; a disk sync takes {}.", list(links), millis(schedule.tuning.sync.0))
+    let links = pairs.map(|(from, to)| format!("{} (r{from}–r{to})", format_millis(schedule.network.one_way[from][to])));
+    format!("Messages take {}; a disk sync takes {}.", join_list(links), format_millis(schedule.tuning.sync.0))
 }
 
 pub(super) struct Script<'a> {
@@ -101,9 +101,9 @@ pub(super) struct Script<'a> {
 
 impl<'a> Script<'a> {
     pub(super) fn start(schedule: &'a Schedule) -> Result<Self, LessonError> {
-        let run = ScriptedRun::start(schedule).map_err(|violation| violated(schedule, violation))?;
+        let run = ScriptedRun::start(schedule).map_err(|violation| violation_error(schedule, violation))?;
         let mut script = Self { schedule, run, captions: Vec::new() };
-        script.pause(WARM_UP)?;
+        script.run_for(WARM_UP)?;
         Ok(script)
     }
 
@@ -113,8 +113,8 @@ impl<'a> Script<'a> {
 
     /// The observations since the warm-up.
     pub(super) fn observations(&self) -> &[Observation] {
-        let all = self.run.observations();
-        &all[all.partition_point(|observation| observation.at < WARM_UP)..]
+        let observations = self.run.observations();
+        &observations[observations.partition_point(|observation| observation.at < WARM_UP)..]
     }
 
     /// A replica's latest state.
@@ -126,8 +126,8 @@ impl<'a> Script<'a> {
     }
 
     pub(super) fn leader(&self) -> Result<usize, LessonError> {
-        let leads = |node: &usize| self.view(*node).is_some_and(|view| view.role == "leader");
-        (0..self.schedule.replicas).find(leads).ok_or_else(|| self.stalled("a leader"))
+        let is_leader = |node: &usize| self.view(*node).is_some_and(|view| view.role == "leader");
+        (0..self.schedule.replicas).find(is_leader).ok_or_else(|| self.timeout_error("a leader"))
     }
 
     /// Adds a caption at the present moment.
@@ -136,32 +136,32 @@ impl<'a> Script<'a> {
     }
 
     /// Sends a request or injects a fault.
-    pub(super) fn act<T>(&mut self, action: impl FnOnce(&mut ScriptedRun<'a>) -> Result<T, Violation>) -> Result<T, LessonError> {
-        action(&mut self.run).map_err(|violation| violated(self.schedule, violation))
+    pub(super) fn perform<T>(&mut self, action: impl FnOnce(&mut ScriptedRun<'a>) -> Result<T, Violation>) -> Result<T, LessonError> {
+        action(&mut self.run).map_err(|violation| violation_error(self.schedule, violation))
     }
 
-    pub(super) fn pause(&mut self, duration: Duration) -> Result<(), LessonError> {
-        self.act(|run| run.run_for(duration))
+    pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), LessonError> {
+        self.perform(|run| run.run_for(duration))
     }
 
     /// Has a new client write key 0, and returns the operation's name.
     pub(super) fn put(&mut self, node: usize) -> Result<String, LessonError> {
         let client = self.run.add_client();
-        self.act(|run| run.put(client, node, 0))
+        self.perform(|run| run.put(client, node, 0))
     }
 
     /// The first observation since the warm-up that satisfies `is_awaited`. Lets time pass if there is none yet.
     pub(super) fn wait_for(&mut self, event: &'static str, is_awaited: impl Fn(&Observation) -> bool) -> Result<Observation, LessonError> {
-        if let Some(past) = self.observations().iter().find(|observation| is_awaited(observation)) {
-            return Ok(past.clone());
+        if let Some(past_observation) = self.observations().iter().find(|observation| is_awaited(observation)) {
+            return Ok(past_observation.clone());
         }
-        self.act(|run| run.run_until(TIMEOUT, is_awaited))?.ok_or_else(|| self.stalled(event))
+        self.perform(|run| run.run_until(EVENT_TIMEOUT, is_awaited))?.ok_or_else(|| self.timeout_error(event))
     }
 
-    /// The first answer to an operation, or with `successful` its first answer that is not an error.
-    pub(super) fn wait_for_reply(&mut self, name: &str, successful: bool) -> Result<Reply, LessonError> {
-        let is_awaited = |observation: &Observation| matches!(&observation.kind, ObservationKind::Reply { operation, result, .. } if operation == name && (result.is_ok() || !successful));
-        match self.wait_for("an answer to a client", is_awaited)? {
+    /// The first reply to an operation, or with `needs_success` its first reply that is not an error.
+    pub(super) fn wait_for_reply(&mut self, name: &str, needs_success: bool) -> Result<Reply, LessonError> {
+        let is_awaited = |observation: &Observation| matches!(&observation.kind, ObservationKind::Reply { operation, result, .. } if operation == name && (result.is_ok() || !needs_success));
+        match self.wait_for("a reply to a client", is_awaited)? {
             Observation { at, kind: ObservationKind::Reply { node, result, .. }, .. } => Ok(Reply { at, node, result }),
             _ => unreachable!("only a reply is awaited"),
         }
@@ -169,35 +169,35 @@ impl<'a> Script<'a> {
 
     /// Waits until each of `nodes` has applied everything that `source` has applied by now.
     pub(super) fn wait_for_catch_up(&mut self, nodes: impl IntoIterator<Item = usize>, source: usize) -> Result<(), LessonError> {
-        let target = self.view(source).map(|view| view.applied.clone()).unwrap_or_default();
+        let frontier = self.view(source).map(|view| view.applied_frontier.clone()).unwrap_or_default();
         for replica in nodes {
             self.wait_for("a replica to catch up", |observation| {
-                matches!(&observation.kind, ObservationKind::State { node, view } if *node == replica && view.applied.covers(&target))
+                matches!(&observation.kind, ObservationKind::State { node, view } if *node == replica && view.applied_frontier.covers(&frontier))
             })?;
         }
         Ok(())
     }
 
-    /// Checks the run, and merges the script's captions with a narration of what the replicas did.
+    /// Checks the run, and merges the script's captions with a narration of the replicas' actions.
     pub(super) fn finish(self, title: &str) -> Result<Recording, LessonError> {
-        let Self { schedule, run, captions: own } = self;
-        let observations = run.finish().map_err(|violation| violated(schedule, violation))?;
-        let mut sentences = [own, narrate(&observations, WARM_UP)].concat();
+        let Self { schedule, run, captions: script_captions } = self;
+        let observations = run.finish().map_err(|violation| violation_error(schedule, violation))?;
+        let mut sentences = [script_captions, narrate(&observations, WARM_UP)].concat();
         sentences.sort_by_key(|(index, _)| *index);
         let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
-        let join = |moment: &[Caption]| {
+        let merge_captions = |moment: &[Caption]| {
             let texts: Vec<&str> = moment.iter().map(|caption| caption.text.as_str()).collect();
             Caption { at: moment[0].at, text: texts.join(" ") }
         };
-        let captions = sentences.chunk_by(|a, b| a.at.as_micros() == b.at.as_micros()).map(join).collect();
+        let captions = sentences.chunk_by(|a, b| a.at.as_micros() == b.at.as_micros()).map(merge_captions).collect();
         Ok(Recording { title: title.to_owned(), replicas: schedule.replicas, observations, captions })
     }
 
-    pub(super) fn stalled(&self, event: &'static str) -> LessonError {
-        LessonError::Stalled { strategy: self.schedule.strategy.traits.name, event }
+    pub(super) fn timeout_error(&self, event: &'static str) -> LessonError {
+        LessonError::Timeout { strategy: self.schedule.strategy.traits.name, event }
     }
 }
 
-fn violated(schedule: &Schedule, violation: Violation) -> LessonError {
+fn violation_error(schedule: &Schedule, violation: Violation) -> LessonError {
     LessonError::Violation { strategy: schedule.strategy.traits.name, violation }
 }

@@ -1,9 +1,9 @@
 //! Applies the items of one batch, and replies to their clients.
 
-use super::reconciliation::apply_state_part;
-use super::{Applier, ApplyParts, BatchContext, PendingCommand, SuspendedBatch};
+use super::reconciliation::apply_state_chunk;
+use super::{Applier, ApplyComponents, BatchContext, PendingCommand, SuspendedBatch};
 use crate::api::{Output, Refused, Reply};
-use crate::applied_state::{AppliedState, stamp};
+use crate::applied_state::{AppliedState, current_stamp};
 use crate::batch_item;
 use crate::batch_item::Item;
 use crate::context::Context;
@@ -23,46 +23,46 @@ const LEGACY_SESSION_REPLY_BYTES_MAX: usize = 64 << 20;
 
 impl Applier {
     /// Applies a committed batch, unless it is a duplicate or has committed before a predecessor.
-    pub(crate) fn apply_batch<M: StateMachine>(&mut self, batch: &Batch, parts: &mut ApplyParts<'_, M>, out: &mut Output) {
-        let cx = parts.cx;
-        if !are_predecessors_applied(batch, &parts.state.executed) {
-            return parts.proposer.skip_out_of_order_batch(batch.id, cx, out);
+    pub(crate) fn apply_batch<M: StateMachine>(&mut self, batch: &Batch, components: &mut ApplyComponents<'_, M>, out: &mut Output) {
+        let cx = components.cx;
+        if !are_predecessors_applied(batch, &components.state.applied_table) {
+            return components.proposer.skip_out_of_order_batch(batch.id, cx, out);
         }
-        if !parts.state.executed.insert_batch(batch.id) {
-            return out.notes.push(("duplicate batch skipped", None));
+        if !components.state.applied_table.insert_batch(batch.id) {
+            return out.trace_notes.push(("duplicate batch skipped", None));
         }
         let time_ms = match cx.settings.order {
-            Ordering::Total => parts.state.executed.advance_time(batch.logged_ms),
+            Ordering::Total => components.state.applied_table.advance_logged_time(batch.logged_ms),
             // Non-conflicting commands must not observe each other's timestamps, so each batch keeps its own.
             Ordering::Partial => batch.logged_ms,
         };
         let is_local = cx.is_local(batch.id);
-        let waiting = if is_local { parts.proposer.complete_batch(batch.id.number, cx.now) } else { Vec::new() };
-        let stamp = stamp(Level::Strong, &parts.state.sequencer, cx);
-        let mut context = BatchContext { id: batch.id, time_ms, is_local, stamp, waiting: waiting.into_iter() };
-        let (mut decoded, mut items) = (batch_item::decode(&batch.commands), std::mem::take(&mut self.item_buffer));
-        let mut commands = 0;
+        let waiting_clients = if is_local { components.proposer.complete_batch(batch.id.number, cx.now) } else { Vec::new() };
+        let stamp = current_stamp(Level::Strong, &components.state.sequencer, cx);
+        let mut context = BatchContext { id: batch.id, time_ms, is_local, stamp, waiting_clients: waiting_clients.into_iter() };
+        let (mut decoded_items, mut items) = (batch_item::decode(&batch.commands), std::mem::take(&mut self.item_buffer));
+        let mut command_count = 0;
         loop {
-            let decoding = decoded.by_ref().take(PREFETCH_ITEMS).try_for_each(|item| item.map(|item| items.push(item)));
+            let decode_result = decoded_items.by_ref().take(PREFETCH_ITEMS).try_for_each(|item| item.map(|item| items.push(item)));
             let is_last = items.len() < PREFETCH_ITEMS;
-            commands += items.len();
+            command_count += items.len();
             if items.len() > 1 {
-                parts.state.machine.preload_commands(&mut items.iter().filter_map(Item::command));
+                components.state.machine.preload_commands(&mut items.iter().filter_map(Item::command));
             }
-            let mut prefetched = items.drain(..);
-            if let Some(command) = prefetched.find_map(|item| self.apply_item(item, &mut context, parts, out)) {
-                let rest: Vec<Item> = prefetched.chain(decoded.take_while(|_| !is_last).map_while(Result::ok)).collect();
-                self.suspended = Some(Box::new(SuspendedBatch { context, command, rest: rest.into_iter() }));
-                return out.notes.push(("long command suspended", None));
+            let mut prefetched_items = items.drain(..);
+            if let Some(command) = prefetched_items.find_map(|item| self.apply_item(item, &mut context, components, out)) {
+                let rest: Vec<Item> = prefetched_items.chain(decoded_items.take_while(|_| !is_last).map_while(Result::ok)).collect();
+                self.suspended_batch = Some(Box::new(SuspendedBatch { context, command, remaining_items: rest.into_iter() }));
+                return out.trace_notes.push(("long command suspended", None));
             }
-            drop(prefetched);
+            drop(prefetched_items);
             if is_last {
-                out.notes.extend(decoding.err().map(|_| ("malformed batch truncated", None)));
+                out.trace_notes.extend(decode_result.err().map(|_| ("malformed batch truncated", None)));
                 break;
             }
         }
         self.item_buffer = items;
-        parts.proposer.record_applied(batch.id, commands, cx);
+        components.proposer.record_applied(batch.id, command_count, cx);
         context.fail_remaining(out);
     }
 
@@ -71,46 +71,54 @@ impl Applier {
         &mut self,
         item: Item,
         context: &mut BatchContext,
-        parts: &mut ApplyParts<'_, M>,
+        components: &mut ApplyComponents<'_, M>,
         out: &mut Output,
     ) -> Option<PendingCommand> {
-        let cx = parts.cx;
+        let cx = components.cx;
         let BatchContext { id: batch, time_ms, is_local, stamp, .. } = *context;
-        let token = context.waiting.next().flatten().map(|(token, _)| token);
+        let request_id = context.waiting_clients.next().flatten().map(|(request_id, _)| request_id);
         let mut outcome = Ok(Bytes::new());
         match item {
-            Item::Apply { session, body } => {
-                match session.map_or(DedupResult::New, |position| parts.state.executed.deduplicate(position, time_ms)) {
-                    DedupResult::New => return apply_command(body, PendingCommand { token, session }, context, parts.state, cx, out),
+            Item::Command { session, body } => {
+                match session.map_or(DedupResult::New, |position| components.state.applied_table.deduplicate(position, time_ms)) {
+                    DedupResult::New => {
+                        return apply_command(body, PendingCommand { request_id, session }, context, components.state, cx, out);
+                    }
                     DedupResult::Duplicate(reply) => outcome = Ok(reply),
                     DedupResult::NoSession => outcome = Err(Refused::NoSession),
                 }
             }
-            Item::Query { body } if is_local => outcome = Ok(parts.state.machine.query(&body)),
-            Item::OpenSession { session } => parts.state.executed.open_session(session, time_ms),
-            Item::ExpireSessions { idle_ms } => parts.state.executed.expire_sessions(idle_ms, time_ms),
-            Item::Tick { after, by_ms } => parts.time.apply_tick(after, by_ms, None, batch, parts.state, cx),
-            Item::AdaptiveTick { after, by_ms, allowance_ms } => {
-                parts.time.apply_tick(after, by_ms, Some(allowance_ms), batch, parts.state, cx)
+            Item::Query { body } if is_local => outcome = Ok(components.state.machine.query(&body)),
+            Item::OpenSession { session } => components.state.applied_table.open_session(session, time_ms),
+            Item::ExpireSessions { idle_ms } => components.state.applied_table.expire_sessions(idle_ms, time_ms),
+            Item::TimeTick { tick_count, elapsed_ms } => {
+                components.group_time.apply_tick(tick_count, elapsed_ms, None, batch, components.state, cx)
             }
-            Item::SessionTick { after, by_ms } => parts.time.apply_session_tick(after, by_ms, batch, &mut parts.state.executed, cx),
-            Item::CaptureState => self.reconciler.apply_capture_state(batch, parts.state, parts.proposer, cx, out),
-            Item::StatePart { of, part, parts: count, entries } => apply_state_part(of, (part, count), entries, parts.state, out),
+            Item::AdaptiveTick { tick_count, elapsed_ms, tolerance_ms } => {
+                components.group_time.apply_tick(tick_count, elapsed_ms, Some(tolerance_ms), batch, components.state, cx)
+            }
+            Item::SessionTick { tick_count, elapsed_ms } => {
+                components.group_time.apply_session_tick(tick_count, elapsed_ms, batch, &mut components.state.applied_table, cx)
+            }
+            Item::CaptureState => self.reconciler.apply_capture_state(batch, components.state, components.proposer, cx, out),
+            Item::StateChunk { capture_id, chunk_index, chunk_count: count, entries } => {
+                apply_state_chunk(capture_id, (chunk_index, count), entries, components.state, out)
+            }
             // Only its origin evaluates a query. The sequencer has handled `AfterFrontier`, and `apply_batch` has handled `AfterBatch`.
             Item::Query { .. } | Item::AfterFrontier { .. } | Item::AfterBatch { .. } => {}
         }
-        out.replies.extend(token.map(|token| (token, outcome.map(|body| Reply { body, stamp }))));
+        out.replies.extend(request_id.map(|request_id| (request_id, outcome.map(|body| Reply { body, stamp }))));
         None
     }
 }
 
 /// Whether all predecessors of a batch are applied.
-fn are_predecessors_applied(batch: &Batch, executed: &AppliedTable) -> bool {
+fn are_predecessors_applied(batch: &Batch, applied_table: &AppliedTable) -> bool {
     let predecessors = batch_item::decode(&batch.commands).map_while(|item| match item {
         Ok(Item::AfterBatch { number }) => Some(BatchId { number, ..batch.id }),
         _ => None,
     });
-    predecessors.into_iter().all(|earlier| executed.contains(earlier))
+    predecessors.into_iter().all(|predecessor| applied_table.contains(predecessor))
 }
 
 fn apply_command<M: StateMachine>(
@@ -125,8 +133,8 @@ fn apply_command<M: StateMachine>(
     let session_bytes_max = command.session.map(|_| if is_legacy { LEGACY_SESSION_REPLY_BYTES_MAX } else { SESSION_REPLY_BYTES_MAX });
     let time_ms = context.time_ms;
     let step = state.machine.begin_apply(&body, &ApplyContext { time_ms }, ReplyNeeds::new(context.is_local, session_bytes_max));
-    state.executed.record_for_replay(|| ReplayEntry::Command { body, time_ms });
-    complete_command(step, command, context, &mut state.executed, out)
+    state.applied_table.record_for_replay(|| ReplayEntry::Command { body, time_ms });
+    complete_command(step, command, context, &mut state.applied_table, out)
 }
 
 /// Emits the replies of a finished command, or returns the command if it is still pending.
@@ -134,13 +142,13 @@ pub(super) fn complete_command(
     step: ApplyStep,
     command: PendingCommand,
     context: &BatchContext,
-    executed: &mut AppliedTable,
+    applied_table: &mut AppliedTable,
     out: &mut Output,
 ) -> Option<PendingCommand> {
-    let ApplyStep::Done { answer, session_reply } = step else { return Some(command) };
+    let ApplyStep::Done { client_reply, session_reply } = step else { return Some(command) };
     if let Some(position) = command.session {
-        executed.cache_reply(position, session_reply);
+        applied_table.cache_reply(position, session_reply);
     }
-    out.replies.extend(command.token.map(|token| (token, Ok(Reply { body: answer, stamp: context.stamp }))));
+    out.replies.extend(command.request_id.map(|request_id| (request_id, Ok(Reply { body: client_reply, stamp: context.stamp }))));
     None
 }

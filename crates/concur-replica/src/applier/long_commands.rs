@@ -6,29 +6,29 @@
 //! command, which is then replayed from the log.
 
 use super::batch::complete_command;
-use super::{Applier, ApplyParts, SuspendedBatch};
+use super::{Applier, ApplyComponents, SuspendedBatch};
 use crate::api::Output;
 use concur_core::StateMachine;
 
 impl Applier {
     /// Whether a command is partly applied.
     pub(crate) fn is_applying(&self) -> bool {
-        self.suspended.is_some()
+        self.suspended_batch.is_some()
     }
 
     /// Runs the next step of the pending command, and the rest of its batch if that completes it. Returns whether it completed the batch.
-    pub(crate) fn resume_batch<M: StateMachine>(&mut self, parts: &mut ApplyParts<'_, M>, out: &mut Output) -> bool {
-        let Some(suspended) = self.suspended.take() else { return false };
-        let SuspendedBatch { mut context, command, mut rest } = *suspended;
-        let step = parts.state.machine.continue_apply();
-        let pending = complete_command(step, command, &context, &mut parts.state.executed, out)
-            .or_else(|| rest.find_map(|item| self.apply_item(item, &mut context, parts, out)));
-        if let Some(command) = pending {
-            self.suspended = Some(Box::new(SuspendedBatch { context, command, rest }));
+    pub(crate) fn resume_batch<M: StateMachine>(&mut self, components: &mut ApplyComponents<'_, M>, out: &mut Output) -> bool {
+        let Some(suspended_batch) = self.suspended_batch.take() else { return false };
+        let SuspendedBatch { mut context, command, mut remaining_items } = *suspended_batch;
+        let step = components.state.machine.continue_apply();
+        let pending_command = complete_command(step, command, &context, &mut components.state.applied_table, out)
+            .or_else(|| remaining_items.find_map(|item| self.apply_item(item, &mut context, components, out)));
+        if let Some(command) = pending_command {
+            self.suspended_batch = Some(Box::new(SuspendedBatch { context, command, remaining_items }));
             return false;
         }
         context.fail_remaining(out);
-        out.state_changed = true;
+        out.has_state_changed = true;
         true
     }
 }

@@ -4,7 +4,7 @@ mod batch;
 mod long_commands;
 mod reconciliation;
 
-use crate::api::{Decision, Output, Refused, Token};
+use crate::api::{Decision, Output, Refused, RequestId};
 use crate::applied_state::AppliedState;
 use crate::batch_item;
 use crate::batch_item::Item;
@@ -29,18 +29,18 @@ pub(crate) struct Applier {
     /// The last step deferred applying its decisions, so that its records and acknowledgements could go out first.
     is_deferred: bool,
     /// The partly applied batch.
-    suspended: Option<Box<SuspendedBatch>>,
+    suspended_batch: Option<Box<SuspendedBatch>>,
     /// A reusable buffer for the items of a batch; empty between batches.
     item_buffer: Vec<Item>,
     pub(crate) reconciler: Reconciler,
 }
 
-/// The other parts that applying a batch changes.
-pub(crate) struct ApplyParts<'a, M> {
+/// The other components that applying a batch changes.
+pub(crate) struct ApplyComponents<'a, M> {
     pub(crate) cx: &'a Context,
     pub(crate) state: &'a mut AppliedState<M>,
     pub(crate) proposer: &'a mut Proposer,
-    pub(crate) time: &'a mut GroupTime,
+    pub(crate) group_time: &'a mut GroupTime,
 }
 
 /// The context shared by all items of a batch while they are applied.
@@ -52,20 +52,20 @@ struct BatchContext {
     is_local: bool,
     stamp: Stamp,
     /// The local client of each remaining item, if any.
-    waiting: IntoIter<Option<(Token, Time)>>,
+    waiting_clients: IntoIter<Option<(RequestId, Time)>>,
 }
 
 impl BatchContext {
     /// Reports an unknown outcome to the clients of commands that could not be decoded.
     fn fail_remaining(self, out: &mut Output) {
-        out.replies.extend(self.waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));
+        out.replies.extend(self.waiting_clients.flatten().map(|(request_id, _)| (request_id, Err(Refused::Unknown))));
     }
 }
 
 /// A command that the state machine has begun and not finished.
 #[derive(Debug, Clone, Copy)]
 struct PendingCommand {
-    token: Option<Token>,
+    request_id: Option<RequestId>,
     session: Option<SessionPosition>,
 }
 
@@ -74,7 +74,7 @@ struct PendingCommand {
 struct SuspendedBatch {
     context: BatchContext,
     command: PendingCommand,
-    rest: IntoIter<Item>,
+    remaining_items: IntoIter<Item>,
 }
 
 impl Applier {
@@ -83,7 +83,7 @@ impl Applier {
             has_new_decisions: false,
             requested_instances: BTreeSet::new(),
             is_deferred: false,
-            suspended: None,
+            suspended_batch: None,
             item_buffer: Vec::new(),
             reconciler: Reconciler::new(now),
         }
@@ -92,13 +92,13 @@ impl Applier {
     /// Passes a decision of the protocol to the sequencer.
     pub(crate) fn commit(&mut self, decision: Decision, sequencer: &mut Sequencer, cx: &Context, out: &mut Output) {
         self.has_new_decisions = true;
-        out.decided.extend(cx.settings.record_executions.then(|| decision.clone()));
-        let Decision { epoch: _, run, value, order, dependencies } = decision;
-        let after = match &value {
+        out.decisions.extend(cx.settings.is_recording_decisions.then(|| decision.clone()));
+        let Decision { epoch: _, instances, value, order, dependencies } = decision;
+        let required_frontier = match &value {
             Value::Batch(batch) if cx.settings.order == Ordering::Partial => batch_item::required_frontier(&batch.commands),
             _ => None,
         };
-        sequencer.add_decision_after(run, value, order, dependencies, after);
+        sequencer.add_decision_after(instances, value, order, dependencies, required_frontier);
     }
 
     /// Defers applying the ready decisions to a later step, if other members wait for this step's records and no local client waits.
@@ -116,22 +116,24 @@ impl Applier {
         self.is_deferred = false;
     }
 
-    /// Reports each undecided instance that blocks execution to the protocol, once. `awaited` are the frontiers that reads and commands
-    /// wait for. They come from clients, so only their instances that some peer has applied are trusted.
+    /// Reports each undecided instance that blocks execution to the protocol, once. `awaited_frontiers` are the frontiers that reads and
+    /// commands wait for. They come from clients, so only their instances that some peer has applied are trusted.
     pub(crate) fn request_missing_instances<'a>(
         &mut self,
-        awaited: impl Iterator<Item = &'a Frontier>,
+        awaited_frontiers: impl Iterator<Item = &'a Frontier>,
         group: GroupView<'_>,
         replication: &mut Replication,
     ) {
         if !std::mem::take(&mut self.has_new_decisions) {
             return;
         }
-        let mut wanted: BTreeSet<_> = group.sequencer.wanted().into_iter().collect();
-        let exists = |instance: &Instance| group.peers.has_any_applied(group.cx.epoch(), *instance);
-        wanted.extend(awaited.filter_map(|after| group.sequencer.undecided_in(after)).filter(exists));
-        replication.push_inputs(wanted.difference(&self.requested_instances).copied().map(AnyInput::Wanted));
-        self.requested_instances = wanted;
+        let mut missing_instances: BTreeSet<_> = group.sequencer.missing_decisions().into_iter().collect();
+        let is_applied_by_peer = |instance: &Instance| group.peers.has_any_applied(group.cx.epoch(), *instance);
+        missing_instances.extend(
+            awaited_frontiers.filter_map(|required_frontier| group.sequencer.undecided_in(required_frontier)).filter(is_applied_by_peer),
+        );
+        replication.push_inputs(missing_instances.difference(&self.requested_instances).copied().map(AnyInput::Wanted));
+        self.requested_instances = missing_instances;
     }
 
     /// Makes the next execution recompute the instances that block it.
@@ -139,7 +141,7 @@ impl Applier {
         self.has_new_decisions = true;
     }
 
-    /// Forgets the instances that were reported to the old epoch's protocol.
+    /// Clears the set of instances that were reported to the old epoch's protocol.
     pub(crate) fn leave_epoch(&mut self) {
         self.requested_instances.clear();
         self.recheck_missing_instances();

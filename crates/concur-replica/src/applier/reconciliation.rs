@@ -1,11 +1,11 @@
 //! Reconciliation: if the members' states may have diverged, all members adopt the state of one.
 //!
-//! The first release did not delete keys from its engine when a state machine without change reports removed them, and restored those keys
-//! at a restart. Members of one group may therefore hold different states. Once every member runs a fixed release, the next epoch makes
-//! them equal again:
+//! A release at feature level 0 does not delete keys from its engine when a state machine without change reports removes them, and restores
+//! those keys at a restart. Members of one group may therefore hold different states. Once every member supports feature level 1, the next
+//! epoch makes them equal again:
 //!
 //! ```text
-//!  CaptureState    command   command         StatePart (the state at CaptureState)
+//!  CaptureState    command   command         StateChunk (the state at CaptureState)
 //!  ──┴───────────────┴─────────┴────────────────┴──────
 //!   the proposer      every member buffers     … every member loads the state and replays the
 //!   captures its      these commands           buffered commands on top of it
@@ -47,8 +47,8 @@ impl Reconciler {
     }
 
     /// Records that the members' states may have diverged.
-    pub(crate) fn mark_diverged(&mut self, executed: &mut AppliedTable, now: Time) {
-        executed.mark_diverged();
+    pub(crate) fn mark_diverged(&mut self, applied_table: &mut AppliedTable, now: Time) {
+        applied_table.mark_diverged();
         self.reconcile_at = now;
     }
 
@@ -62,36 +62,40 @@ impl Reconciler {
         cx: &Context,
         out: &mut Output,
     ) {
-        let can_propose = cx.lifecycle.is_voter() && !cx.stopping;
-        if !(state.executed.is_diverged() && storage.reports_full_state() && can_propose)
+        let can_propose = cx.lifecycle.is_voter() && !cx.is_stopping;
+        if !(state.applied_table.is_diverged() && storage.reports_full_state() && can_propose)
             || cx.now < self.reconcile_at + peers.stagger_delay(cx)
         {
             return;
         }
         self.restart_capture_timeout(cx);
         if state.machine.image().map(|entry| entry_size_bytes(&entry)).sum::<usize>() > STATE_BYTES_MAX {
-            return out.notes.push(("state too large to be reconciled", None));
+            return out.trace_notes.push(("state too large to be reconciled", None));
         }
         proposer.enqueue_command(QueuedCommand::new(None, Item::CaptureState, self.reconcile_at), cx, out);
     }
 
-    /// Applies the item that marks the capture position. Its proposer queues the state's parts.
+    /// Applies the item that marks the capture position. Its proposer queues the state's chunks.
     pub(super) fn apply_capture_state<M: StateMachine>(
         &mut self,
-        of: BatchId,
+        capture_id: BatchId,
         state: &mut AppliedState<M>,
         proposer: &mut Proposer,
         cx: &Context,
         out: &mut Output,
     ) {
-        state.executed.begin_capture(of);
+        state.applied_table.begin_capture(capture_id);
         self.restart_capture_timeout(cx);
-        if cx.is_local(of) && state.executed.is_diverged() {
-            let parts = split_state(&state.machine, cx);
-            let count = parts.len() as u64;
-            for (part, entries) in (0..).zip(parts) {
+        if cx.is_local(capture_id) && state.applied_table.is_diverged() {
+            let chunks = split_state(&state.machine, cx);
+            let chunk_count = chunks.len() as u64;
+            for (chunk_index, entries) in (0..).zip(chunks) {
                 proposer.enqueue_command(
-                    QueuedCommand::new(None, Item::StatePart { of, part, parts: count, entries }, self.reconcile_at),
+                    QueuedCommand::new(
+                        None,
+                        Item::StateChunk { capture_id, chunk_index, chunk_count: chunk_count, entries },
+                        self.reconcile_at,
+                    ),
                     cx,
                     out,
                 );
@@ -104,39 +108,39 @@ impl Reconciler {
     }
 }
 
-/// Applies a part of the captured state. After the last part, loads the state and replays the buffered commands.
-pub(super) fn apply_state_part<M: StateMachine>(
-    of: BatchId,
-    part: (u64, u64),
+/// Applies a chunk of the captured state. After the last chunk, loads the state and replays the buffered commands.
+pub(super) fn apply_state_chunk<M: StateMachine>(
+    capture_id: BatchId,
+    chunk_position: (u64, u64),
     entries: CapturedEntries,
     state: &mut AppliedState<M>,
     out: &mut Output,
 ) {
-    let Some((entries, since)) = state.executed.add_captured_part(of, part, entries) else { return };
+    let Some((entries, replay_entries)) = state.applied_table.add_captured_chunk(capture_id, chunk_position, entries) else { return };
     if state.machine.load(&mut entries.into_iter()).is_err() {
-        return out.notes.push(("malformed state dropped", None));
+        return out.trace_notes.push(("malformed state dropped", None));
     }
-    for since in since {
-        match since {
+    for replay_entries in replay_entries {
+        match replay_entries {
             ReplayEntry::Command { body, time_ms } => state.machine.apply_unanswered(&body, &ApplyContext { time_ms }),
-            ReplayEntry::Elapsed { by_ms } => state.machine.elapse(by_ms),
+            ReplayEntry::TimeElapsed { elapsed_ms } => state.machine.elapse(elapsed_ms),
         }
     }
-    out.notes.push(("states reconciled", None));
+    out.trace_notes.push(("states reconciled", None));
 }
 
-/// Splits the state into parts that each fit into a message.
+/// Splits the state into chunks that each fit into a message.
 fn split_state<M: StateMachine>(machine: &M, cx: &Context) -> Vec<CapturedEntries> {
-    let (mut parts, mut bytes) = (vec![CapturedEntries::new()], 0);
+    let (mut chunks, mut bytes) = (vec![CapturedEntries::new()], 0);
     for entry in machine.image() {
         bytes += entry_size_bytes(&entry);
-        if bytes > cx.settings.config.message_bytes_max / 4 && parts.last().is_some_and(|part| !part.is_empty()) {
-            parts.push(CapturedEntries::new());
+        if bytes > cx.settings.config.message_bytes_max / 4 && chunks.last().is_some_and(|chunk| !chunk.is_empty()) {
+            chunks.push(CapturedEntries::new());
             bytes = entry_size_bytes(&entry);
         }
-        parts.last_mut().expect("there is always a last part").push(entry);
+        chunks.last_mut().expect("the list starts with one chunk").push(entry);
     }
-    parts
+    chunks
 }
 
 fn entry_size_bytes((key, value): &(bytes::Bytes, bytes::Bytes)) -> usize {

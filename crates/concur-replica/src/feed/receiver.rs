@@ -5,9 +5,9 @@
 //! the reconfiguration entry; it then applies the buffer and enters the next epoch. A replica that has no state, or needs entries that its
 //! source no longer retains, first installs a snapshot ([`crate::snapshot::receiver`]).
 //!
-//! After a lost part, the replica requests the feed again from its exact frontier. If the source does not respond, it chooses another.
+//! After a lost chunk, the replica requests the feed again from its exact frontier. If the source does not respond, it chooses another.
 
-use super::window::{PART_INSTANCES_MAX, PARTS_IN_FLIGHT_MAX};
+use super::window::{CHUNK_INSTANCES_MAX, CHUNKS_IN_FLIGHT_MAX};
 use crate::api::Output;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
@@ -15,7 +15,7 @@ use crate::peers::group_view::GroupView;
 
 use concur_core::{BootCount, Epoch, Frontier, Instance, Ordering, ReplicaId, ReplicaSet, Time, Value};
 use concur_execution::Sequencer;
-use concur_network::{Body, Feed, FeedEntry, FeedPosition};
+use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeSet;
 
 /// The number of unanswered requests after which another source is chosen.
@@ -28,20 +28,20 @@ const BUFFERED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct FeedReceiver {
     source: Option<ReplicaId>,
     /// The source's boot count, and the feed number of the next expected instance.
-    expected: Option<(BootCount, u64)>,
-    /// Parts that arrived out of order, at most as many as a source has in flight.
-    out_of_order: Vec<Feed>,
+    expected_position: Option<(BootCount, u64)>,
+    /// Chunks that arrived out of order, at most as many as a source has in flight.
+    out_of_order_chunks: Vec<FeedChunk>,
     request_at: Time,
     /// The number of requests since the source's last response.
-    unanswered_requests: u32,
+    unanswered_request_count: u32,
     /// The number of times that a source was chosen.
-    source_changes: u32,
+    source_change_count: u32,
     /// When a new entry last arrived.
     progressed_at: Time,
     /// The most recent sender from a later epoch that is not a member of this epoch. All members known to this replica may have left.
     later_epoch_peer: Option<ReplicaId>,
     /// Entries that a voter has received from the source but not yet applied.
-    buffered: Vec<FeedEntry>,
+    buffered_entries: Vec<FeedEntry>,
     buffered_bytes: usize,
 }
 
@@ -54,12 +54,12 @@ impl FeedReceiver {
     /// entries after the reconfiguration entry again.
     pub(crate) fn reset_for_epoch(&mut self, sources: ReplicaSet, now: Time) {
         let source = self.source.filter(|&source| sources.contains(source));
-        *self = Self { source, request_at: now, source_changes: self.source_changes, progressed_at: now, ..Self::default() };
+        *self = Self { source, request_at: now, source_change_count: self.source_change_count, progressed_at: now, ..Self::default() };
     }
 
     /// Requests the feed again, after a snapshot was installed.
     pub(crate) fn restart(&mut self, now: Time) {
-        (self.expected, self.request_at, self.unanswered_requests) = (None, now, 0);
+        (self.expected_position, self.request_at, self.unanswered_request_count) = (None, now, 0);
     }
 
     pub(crate) fn wake_at(&self, cx: &Context) -> Option<Time> {
@@ -75,27 +75,27 @@ impl FeedReceiver {
         if epoch <= cx.epoch() || !cx.lifecycle.is_voter() || self.source.is_some() {
             return;
         }
-        let (source_changes, now) = (self.source_changes, cx.now);
-        *self = Self { source: Some(from), source_changes, request_at: now, progressed_at: now, ..Self::default() };
+        let (source_change_count, now) = (self.source_change_count, cx.now);
+        *self = Self { source: Some(from), source_change_count, request_at: now, progressed_at: now, ..Self::default() };
         self.request_if_due(is_fetching, group, out);
     }
 
-    /// Sends a feed request if one is due. `is_fetching` is whether a snapshot transfer explains the source's silence.
+    /// Sends a feed request if one is due. `is_fetching` is whether a snapshot transfer explains why the source sends no entries.
     pub(crate) fn request_if_due(&mut self, is_fetching: bool, group: GroupView<'_>, out: &mut Output) {
         let cx = group.cx;
         if !self.is_following(cx) || self.request_at > cx.now {
             return;
         }
         let retry_interval = cx.settings.config.heartbeat * 2;
-        if self.source.is_none() || self.unanswered_requests >= REQUESTS_PER_SOURCE_MAX || self.is_source_stale(is_fetching, group) {
+        if self.source.is_none() || self.unanswered_request_count >= REQUESTS_PER_SOURCE_MAX || self.is_source_stale(is_fetching, group) {
             self.progressed_at = cx.now;
             self.source = self.choose_source(group);
             self.later_epoch_peer = None;
-            (self.unanswered_requests, self.expected) = (0, None);
-            self.source_changes += 1;
+            (self.unanswered_request_count, self.expected_position) = (0, None);
+            self.source_change_count += 1;
         }
         self.request_at = cx.now + retry_interval;
-        self.unanswered_requests += 1;
+        self.unanswered_request_count += 1;
         let Some(source) = self.source else { return };
         let frontier = (!cx.lifecycle.is_empty()).then(|| self.received_frontier(group.sequencer, cx));
         cx.send_body(ReplicaSet::one(source), false, Body::FeedRequest { frontier, is_start: true }, out);
@@ -105,16 +105,16 @@ impl FeedReceiver {
     pub(crate) fn handle_feed_gone(&mut self, from: ReplicaId, cx: &Context) -> bool {
         let is_source = self.is_following(cx) && self.source == Some(from);
         if is_source {
-            self.unanswered_requests = 0;
+            self.unanswered_request_count = 0;
             self.request_at = cx.now + cx.settings.config.election;
         }
         is_source
     }
 
-    pub(crate) fn accept_part(
+    pub(crate) fn accept_chunk(
         &mut self,
         from: ReplicaId,
-        feed: Feed,
+        chunk: FeedChunk,
         sequencer: &Sequencer,
         cx: &Context,
         out: &mut Output,
@@ -122,10 +122,10 @@ impl FeedReceiver {
         if !self.is_following(cx) || self.source != Some(from) || cx.lifecycle.is_empty() {
             return None;
         }
-        self.buffer_out_of_order(&feed);
-        let Feed { boot, after, end, entries } = feed;
-        let count = entries.iter().fold(0, |count: u64, entry| count.saturating_add(entry.run.count));
-        if count > PART_INSTANCES_MAX || entries.iter().any(|entry| entry.run.count != 1 && !entry.value.is_noop()) {
+        self.buffer_out_of_order(&chunk);
+        let FeedChunk { boot, after, end, entries } = chunk;
+        let instance_count = entries.iter().fold(0, |instance_count: u64, entry| instance_count.saturating_add(entry.instances.count));
+        if instance_count > CHUNK_INSTANCES_MAX || entries.iter().any(|entry| entry.instances.count != 1 && !entry.value.is_noop()) {
             return None; // No correct member sends this.
         }
         let entries: Vec<FeedEntry> = entries.into_iter().flat_map(FeedEntry::split).collect();
@@ -133,27 +133,28 @@ impl FeedReceiver {
             FeedPosition::Frontier(frontier) if self.received_frontier(sequencer, cx).covers(&frontier) => {}
             // A response to an earlier run of this process, which had applied more.
             FeedPosition::Frontier(_) => return None,
-            FeedPosition::Number(after) if self.expected == Some((boot, after)) => {}
-            // An earlier part was lost, or is still in flight.
+            FeedPosition::Number(after) if self.expected_position == Some((boot, after)) => {}
+            // An earlier chunk was lost, or is still in flight.
             FeedPosition::Number(_) => {
                 let retry_at = cx.now + cx.settings.config.heartbeat / 2;
                 self.request_at = self.request_at.min(retry_at);
                 return None;
             }
         }
-        self.expected = Some((boot, end));
-        self.unanswered_requests = 0;
+        self.expected_position = Some((boot, end));
+        self.unanswered_request_count = 0;
         self.request_at = cx.now + cx.settings.config.heartbeat * 2;
         cx.send_body(ReplicaSet::one(from), false, Body::FeedRequest { frontier: None, is_start: false }, out);
         Some(entries)
     }
 
-    /// Takes the next part, if it has already arrived.
-    pub(crate) fn take_next_part(&mut self) -> Option<Feed> {
-        let (run, next) = self.expected?;
-        self.out_of_order.retain(|part| part.boot == run && matches!(part.after, FeedPosition::Number(after) if after >= next));
-        let at = self.out_of_order.iter().position(|part| part.after == FeedPosition::Number(next))?;
-        Some(self.out_of_order.swap_remove(at))
+    /// Takes the next chunk, if it has already arrived.
+    pub(crate) fn take_next_chunk(&mut self) -> Option<FeedChunk> {
+        let (boot, next_number) = self.expected_position?;
+        self.out_of_order_chunks
+            .retain(|chunk| chunk.boot == boot && matches!(chunk.after, FeedPosition::Number(after) if after >= next_number));
+        let index = self.out_of_order_chunks.iter().position(|chunk| chunk.after == FeedPosition::Number(next_number))?;
+        Some(self.out_of_order_chunks.swap_remove(index))
     }
 
     /// Buffers a voter's entries, and returns whether the buffer now contains this epoch's reconfiguration entry.
@@ -162,8 +163,8 @@ impl FeedReceiver {
             self.record_progress(cx.now);
         }
         self.buffered_bytes += entries.iter().map(FeedEntry::size_bytes).sum::<usize>();
-        self.buffered.extend(entries);
-        self.buffered.iter().any(|entry| entry.epoch == cx.epoch() && entry.value.is_reconfig())
+        self.buffered_entries.extend(entries);
+        self.buffered_entries.iter().any(|entry| entry.epoch == cx.epoch() && entry.value.is_reconfig())
     }
 
     pub(crate) fn is_buffer_full(&self) -> bool {
@@ -173,16 +174,16 @@ impl FeedReceiver {
     /// Whether the buffered entries lead, without gaps, from the applied position to a valid reconfiguration entry.
     pub(crate) fn buffer_reaches_reconfig(&self, sequencer: &Sequencer, cx: &Context) -> bool {
         let (epoch, is_total_order) = (cx.epoch(), cx.settings.strategy.traits.order == Ordering::Total);
-        let (mut next, mut seen) = (sequencer.applied_count(), BTreeSet::new());
-        for entry in &self.buffered {
-            let instance = entry.run.first;
-            if entry.epoch < epoch || (entry.epoch == epoch && (sequencer.contains(instance) || !seen.insert(instance))) {
+        let (mut next_slot, mut seen_instances) = (sequencer.applied_count(), BTreeSet::new());
+        for entry in &self.buffered_entries {
+            let instance = entry.instances.first;
+            if entry.epoch < epoch || (entry.epoch == epoch && (sequencer.contains(instance) || !seen_instances.insert(instance))) {
                 continue;
             }
-            if entry.epoch > epoch || (is_total_order && instance != Instance::slot(next)) {
+            if entry.epoch > epoch || (is_total_order && instance != Instance::slot(next_slot)) {
                 return false;
             }
-            next += 1;
+            next_slot += 1;
             if let Value::Seal(reconfig) = &entry.value {
                 return cx.is_valid_reconfig(reconfig);
             }
@@ -190,13 +191,13 @@ impl FeedReceiver {
         false
     }
 
-    pub(crate) fn take_buffered(&mut self) -> Vec<FeedEntry> {
-        std::mem::take(&mut self.buffered)
+    pub(crate) fn take_buffered_entries(&mut self) -> Vec<FeedEntry> {
+        std::mem::take(&mut self.buffered_entries)
     }
 
-    /// Drops the buffered entries. Without them, later parts would leave a gap.
-    pub(crate) fn drop_buffered(&mut self) {
-        (self.buffered, self.buffered_bytes, self.expected) = (Vec::new(), 0, None);
+    /// Drops the buffered entries. Without them, later chunks would leave a gap.
+    pub(crate) fn drop_buffered_entries(&mut self) {
+        (self.buffered_entries, self.buffered_bytes, self.expected_position) = (Vec::new(), 0, None);
     }
 
     /// Records that a new entry arrived.
@@ -204,9 +205,9 @@ impl FeedReceiver {
         self.progressed_at = now;
     }
 
-    /// Records that some accepted entries were not applied. Later parts are ignored until the feed is requested again.
+    /// Records that some accepted entries were not applied. Later chunks are ignored until the feed is requested again.
     pub(crate) fn record_gap(&mut self) {
-        self.expected = None;
+        self.expected_position = None;
     }
 
     /// Whether this replica consumes a feed.
@@ -221,8 +222,8 @@ impl FeedReceiver {
     /// The frontier of all applied and buffered entries. Any source can resume from it, regardless of lost messages.
     fn received_frontier(&self, sequencer: &Sequencer, cx: &Context) -> Frontier {
         let (mut frontier, epoch) = (sequencer.frontier(), cx.epoch());
-        for entry in self.buffered.iter().filter(|entry| entry.epoch == epoch) {
-            frontier.insert(entry.run.first);
+        for entry in self.buffered_entries.iter().filter(|entry| entry.epoch == epoch) {
+            frontier.insert(entry.instances.first);
         }
         frontier
     }
@@ -232,8 +233,8 @@ impl FeedReceiver {
     fn is_source_stale(&self, is_fetching: bool, group: GroupView<'_>) -> bool {
         let cx = group.cx;
         let is_stale = cx.now.since(self.progressed_at) > cx.settings.config.election && !is_fetching;
-        let other = |id: ReplicaId| Some(id) != self.source && group.is_ahead(id);
-        is_stale && (cx.lifecycle.is_voter() || self.later_epoch_peer.is_some() || cx.other_members().iter().any(other))
+        let is_other_member_ahead = |id: ReplicaId| Some(id) != self.source && group.is_ahead(id);
+        is_stale && (cx.lifecycle.is_voter() || self.later_epoch_peer.is_some() || cx.other_members().iter().any(is_other_member_ahead))
     }
 
     /// Chooses a source, round robin among the best candidates: members that are ahead, otherwise a non-member from a later epoch,
@@ -241,38 +242,38 @@ impl FeedReceiver {
     /// it waits for a message from a later epoch, possibly from an unknown member.
     fn choose_source(&self, group: GroupView<'_>) -> Option<ReplicaId> {
         let cx = group.cx;
-        let others: Vec<ReplicaId> = cx.other_members().iter().collect();
-        let is_up = |id: &&ReplicaId| group.peers.get(**id).is_some_and(|peer| peer.seems_up(cx));
+        let other_members: Vec<ReplicaId> = cx.other_members().iter().collect();
+        let is_up = |id: &&ReplicaId| group.peers.get(**id).is_some_and(|peer| peer.is_presumed_up(cx));
         let is_in_later_epoch = |id: &&ReplicaId| {
-            let peer = group.peers.get(**id).filter(|peer| peer.seems_up(cx));
-            peer.and_then(|peer| peer.executed.as_ref()).is_some_and(|executed| executed.epoch > cx.epoch())
+            let peer = group.peers.get(**id).filter(|peer| peer.is_presumed_up(cx));
+            peer.and_then(|peer| peer.applied_frontier.as_ref()).is_some_and(|applied_frontier| applied_frontier.epoch > cx.epoch())
         };
         let mut candidates: Vec<ReplicaId> = match cx.lifecycle.is_voter() {
-            true => others.iter().filter(is_in_later_epoch).copied().collect(),
-            false => others.iter().filter(|id| group.is_ahead(**id)).copied().collect(),
+            true => other_members.iter().filter(is_in_later_epoch).copied().collect(),
+            false => other_members.iter().filter(|id| group.is_ahead(**id)).copied().collect(),
         };
         if candidates.is_empty() && !cx.lifecycle.is_voter() {
             candidates.extend(self.later_epoch_peer);
         }
         if candidates.is_empty() && !cx.lifecycle.is_voter() {
-            candidates = others.iter().filter(is_up).copied().collect();
+            candidates = other_members.iter().filter(is_up).copied().collect();
         }
         if candidates.is_empty() && !cx.lifecycle.is_voter() {
-            candidates = others;
+            candidates = other_members;
         }
-        let rotation = usize::from(cx.me().0) + self.source_changes as usize;
+        let rotation = usize::from(cx.me().0) + self.source_change_count as usize;
         (!candidates.is_empty()).then(|| candidates[rotation % candidates.len()])
     }
 
-    /// Buffers a part if an earlier part is still outstanding.
-    fn buffer_out_of_order(&mut self, part: &Feed) {
-        let FeedPosition::Number(after) = part.after else { return };
-        let is_early = self.expected.is_some_and(|(run, next)| run == part.boot && next < after);
+    /// Buffers a chunk if an earlier chunk is still outstanding.
+    fn buffer_out_of_order(&mut self, chunk: &FeedChunk) {
+        let FeedPosition::Number(after) = chunk.after else { return };
+        let is_early = self.expected_position.is_some_and(|(boot, next_number)| boot == chunk.boot && next_number < after);
         if is_early
-            && self.out_of_order.len() < PARTS_IN_FLIGHT_MAX as usize
-            && self.out_of_order.iter().all(|buffered| buffered.after != part.after)
+            && self.out_of_order_chunks.len() < CHUNKS_IN_FLIGHT_MAX as usize
+            && self.out_of_order_chunks.iter().all(|buffered_chunk| buffered_chunk.after != chunk.after)
         {
-            self.out_of_order.push(part.clone());
+            self.out_of_order_chunks.push(chunk.clone());
         }
     }
 }
@@ -282,22 +283,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn out_of_order_parts_are_buffered_until_expected() {
+    fn out_of_order_chunks_are_buffered_until_expected() {
         let boot = BootCount(1);
-        let part = |after, end| Feed { boot, after: FeedPosition::Number(after), end, entries: Vec::new() };
-        let mut receiver = FeedReceiver { expected: Some((boot, 3)), ..FeedReceiver::default() };
-        // A duplicate, an old part and the expected part are not buffered.
+        let chunk = |after, end| FeedChunk { boot, after: FeedPosition::Number(after), end, entries: Vec::new() };
+        let mut receiver = FeedReceiver { expected_position: Some((boot, 3)), ..FeedReceiver::default() };
+        // A duplicate, an old chunk and the expected chunk are not buffered.
         for (after, end) in [(7, 9), (5, 7), (5, 7), (1, 3), (3, 5)] {
-            receiver.buffer_out_of_order(&part(after, end));
+            receiver.buffer_out_of_order(&chunk(after, end));
         }
-        assert_eq!((receiver.out_of_order.len(), receiver.take_next_part()), (2, None));
+        assert_eq!((receiver.out_of_order_chunks.len(), receiver.take_next_chunk()), (2, None));
         for (next, end) in [(5, 7), (7, 9)] {
-            receiver.expected = Some((boot, next));
-            assert_eq!(receiver.take_next_part(), Some(part(next, end)));
+            receiver.expected_position = Some((boot, next));
+            assert_eq!(receiver.take_next_chunk(), Some(chunk(next, end)));
         }
-        (10..20).for_each(|after| receiver.buffer_out_of_order(&part(after, after + 1)));
-        assert_eq!(receiver.out_of_order.len(), PARTS_IN_FLIGHT_MAX as usize);
-        receiver.expected = Some((BootCount(2), 10));
-        assert_eq!((receiver.take_next_part(), receiver.out_of_order.len()), (None, 0), "parts from another boot are numbered differently");
+        (10..20).for_each(|after| receiver.buffer_out_of_order(&chunk(after, after + 1)));
+        assert_eq!(receiver.out_of_order_chunks.len(), CHUNKS_IN_FLIGHT_MAX as usize);
+        receiver.expected_position = Some((BootCount(2), 10));
+        assert_eq!(
+            (receiver.take_next_chunk(), receiver.out_of_order_chunks.len()),
+            (None, 0),
+            "chunks from another boot are numbered differently"
+        );
     }
 }

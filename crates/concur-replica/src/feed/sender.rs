@@ -2,23 +2,23 @@
 //! that missed a reconfiguration entry and can no longer get it from their protocol.
 //!
 //! The replica retains a window of recently applied entries, across epochs and including reconfiguration entries. A follower sends its
-//! exact applied frontier. It receives the rest of the window and then every newly applied entry, with a few parts in flight. One replica's
-//! apply order is valid from any other replica's frontier, so a follower may switch sources at any time. A follower that needs entries
-//! older than the window is told to fetch a snapshot.
+//! exact applied frontier. It receives the rest of the window and then every newly applied entry, with a few chunks in flight. One
+//! replica's apply order is valid from any other replica's frontier, so a follower may switch sources at any time. A follower that needs
+//! entries older than the window is instructed to fetch a snapshot.
 //!
 //! Consecutive no-ops share one entry, because a protocol may decide hundreds of them at once.
 //!
 //! The window holds only applied entries, so instances discarded by a reconfiguration are never sent.
 
-use super::window::{FeedWindow, PARTS_IN_FLIGHT_MAX};
+use super::window::{CHUNKS_IN_FLIGHT_MAX, FeedWindow};
 use crate::api::Output;
 use crate::context::Context;
 use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
 use concur_execution::NextDecision;
-use concur_network::{Body, Feed, FeedEntry, FeedPosition};
+use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeMap;
 
-/// The number of election timeouts after which a silent follower is dropped.
+/// The number of election timeouts after which an unresponsive follower is dropped.
 const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 4;
 
 /// The recently applied entries, and the followers that receive them.
@@ -32,9 +32,9 @@ pub(crate) struct FeedSender {
 #[derive(Debug)]
 struct Follower {
     /// The number of the instance to send next.
-    next: u64,
-    /// The number of unacknowledged parts.
-    parts_in_flight: u32,
+    next_number: u64,
+    /// The number of unacknowledged chunks.
+    chunks_in_flight: u32,
     last_contact: Time,
 }
 
@@ -61,15 +61,15 @@ impl FeedSender {
 
     /// Appends an applied decision to the window. A single-member group retains nothing. Snapshot transfers need the entries from
     /// `retained_from` on.
-    pub(crate) fn append(&mut self, next: NextDecision, retained_from: Option<u64>, cx: &Context) {
-        let NextDecision { instance, value, order } = next;
+    pub(crate) fn append(&mut self, decision: NextDecision, retained_from: Option<u64>, cx: &Context) {
+        let NextDecision { instance, value, order } = decision;
         let epoch = cx.epoch();
-        self.window.push(FeedEntry { epoch, run: instance.into(), value, order });
+        self.window.push(FeedEntry { epoch, instances: instance.into(), value, order });
         let bytes_max = if cx.settings.configuration.members.len() > 1 { cx.settings.feed_bytes_max } else { 0 };
         self.window.trim(bytes_max, retained_from);
     }
 
-    /// Handles a follower's request to start a feed, or its acknowledgement of a part.
+    /// Handles a follower's request to start a feed, or its acknowledgement of a chunk.
     pub(crate) fn handle_request(&mut self, from: ReplicaId, frontier: Option<Frontier>, is_start: bool, cx: &Context, out: &mut Output) {
         if cx.lifecycle.is_empty() {
             return;
@@ -78,20 +78,20 @@ impl FeedSender {
         if !is_start {
             if let Some(follower) = self.followers.get_mut(&from) {
                 follower.last_contact = now;
-                follower.parts_in_flight = follower.parts_in_flight.saturating_sub(1);
+                follower.chunks_in_flight = follower.chunks_in_flight.saturating_sub(1);
             }
             return;
         }
         if frontier.as_ref().is_some_and(|frontier| frontier.epoch > cx.epoch()) {
             return; // The follower is ahead of this replica.
         }
-        let bytes_max = feed_part_bytes(cx);
-        let part_after = |frontier: Frontier| Some((self.window.part_after_frontier(&frontier, bytes_max)?, frontier));
-        let Some(((entries, part_end), frontier)) = frontier.and_then(part_after) else {
+        let bytes_max = feed_chunk_bytes(cx);
+        let chunk_after = |frontier: Frontier| Some((self.window.chunk_after_frontier(&frontier, bytes_max)?, frontier));
+        let Some(((entries, chunk_end), frontier)) = frontier.and_then(chunk_after) else {
             return self.send_feed_gone(from, cx, out);
         };
-        self.followers.insert(from, Follower { next: part_end, parts_in_flight: 1, last_contact: now });
-        send_feed(from, FeedPosition::Frontier(frontier), part_end, entries, cx, out);
+        self.followers.insert(from, Follower { next_number: chunk_end, chunks_in_flight: 1, last_contact: now });
+        send_feed(from, FeedPosition::Frontier(frontier), chunk_end, entries, cx, out);
     }
 
     /// Sends newly applied entries to the followers.
@@ -101,33 +101,33 @@ impl FeedSender {
         }
         let (now, timeout, end) = (cx.now, cx.settings.config.election * FOLLOWER_TIMEOUT_ELECTIONS, self.end());
         self.followers.retain(|_, follower| now.since(follower.last_contact) < timeout);
-        let is_ready = |follower: &Follower| follower.parts_in_flight < PARTS_IN_FLIGHT_MAX && follower.next < end;
+        let is_ready = |follower: &Follower| follower.chunks_in_flight < CHUNKS_IN_FLIGHT_MAX && follower.next_number < end;
         while let Some(id) = self.followers.iter().find(|(_, follower)| is_ready(follower)).map(|(&id, _)| id) {
-            let after = self.followers[&id].next;
-            let Some((entries, part_end)) = self.window.part_from(after, feed_part_bytes(cx)) else {
+            let after = self.followers[&id].next_number;
+            let Some((entries, chunk_end)) = self.window.chunk_from(after, feed_chunk_bytes(cx)) else {
                 self.send_feed_gone(id, cx, out);
                 continue;
             };
             if let Some(follower) = self.followers.get_mut(&id) {
-                follower.next = part_end;
-                follower.parts_in_flight += 1;
+                follower.next_number = chunk_end;
+                follower.chunks_in_flight += 1;
             }
-            send_feed(id, FeedPosition::Number(after), part_end, entries, cx, out);
+            send_feed(id, FeedPosition::Number(after), chunk_end, entries, cx, out);
         }
     }
 
     fn send_feed_gone(&mut self, id: ReplicaId, cx: &Context, out: &mut Output) {
         self.followers.remove(&id);
-        out.notes.push(("feed gone", None));
+        out.trace_notes.push(("feed gone", None));
         cx.send_body(ReplicaSet::one(id), false, Body::FeedGone {}, out);
     }
 }
 
-fn send_feed(to: ReplicaId, after: FeedPosition, part_end: u64, entries: Vec<FeedEntry>, cx: &Context, out: &mut Output) {
-    let feed = Feed { boot: cx.settings.boot, after, end: part_end, entries };
-    cx.send_body(ReplicaSet::one(to), false, Body::Feed(feed), out);
+fn send_feed(to: ReplicaId, after: FeedPosition, chunk_end: u64, entries: Vec<FeedEntry>, cx: &Context, out: &mut Output) {
+    let chunk = FeedChunk { boot: cx.settings.boot_count, after, end: chunk_end, entries };
+    cx.send_body(ReplicaSet::one(to), false, Body::FeedChunk(chunk), out);
 }
 
-fn feed_part_bytes(cx: &Context) -> usize {
+fn feed_chunk_bytes(cx: &Context) -> usize {
     cx.settings.config.message_bytes_max.min(1 << 20)
 }

@@ -4,10 +4,10 @@ use concur_core::{Epoch, Frontier, Instance, Value};
 use concur_network::FeedEntry;
 use std::collections::VecDeque;
 
-/// The maximum number of unacknowledged parts per follower.
-pub(crate) const PARTS_IN_FLIGHT_MAX: u32 = 4;
-/// The maximum number of instances in one part. Long runs of no-ops are small on the wire but slow to apply.
-pub(crate) const PART_INSTANCES_MAX: u64 = 4_096;
+/// The maximum number of unacknowledged chunks per follower.
+pub(crate) const CHUNKS_IN_FLIGHT_MAX: u32 = 4;
+/// The maximum number of instances in one chunk. Long runs of no-ops are small on the wire but slow to apply.
+pub(crate) const CHUNK_INSTANCES_MAX: u64 = 4_096;
 /// The window may grow to this multiple of its usual size during a snapshot transfer.
 const RETENTION_FACTOR: usize = 4;
 
@@ -44,7 +44,7 @@ impl FeedWindow {
     /// Adds an applied decision.
     pub(crate) fn push(&mut self, entry: FeedEntry) {
         let number = self.end;
-        self.end += entry.run.count;
+        self.end += entry.instances.count;
         self.applied_bytes += entry.size_bytes() as u64;
         if !self.entries.back_mut().is_some_and(|(_, last)| last.try_merge(&entry)) {
             self.bytes += entry.size_bytes();
@@ -57,7 +57,7 @@ impl FeedWindow {
     pub(crate) fn trim(&mut self, bytes_max: usize, retained_from: Option<u64>) {
         while self.bytes > bytes_max {
             let Some((number, entry)) = self.entries.front() else { return };
-            if retained_from.is_some_and(|retained_from| number + entry.run.count > retained_from)
+            if retained_from.is_some_and(|retained_from| number + entry.instances.count > retained_from)
                 && self.bytes <= bytes_max.saturating_mul(RETENTION_FACTOR)
             {
                 return;
@@ -67,7 +67,7 @@ impl FeedWindow {
             match entry.value {
                 Value::Seal(_) => self.base = Frontier::start(Epoch(entry.epoch.0 + 1)),
                 _ => {
-                    for instance in entry.run.instances() {
+                    for instance in entry.instances.instances() {
                         self.base.insert(instance);
                     }
                 }
@@ -80,46 +80,46 @@ impl FeedWindow {
         *self = Self { end: self.end, applied_bytes: self.applied_bytes, ..Self::new(base) };
     }
 
-    /// The first part beyond `frontier`, and the feed number after it. `None` if needed entries have been dropped.
-    pub(crate) fn part_after_frontier(&self, frontier: &Frontier, bytes_max: usize) -> Option<(Vec<FeedEntry>, u64)> {
+    /// The first chunk beyond `frontier`, and the feed number after it. `None` if needed entries have been dropped.
+    pub(crate) fn chunk_after_frontier(&self, frontier: &Frontier, bytes_max: usize) -> Option<(Vec<FeedEntry>, u64)> {
         if !frontier.covers(&self.base) {
             return None;
         }
-        let has = |epoch: Epoch, instance| epoch < frontier.epoch || (epoch == frontier.epoch && frontier.contains(instance));
-        Some(self.build_part(0, bytes_max, has))
+        let follower_has = |epoch: Epoch, instance| epoch < frontier.epoch || (epoch == frontier.epoch && frontier.contains(instance));
+        Some(self.build_chunk(0, bytes_max, follower_has))
     }
 
-    /// The part that starts at `number`, and the feed number after it. `None` if it has been dropped.
-    pub(crate) fn part_from(&self, number: u64, bytes_max: usize) -> Option<(Vec<FeedEntry>, u64)> {
-        let first = self.entries.front().map_or(self.end, |(first, _)| *first);
-        (number >= first).then(|| self.build_part(number, bytes_max, |_, _| false))
+    /// The chunk that starts at `number`, and the feed number after it. `None` if it has been dropped.
+    pub(crate) fn chunk_from(&self, number: u64, bytes_max: usize) -> Option<(Vec<FeedEntry>, u64)> {
+        let first_number = self.entries.front().map_or(self.end, |(first_number, _)| *first_number);
+        (number >= first_number).then(|| self.build_chunk(number, bytes_max, |_, _| false))
     }
 
-    /// Builds the part that starts at `number`, omitting instances that the follower has. It has at least one entry and at most
-    /// [`PART_INSTANCES_MAX`] instances.
-    fn build_part(&self, number: u64, bytes_max: usize, has: impl Fn(Epoch, Instance) -> bool) -> (Vec<FeedEntry>, u64) {
-        let (mut part, mut bytes, mut instances_left): (Vec<FeedEntry>, _, _) = (Vec::new(), 0, PART_INSTANCES_MAX);
-        let skip = self.entries.partition_point(|(first, entry)| first + entry.run.count <= number);
-        for (first, entry) in self.entries.iter().skip(skip) {
-            for (at, instance) in (*first..).zip(entry.run.instances()) {
-                if at < number || has(entry.epoch, instance) {
+    /// Builds the chunk that starts at `number`, omitting instances that the follower has. It has at least one entry and at most
+    /// [`CHUNK_INSTANCES_MAX`] instances.
+    fn build_chunk(&self, number: u64, bytes_max: usize, follower_has: impl Fn(Epoch, Instance) -> bool) -> (Vec<FeedEntry>, u64) {
+        let (mut chunk, mut bytes, mut instances_left): (Vec<FeedEntry>, _, _) = (Vec::new(), 0, CHUNK_INSTANCES_MAX);
+        let skipped_count = self.entries.partition_point(|(first_number, entry)| first_number + entry.instances.count <= number);
+        for (first_number, entry) in self.entries.iter().skip(skipped_count) {
+            for (feed_number, instance) in (*first_number..).zip(entry.instances.instances()) {
+                if feed_number < number || follower_has(entry.epoch, instance) {
                     continue;
                 }
-                let single = FeedEntry { run: instance.into(), ..entry.clone() };
-                if !part.last_mut().is_some_and(|last| last.try_merge(&single)) {
-                    bytes += single.size_bytes();
-                    if bytes > bytes_max && !part.is_empty() {
-                        return (part, at);
+                let single_entry = FeedEntry { instances: instance.into(), ..entry.clone() };
+                if !chunk.last_mut().is_some_and(|last| last.try_merge(&single_entry)) {
+                    bytes += single_entry.size_bytes();
+                    if bytes > bytes_max && !chunk.is_empty() {
+                        return (chunk, feed_number);
                     }
-                    part.push(single);
+                    chunk.push(single_entry);
                 }
                 instances_left -= 1;
                 if instances_left == 0 {
-                    return (part, at + 1);
+                    return (chunk, feed_number + 1);
                 }
             }
         }
-        (part, self.end)
+        (chunk, self.end)
     }
 }
 
@@ -129,15 +129,15 @@ mod tests {
     use bytes::Bytes;
     use concur_core::{Batch, BatchId, BootCount, Footprint, ReplicaId, Run};
 
-    fn feed_entry(number: u64, noop: bool) -> FeedEntry {
+    fn feed_entry(number: u64, is_noop: bool) -> FeedEntry {
         let id = BatchId { origin: ReplicaId(0), boot: BootCount(1), number };
         let batch = Batch { id, logged_ms: 0, footprint: Footprint::NOTHING, commands: Bytes::new() };
-        let value = if noop { Value::Noop } else { Value::Batch(batch) };
-        FeedEntry { epoch: Epoch(1), run: Instance::slot(number).into(), value, order: Bytes::new() }
+        let value = if is_noop { Value::Noop } else { Value::Batch(batch) };
+        FeedEntry { epoch: Epoch(1), instances: Instance::slot(number).into(), value, order: Bytes::new() }
     }
 
-    fn runs(part: &[FeedEntry]) -> Vec<(u64, u64)> {
-        part.iter().map(|entry| (entry.run.first.number, entry.run.count)).collect()
+    fn instance_ranges(chunk: &[FeedEntry]) -> Vec<(u64, u64)> {
+        chunk.iter().map(|entry| (entry.instances.first.number, entry.instances.count)).collect()
     }
 
     /// A batch, ten thousand no-ops and another batch, in slots from 0 on.
@@ -151,14 +151,14 @@ mod tests {
     fn window_sends_consecutive_noops_as_one_entry() {
         let window = window();
         assert_eq!((window.entries.len(), window.end()), (3, 10_002));
-        let (part, end) = window.part_from(0, 1 << 20).expect("the window retains these entries");
-        assert_eq!((runs(&part), end), (vec![(0, 1), (1, PART_INSTANCES_MAX - 1)], PART_INSTANCES_MAX));
-        let (part, end) = window.part_from(end, 1 << 20).expect("the window retains these entries");
-        assert_eq!((runs(&part), end), (vec![(PART_INSTANCES_MAX, PART_INSTANCES_MAX)], 2 * PART_INSTANCES_MAX));
-        let (part, end) = window.part_from(10_000, 1 << 20).expect("the window retains these entries");
-        assert_eq!((runs(&part), end), (vec![(10_000, 1), (10_001, 1)], 10_002));
-        assert_eq!(window.part_from(10_000, 1).expect("a part has at least one entry").1, 10_001);
-        assert_eq!(part.into_iter().flat_map(FeedEntry::split).count(), 2);
+        let (chunk, end) = window.chunk_from(0, 1 << 20).expect("the window retains these entries");
+        assert_eq!((instance_ranges(&chunk), end), (vec![(0, 1), (1, CHUNK_INSTANCES_MAX - 1)], CHUNK_INSTANCES_MAX));
+        let (chunk, end) = window.chunk_from(end, 1 << 20).expect("the window retains these entries");
+        assert_eq!((instance_ranges(&chunk), end), (vec![(CHUNK_INSTANCES_MAX, CHUNK_INSTANCES_MAX)], 2 * CHUNK_INSTANCES_MAX));
+        let (chunk, end) = window.chunk_from(10_000, 1 << 20).expect("the window retains these entries");
+        assert_eq!((instance_ranges(&chunk), end), (vec![(10_000, 1), (10_001, 1)], 10_002));
+        assert_eq!(window.chunk_from(10_000, 1).expect("a chunk has at least one entry").1, 10_001);
+        assert_eq!(chunk.into_iter().flat_map(FeedEntry::split).count(), 2);
     }
 
     #[test]
@@ -166,8 +166,8 @@ mod tests {
         let window = window();
         let mut frontier = Frontier::slots(Epoch(1), 9_990);
         frontier.insert(Instance::slot(9_995));
-        let (part, end) = window.part_after_frontier(&frontier, 1 << 20).expect("the window retains these entries");
-        assert_eq!((runs(&part), end), (vec![(9_990, 5), (9_996, 5), (10_001, 1)], 10_002));
+        let (chunk, end) = window.chunk_after_frontier(&frontier, 1 << 20).expect("the window retains these entries");
+        assert_eq!((instance_ranges(&chunk), end), (vec![(9_990, 5), (9_996, 5), (10_001, 1)], 10_002));
     }
 
     #[test]
@@ -180,10 +180,14 @@ mod tests {
         assert_eq!(window.base, Frontier::slots(Epoch(1), 1));
         window.trim(bytes / 2, None);
         assert_eq!(window.base, Frontier::slots(Epoch(1), 10_001));
-        assert_eq!(window.part_from(10_000, 1 << 20), None);
+        assert_eq!(window.chunk_from(10_000, 1 << 20), None);
         window.restart(Frontier::slots(Epoch(1), 20_000));
-        assert_eq!((window.end(), window.part_from(10_001, 1)), (10_002, None));
-        assert_eq!(window.part_from(10_002, 1), Some((Vec::new(), 10_002)));
-        assert_eq!(Run { first: Instance::slot(u64::MAX), count: 9 }.instances().count(), 0, "a run must end at the greatest number");
+        assert_eq!((window.end(), window.chunk_from(10_001, 1)), (10_002, None));
+        assert_eq!(window.chunk_from(10_002, 1), Some((Vec::new(), 10_002)));
+        assert_eq!(
+            Run { first: Instance::slot(u64::MAX), count: 9 }.instances().count(),
+            0,
+            "a range of instances must end at the greatest number"
+        );
     }
 }

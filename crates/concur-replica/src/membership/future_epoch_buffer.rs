@@ -20,13 +20,17 @@ impl FutureEpochBuffer {
         self.bytes += body.size_bytes();
         self.messages.push_back((from, epoch, body));
         while self.messages.len() > MESSAGES_MAX || self.bytes > BYTES_MAX {
-            let Some((_, _, dropped)) = self.messages.pop_front() else { return };
-            self.bytes -= dropped.size_bytes();
+            let Some((_, _, dropped_body)) = self.messages.pop_front() else { return };
+            self.bytes -= dropped_body.size_bytes();
         }
     }
 
     /// Empties the buffer, and returns the messages of `epoch` with their senders.
     pub(crate) fn take_epoch(&mut self, epoch: Epoch) -> impl Iterator<Item = (ReplicaId, Body)> + use<> {
-        std::mem::take(self).messages.into_iter().filter(move |(_, of, _)| *of == epoch).map(|(from, _, body)| (from, body))
+        std::mem::take(self)
+            .messages
+            .into_iter()
+            .filter(move |(_, message_epoch, _)| *message_epoch == epoch)
+            .map(|(from, _, body)| (from, body))
     }
 }

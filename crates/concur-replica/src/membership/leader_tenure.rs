@@ -12,20 +12,20 @@ const SHORT_TENURE_FACTOR: u32 = 10;
 #[derive(Debug)]
 pub(crate) struct LeaderTenure {
     /// When this replica started.
-    started: Time,
+    started_at: Time,
     /// The last known leader, and the start of its tenure.
     leader: Option<(ReplicaId, Time)>,
     /// Whether an operator chose this replica, and it has led ever since.
-    pub(crate) chosen_by_operator: bool,
+    pub(crate) is_chosen_by_operator: bool,
     /// The voter that is ready to take over, and since when.
     ready_successor: Option<(ReplicaId, Time)>,
     /// The number of consecutive short tenures.
-    doublings: u32,
+    doubling_count: u32,
 }
 
 impl LeaderTenure {
-    pub(crate) fn new(started: Time) -> Self {
-        Self { started, leader: None, chosen_by_operator: false, ready_successor: None, doublings: 0 }
+    pub(crate) fn new(started_at: Time) -> Self {
+        Self { started_at, leader: None, is_chosen_by_operator: false, ready_successor: None, doubling_count: 0 }
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
@@ -34,16 +34,16 @@ impl LeaderTenure {
 
     /// Records a new or unknown leader. If a preferred leader failed, the length of its tenure determines the next hold-down period.
     pub(crate) fn record_change(&mut self, leader: Option<ReplicaId>, has_failed: bool, hold_down: Duration, now: Time) {
-        if let Some((_, since)) = self.leader.filter(|_| has_failed) {
-            let is_short = now.since(since) < self.with_backoff(hold_down) * SHORT_TENURE_FACTOR;
-            self.doublings = if is_short { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
+        if let Some((_, elected_at)) = self.leader.filter(|_| has_failed) {
+            let is_short = now.since(elected_at) < self.with_backoff(hold_down) * SHORT_TENURE_FACTOR;
+            self.doubling_count = if is_short { (self.doubling_count + 1).min(DOUBLINGS_MAX) } else { 0 };
         }
-        (self.leader, self.chosen_by_operator, self.ready_successor) = (leader.map(|leader| (leader, now)), false, None);
+        (self.leader, self.is_chosen_by_operator, self.ready_successor) = (leader.map(|leader| (leader, now)), false, None);
     }
 
     /// Records which voter, if any, is ready to take over. Returns it, with the time since which it has been ready.
     pub(crate) fn ready_successor(&mut self, successor: Option<ReplicaId>, now: Time) -> Option<(ReplicaId, Time)> {
-        if self.ready_successor.map(|(ready, _)| ready) != successor {
+        if self.ready_successor.map(|(ready_voter, _)| ready_voter) != successor {
             self.ready_successor = successor.map(|successor| (successor, now));
         }
         self.ready_successor
@@ -51,13 +51,13 @@ impl LeaderTenure {
 
     /// How long a voter must have been ready before leadership is transferred to it. The period is short for a leader elected right after
     /// its own start, because the whole group has just started.
-    pub(crate) fn hold_down(&self, hold_down: Duration, election: Duration) -> Duration {
-        let elected_at_startup = self.leader.is_some_and(|(_, since)| since.since(self.started) < hold_down);
-        if elected_at_startup && self.doublings == 0 { election.min(hold_down) } else { self.with_backoff(hold_down) }
+    pub(crate) fn hold_down(&self, hold_down: Duration, election_timeout: Duration) -> Duration {
+        let is_elected_at_startup = self.leader.is_some_and(|(_, elected_at)| elected_at.since(self.started_at) < hold_down);
+        if is_elected_at_startup && self.doubling_count == 0 { election_timeout.min(hold_down) } else { self.with_backoff(hold_down) }
     }
 
     fn with_backoff(&self, hold_down: Duration) -> Duration {
-        hold_down.saturating_mul(1 << self.doublings)
+        hold_down.saturating_mul(1 << self.doubling_count)
     }
 }
 
@@ -66,20 +66,20 @@ mod tests {
     use super::*;
 
     const HOLD_DOWN: Duration = Duration::from_secs(10);
-    const ELECTION: Duration = Duration::from_secs(1);
-    const PREFERRED: ReplicaId = ReplicaId(0);
-    const OTHER: ReplicaId = ReplicaId(1);
+    const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+    const PREFERRED_VOTER: ReplicaId = ReplicaId(0);
+    const OTHER_VOTER: ReplicaId = ReplicaId(1);
 
     /// The hold-down period after the preferred leader had these tenures.
     fn hold_down_after(tenures_s: &[u64]) -> Duration {
         let (mut tenure, mut now) = (LeaderTenure::new(Time(0)), Time(0) + HOLD_DOWN * 2);
         for &tenure_s in tenures_s {
-            tenure.record_change(Some(PREFERRED), false, HOLD_DOWN, now);
+            tenure.record_change(Some(PREFERRED_VOTER), false, HOLD_DOWN, now);
             now = now + Duration::from_secs(tenure_s);
-            tenure.record_change(Some(OTHER), true, HOLD_DOWN, now);
+            tenure.record_change(Some(OTHER_VOTER), true, HOLD_DOWN, now);
             now = now + HOLD_DOWN;
         }
-        tenure.hold_down(HOLD_DOWN, ELECTION)
+        tenure.hold_down(HOLD_DOWN, ELECTION_TIMEOUT)
     }
 
     #[test]
@@ -98,11 +98,11 @@ mod tests {
     #[test]
     fn hold_down_is_short_during_group_startup() {
         let mut tenure = LeaderTenure::new(Time(0));
-        tenure.record_change(Some(OTHER), false, HOLD_DOWN, Time(0) + ELECTION);
-        assert_eq!(tenure.hold_down(HOLD_DOWN, ELECTION), ELECTION);
+        tenure.record_change(Some(OTHER_VOTER), false, HOLD_DOWN, Time(0) + ELECTION_TIMEOUT);
+        assert_eq!(tenure.hold_down(HOLD_DOWN, ELECTION_TIMEOUT), ELECTION_TIMEOUT);
         // The preferred leader took over and failed immediately.
-        tenure.record_change(Some(PREFERRED), false, HOLD_DOWN, Time(0) + ELECTION * 2);
-        tenure.record_change(Some(OTHER), true, HOLD_DOWN, Time(0) + ELECTION * 3);
-        assert_eq!(tenure.hold_down(HOLD_DOWN, ELECTION), HOLD_DOWN * 2);
+        tenure.record_change(Some(PREFERRED_VOTER), false, HOLD_DOWN, Time(0) + ELECTION_TIMEOUT * 2);
+        tenure.record_change(Some(OTHER_VOTER), true, HOLD_DOWN, Time(0) + ELECTION_TIMEOUT * 3);
+        assert_eq!(tenure.hold_down(HOLD_DOWN, ELECTION_TIMEOUT), HOLD_DOWN * 2);
     }
 }

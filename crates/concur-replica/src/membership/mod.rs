@@ -18,7 +18,7 @@ use concur_peers::Configuration;
 use future_epoch_buffer::FutureEpochBuffer;
 use leader_tenure::LeaderTenure;
 use std::time::Duration;
-use term::Terms;
+use term::TermTracker;
 
 /// A replica's local state about epochs, members and leaders.
 #[derive(Debug)]
@@ -30,16 +30,16 @@ pub(crate) struct Membership {
     /// Another founder has derived a different cluster id.
     needs_confirmation: bool,
     tenure: LeaderTenure,
-    pub(crate) terms: Terms,
+    pub(crate) terms: TermTracker,
     /// Messages of epochs that this replica has not entered yet.
     pub(crate) future_messages: FutureEpochBuffer,
     /// The configuration has changed and has not yet been passed to the driver.
-    reconfigured: bool,
+    has_unreported_configuration: bool,
     epoch_change_duration: Option<Duration>,
 }
 
-/// The other parts that proposing a change needs.
-pub(crate) struct ChangeParts<'a> {
+/// The other components that proposing a change needs.
+pub(crate) struct ChangeComponents<'a> {
     pub(crate) group: GroupView<'a>,
     pub(crate) storage: &'a Storage,
     pub(crate) proposer: &'a mut Proposer,
@@ -53,27 +53,27 @@ impl Membership {
             auto_change_due_since: None,
             needs_confirmation: false,
             tenure: LeaderTenure::new(now),
-            terms: Terms::default(),
+            terms: TermTracker::default(),
             future_messages: FutureEpochBuffer::default(),
-            reconfigured: true,
+            has_unreported_configuration: true,
             epoch_change_duration: None,
         }
     }
 
-    /// Makes `next` the current configuration. `fresh` is whether this replica applied the entry that started its epoch.
-    pub(crate) fn adopt_configuration(&mut self, next: Configuration, fresh: bool, cx: &mut Context) {
+    /// Makes `configuration` the current configuration. `is_fresh_start` is whether this replica applied the entry that started its epoch.
+    pub(crate) fn adopt_configuration(&mut self, configuration: Configuration, is_fresh_start: bool, cx: &mut Context) {
         self.terms.leave_epoch(cx);
-        if let Err(error) = cx.settings.adopt_configuration(next) {
+        if let Err(error) = cx.settings.adopt_configuration(configuration) {
             panic!("{error}: a configuration must be checked before it is proposed");
         }
-        self.begin_epoch_tenure(fresh, cx);
+        self.begin_epoch_tenure(is_fresh_start, cx);
         self.promotable_since = None;
-        self.reconfigured = true;
+        self.has_unreported_configuration = true;
     }
 
     /// Passes the configuration to the driver if it has changed.
     pub(crate) fn report_configuration(&mut self, cx: &Context, out: &mut Output) {
-        if std::mem::take(&mut self.reconfigured) {
+        if std::mem::take(&mut self.has_unreported_configuration) {
             out.configuration = Some(cx.settings.configuration.clone());
         }
     }

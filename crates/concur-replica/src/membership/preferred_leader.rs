@@ -23,7 +23,7 @@
 //!
 //! A preferred voter never campaigns because of its rank: elections ignore preferences.
 
-use super::{ChangeParts, Membership};
+use super::{ChangeComponents, Membership};
 use crate::api::Output;
 use crate::context::Context;
 use crate::peers::group_view::GroupView;
@@ -33,17 +33,17 @@ use concur_peers::{Change, OPERATOR_CHANGE_LEVEL, Role};
 
 impl Membership {
     /// Proposes a leadership transfer to a preferred voter once the hold-down period has passed.
-    pub(crate) fn transfer_to_preferred_leader(&mut self, parts: &mut ChangeParts<'_>, out: &mut Output) {
-        let cx = parts.group.cx;
+    pub(crate) fn transfer_to_preferred_leader(&mut self, components: &mut ChangeComponents<'_>, out: &mut Output) {
+        let cx = components.group.cx;
         if cx.settings.preferred_leaders.is_empty() || !cx.settings.strategy.traits.has_leader {
             return;
         }
         self.observe_leader(cx);
-        let target = self.transfer_target(parts.group, parts.proposer).unwrap_or_default();
-        let Some((id, since)) = self.tenure.ready_successor(target, cx.now) else { return };
+        let target = self.transfer_target(components.group, components.proposer).unwrap_or_default();
+        let Some((id, ready_since)) = self.tenure.ready_successor(target, cx.now) else { return };
         let hold_down = self.tenure.hold_down(cx.settings.leader_hold_down, cx.settings.config.election);
-        if cx.now.since(since) >= hold_down && self.propose_change(Change::Lead { id }, None, parts, out).is_ok() {
-            out.notes.push(("transfer to preferred leader proposed", None));
+        if cx.now.since(ready_since) >= hold_down && self.propose_change(Change::Lead { id }, None, components, out).is_ok() {
+            out.trace_notes.push(("transfer to preferred leader proposed", None));
         }
     }
 
@@ -60,17 +60,18 @@ impl Membership {
             }
             Err(blocker) => blocker,
         };
-        let next = most_preferred(cx.settings.configuration.voters(), cx).and_then(|id| cx.settings.configuration.member(id))?;
-        Some(format!("{} is preferred and waits for {blocker}", next.name))
+        let preferred_member =
+            most_preferred(cx.settings.configuration.voters(), cx).and_then(|id| cx.settings.configuration.member(id))?;
+        Some(format!("{} is preferred and waits for {blocker}", preferred_member.name))
     }
 
-    /// Records the first leader of a new epoch. `fresh` is whether this replica applied the entry that started the epoch.
-    pub(super) fn begin_epoch_tenure(&mut self, fresh: bool, cx: &Context) {
-        let (first, chosen) = (cx.settings.configuration.first, cx.settings.configuration.chosen);
+    /// Records the first leader of a new epoch. `is_fresh_start` is whether this replica applied the entry that started the epoch.
+    pub(super) fn begin_epoch_tenure(&mut self, is_fresh_start: bool, cx: &Context) {
+        let (first_leader, is_chosen_by_operator) = (cx.settings.configuration.first, cx.settings.configuration.chosen);
         // Members with conflicting preferences would transfer leadership back and forth for ever, so such a transfer also counts as a
         // failure.
-        self.record_leader_change(first, !chosen, cx);
-        self.tenure.chosen_by_operator |= fresh && chosen && first == Some(cx.me());
+        self.record_leader_change(first_leader, !is_chosen_by_operator, cx);
+        self.tenure.is_chosen_by_operator |= is_fresh_start && is_chosen_by_operator && first_leader == Some(cx.me());
         self.tenure.ready_successor(None, cx.now);
     }
 
@@ -83,10 +84,11 @@ impl Membership {
 
     /// Records a leader change. It counts as a failure if it is unplanned and the new leader is less preferred.
     fn record_leader_change(&mut self, leader: Option<ReplicaId>, is_unplanned: bool, cx: &Context) {
-        let previous = self.tenure.leader();
-        if previous != leader {
-            let is_less_preferred =
-                previous.zip(leader).is_some_and(|(previous, leader)| preference_rank(previous, cx) < preference_rank(leader, cx));
+        let previous_leader = self.tenure.leader();
+        if previous_leader != leader {
+            let is_less_preferred = previous_leader
+                .zip(leader)
+                .is_some_and(|(previous_leader, leader)| preference_rank(previous_leader, cx) < preference_rank(leader, cx));
             self.tenure.record_change(leader, is_less_preferred && is_unplanned, cx.settings.leader_hold_down, cx.now);
         }
     }
@@ -104,15 +106,15 @@ impl Membership {
         if configuration.level < OPERATOR_CHANGE_LEVEL {
             return Err(format!("feature level {OPERATOR_CHANGE_LEVEL}"));
         }
-        if self.tenure.chosen_by_operator {
+        if self.tenure.is_chosen_by_operator {
             return Err("an operator, who chose the current leader".into());
         }
         let has_pending_promotion = configuration.members.iter().any(|member| matches!(member.role, Role::Promised { .. }));
-        if has_pending_promotion || cx.stopping || proposer.pending_change().is_some() {
+        if has_pending_promotion || cx.is_stopping || proposer.pending_change().is_some() {
             return Err("the change in progress".into());
         }
-        let missing = configuration.voters().minus(group.caught_up_members()).iter().next();
-        match missing.and_then(|id| configuration.member(id)) {
+        let unavailable_voter = configuration.voters().minus(group.caught_up_members()).iter().next();
+        match unavailable_voter.and_then(|id| configuration.member(id)) {
             Some(member) => Err(format!("{}, which is unreachable or has not caught up", member.name)),
             None => Ok(Some(id)),
         }

@@ -5,9 +5,9 @@
 //! changes concurrently, the first one applied wins, and the others are rejected.
 
 use super::preferred_leader::most_preferred;
-use super::{ChangeParts, Membership};
-use crate::api::{Output, Reply, Token};
-use crate::applied_state::stamp;
+use super::{ChangeComponents, Membership};
+use crate::api::{Output, Reply, RequestId};
+use crate::applied_state::current_stamp;
 use crate::context::Context;
 use crate::peers::group_view::GroupView;
 use concur_core::{ReplicaId, ReplicaSet, Time, Wire};
@@ -19,18 +19,18 @@ impl Membership {
     /// Handles a client's request for a change.
     pub(crate) fn handle_change_request(
         &self,
-        token: Token,
+        request_id: RequestId,
         change: Change,
         timeout: Duration,
-        parts: &mut ChangeParts<'_>,
+        components: &mut ChangeComponents<'_>,
         out: &mut Output,
     ) {
-        let cx = parts.group.cx;
+        let cx = components.group.cx;
         let deadline = cx.now + timeout;
-        if let Err(error) = self.propose_change(change, Some((token, deadline)), parts, out) {
-            out.notes.push(("change rejected", None));
-            let (body, stamp) = (Outcome::Refused(error).to_bytes(), stamp(Level::Eventual, parts.group.sequencer, cx));
-            out.replies.push((token, Ok(Reply { body, stamp })));
+        if let Err(error) = self.propose_change(change, Some((request_id, deadline)), components, out) {
+            out.trace_notes.push(("change rejected", None));
+            let (body, stamp) = (Outcome::Refused(error).to_bytes(), current_stamp(Level::Eventual, components.group.sequencer, cx));
+            out.replies.push((request_id, Ok(Reply { body, stamp })));
         }
     }
 
@@ -38,52 +38,52 @@ impl Membership {
     pub(super) fn propose_change(
         &self,
         mut change: Change,
-        waiting: Option<(Token, Time)>,
-        parts: &mut ChangeParts<'_>,
+        waiting_client: Option<(RequestId, Time)>,
+        components: &mut ChangeComponents<'_>,
         out: &mut Output,
     ) -> Result<(), ChangeError> {
-        let cx = parts.group.cx;
+        let cx = components.group.cx;
         if cx.lifecycle.is_changing_epoch() {
             return Err(ChangeError::UnderWay { what: format!("epoch {} is starting", cx.epoch().0) });
         }
-        if parts.storage.is_engine_out_of_space() {
+        if components.storage.is_engine_out_of_space() {
             return Err(ChangeError::UnderWay { what: "this member is waiting for free disk space".into() });
         }
-        if parts.storage.is_engine_verifying() {
+        if components.storage.is_engine_verifying() {
             return Err(ChangeError::UnderWay { what: "this member is verifying its state".into() });
         }
         // Only a voter knows the other members' progress and the current leader.
         if !cx.lifecycle.is_voter() {
             return Err(ChangeError::NotIn);
         }
-        if let Some(what) = parts.proposer.pending_change() {
+        if let Some(what) = components.proposer.pending_change() {
             return Err(ChangeError::UnderWay { what });
         }
         if let Change::Promote { id, incarnation } = &mut change {
-            *incarnation = check_promotable(*id, parts.group)?;
+            *incarnation = check_promotable(*id, components.group)?;
         }
         if let Change::Raise { level } = change {
-            check_level_supported(level, parts.group)?;
+            check_level_supported(level, components.group)?;
         }
-        let next = self.next_configuration(&change, parts.group)?;
-        let next = if waiting.is_some() { next } else { next.into_automatic(&cx.settings.configuration) };
-        parts.proposer.propose_reconfig(&next, change.to_string(), waiting, parts.replication, cx);
-        out.notes.push(("reconfiguration proposed", None));
+        let next = self.next_configuration(&change, components.group)?;
+        let next = if waiting_client.is_some() { next } else { next.into_automatic(&cx.settings.configuration) };
+        components.proposer.propose_reconfig(&next, change.to_string(), waiting_client, components.replication, cx);
+        out.trace_notes.push(("reconfiguration proposed", None));
         Ok(())
     }
 
     /// The configuration that results from a change, if it would have an available quorum.
     fn next_configuration(&self, change: &Change, group: GroupView<'_>) -> Result<Configuration, ChangeError> {
         let cx = group.cx;
-        let find = |name: &str| cx.settings.find_strategy(name);
-        let mut next = cx.settings.configuration.next(change, find)?;
-        let strategy = find(&next.strategy).ok_or_else(|| ChangeError::NoStrategy { strategy: next.strategy.clone() })?;
-        let caught_up = group.caught_up_members();
-        if let Some(error) = next.quorum_error(&strategy, caught_up) {
+        let find_strategy = |name: &str| cx.settings.find_strategy(name);
+        let mut next = cx.settings.configuration.next(change, find_strategy)?;
+        let strategy = find_strategy(&next.strategy).ok_or_else(|| ChangeError::NoStrategy { strategy: next.strategy.clone() })?;
+        let caught_up_members = group.caught_up_members();
+        if let Some(error) = next.quorum_error(&strategy, caught_up_members) {
             return Err(error);
         }
         if let Change::Lead { id } = change
-            && !caught_up.contains(*id)
+            && !caught_up_members.contains(*id)
         {
             return Err(lag_error(*id, group));
         }
@@ -92,7 +92,7 @@ impl Membership {
             member.incarnation = incarnation_of(member.id, group);
         }
         if strategy.traits.has_leader && next.first.is_none() {
-            next.first = next_leader(caught_up.intersection(next.voters()), group);
+            next.first = next_leader(caught_up_members.intersection(next.voters()), group);
         }
         next.term_base = self.terms.next_base(cx);
         Ok(next)
@@ -112,15 +112,15 @@ pub(super) fn check_promotable(id: ReplicaId, group: GroupView<'_>) -> Result<u6
 
 fn lag_error(id: ReplicaId, group: GroupView<'_>) -> ChangeError {
     let name = member_name(id, group.cx);
-    let total = group.sequencer.applied_count();
-    ChangeError::Behind { name, lag: group.peers.get(id).and_then(|peer| group.lag(peer)).unwrap_or(total) }
+    let applied_count = group.sequencer.applied_count();
+    ChangeError::Behind { name, lag: group.peers.get(id).and_then(|peer| group.lag(peer)).unwrap_or(applied_count) }
 }
 
 /// Checks that every member's release supports a feature level. The error names a member whose release does not.
 fn check_level_supported(level: u32, group: GroupView<'_>) -> Result<(), ChangeError> {
     let cx = group.cx;
     let lacks_support = |id: &ReplicaId| level_of(*id, group) < level;
-    let Some(id) = cx.settings.configuration.member_ids().iter().find(lacks_support) else { return Ok(()) };
+    let Some(id) = cx.settings.configuration.replica_ids().iter().find(lacks_support) else { return Ok(()) };
     let name = member_name(id, cx);
     let what = format!("{name} is only known to support feature level {}; upgrade it first", level_of(id, group));
     Err(ChangeError::Same { what })
@@ -129,17 +129,18 @@ fn check_level_supported(level: u32, group: GroupView<'_>) -> Result<(), ChangeE
 /// The highest feature level that a member's release is known to support.
 pub(super) fn level_of(id: ReplicaId, group: GroupView<'_>) -> u32 {
     let cx = group.cx;
-    if id == cx.me() { cx.settings.level } else { group.peers.get(id).map_or(0, |peer| peer.level) }
+    if id == cx.me() { cx.settings.feature_level_max } else { group.peers.get(id).map_or(0, |peer| peer.feature_level_max) }
 }
 
 /// The first leader of the next epoch: the current leader if it stays, otherwise a preferred voter, this replica, or the member that
 /// lags least.
-fn next_leader(caught_up: ReplicaSet, group: GroupView<'_>) -> Option<ReplicaId> {
+fn next_leader(caught_up_members: ReplicaSet, group: GroupView<'_>) -> Option<ReplicaId> {
     let cx = group.cx;
-    let current_leader = cx.lifecycle.protocol().and_then(|protocol| protocol.inspect().leader).filter(|&id| caught_up.contains(id));
-    let me = Some(cx.me()).filter(|&id| caught_up.contains(id));
+    let current_leader =
+        cx.lifecycle.protocol().and_then(|protocol| protocol.inspect().leader).filter(|&id| caught_up_members.contains(id));
+    let me = Some(cx.me()).filter(|&id| caught_up_members.contains(id));
     let lag = |id: &ReplicaId| group.peers.get(*id).and_then(|peer| group.lag(peer)).unwrap_or(u64::MAX);
-    current_leader.or_else(|| most_preferred(caught_up, cx)).or(me).or_else(|| caught_up.iter().min_by_key(|id| lag(id)))
+    current_leader.or_else(|| most_preferred(caught_up_members, cx)).or(me).or_else(|| caught_up_members.iter().min_by_key(|id| lag(id)))
 }
 
 fn incarnation_of(id: ReplicaId, group: GroupView<'_>) -> u64 {

@@ -21,23 +21,23 @@ const TERM_MAX: u64 = 1 << 60;
 
 /// The term that a replica reports to clients and shares with its peers.
 #[derive(Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct TermTracker {
     /// The highest term that this replica or a peer has reported.
-    highest: u64,
+    highest_term: u64,
     /// The last term sent, and when to resend it.
-    sent: u64,
+    last_sent_term: u64,
     resend_at: Time,
 }
 
-impl Terms {
+impl TermTracker {
     /// The term to report to clients.
-    pub(crate) fn current(&self, cx: &Context) -> u64 {
-        self.highest.max(derived_term(cx))
+    pub(crate) fn current_term(&self, cx: &Context) -> u64 {
+        self.highest_term.max(derived_term(cx))
     }
 
     /// Remembers the current term, because the next epoch's ballots restart.
     pub(super) fn leave_epoch(&mut self, cx: &Context) {
-        self.highest = self.current(cx);
+        self.highest_term = self.current_term(cx);
     }
 
     /// The base of the next epoch's terms.
@@ -47,41 +47,41 @@ impl Terms {
         if configuration.level < SHARED_TERM_LEVEL {
             return base;
         }
-        base.max(self.current(cx) - configuration.epoch.0) + BALLOT_MARGIN
+        base.max(self.current_term(cx) - configuration.epoch.0) + BALLOT_MARGIN
     }
 
     pub(crate) fn handle_term(&mut self, term: u64) {
         if term < TERM_MAX {
-            self.highest = self.highest.max(term);
+            self.highest_term = self.highest_term.max(term);
         }
     }
 
     /// Sends the term to the members that cannot derive it.
-    pub(crate) fn share(&mut self, cx: &Context, out: &mut Output) {
-        let (configuration, derived) = (&cx.settings.configuration, derived_term(cx));
-        let term = self.highest.max(derived);
-        self.highest = term;
-        let is_due = term != self.sent || cx.now >= self.resend_at;
+    pub(crate) fn send_term_if_due(&mut self, cx: &Context, out: &mut Output) {
+        let (configuration, own_term) = (&cx.settings.configuration, derived_term(cx));
+        let term = self.highest_term.max(own_term);
+        self.highest_term = term;
+        let is_due = term != self.last_sent_term || cx.now >= self.resend_at;
         if configuration.level < SHARED_TERM_LEVEL || !cx.lifecycle.is_voter() || !is_due {
             return;
         }
-        let to = if term > derived { cx.other_members() } else { cx.other_members().minus(configuration.voters()) };
-        (self.sent, self.resend_at) = (term, cx.now + cx.settings.config.heartbeat * RESEND_HEARTBEATS);
+        let to = if term > own_term { cx.other_members() } else { cx.other_members().minus(configuration.voters()) };
+        (self.last_sent_term, self.resend_at) = (term, cx.now + cx.settings.config.heartbeat * RESEND_HEARTBEATS);
         cx.send_body(to, true, Body::Term { term }, out);
     }
 
     /// Sends the term to a member that has just connected, ahead of the read barrier that completes its startup.
-    pub(crate) fn share_now(&mut self, cx: &Context, out: &mut Output) {
+    pub(crate) fn send_term_now(&mut self, cx: &Context, out: &mut Output) {
         self.resend_at = cx.now;
-        self.share(cx, out);
+        self.send_term_if_due(cx, out);
     }
 }
 
 fn derived_term(cx: &Context) -> u64 {
     let configuration = &cx.settings.configuration;
     let ballot = if cx.settings.strategy.traits.has_leader { cx.inspect().ballot } else { 0 };
-    let epochs = configuration.epoch.0 + 1;
+    let epoch_count = configuration.epoch.0 + 1;
     // Releases below that level report one of the two summands, depending on the member's role.
-    let offset = if configuration.level < SHARED_TERM_LEVEL { epochs.max(ballot) } else { epochs.saturating_add(ballot) };
+    let offset = if configuration.level < SHARED_TERM_LEVEL { epoch_count.max(ballot) } else { epoch_count.saturating_add(ballot) };
     configuration.term_base.saturating_add(offset)
 }

@@ -35,36 +35,38 @@ impl GroupView<'_> {
 
     /// The highest number of this epoch's decisions that any member is known to have applied.
     pub(crate) fn highest_applied_count(&self) -> u64 {
-        let others = self.peers.by_id.values().filter_map(|peer| self.applied_in_epoch(peer)).max();
-        self.sequencer.applied_count().max(others.unwrap_or(0))
+        let highest_peer_count = self.peers.by_id.values().filter_map(|peer| self.applied_in_epoch(peer)).max();
+        self.sequencer.applied_count().max(highest_peer_count.unwrap_or(0))
     }
 
     /// The members that are reachable and caught up, possibly including this replica.
     pub(crate) fn caught_up_members(&self) -> ReplicaSet {
-        let caught_up = |(_, peer): &(&ReplicaId, &Peer)| self.is_caught_up(peer);
-        let others: ReplicaSet = self.peers.by_id.iter().filter(caught_up).map(|(&id, _)| id).collect();
-        if self.own_lag() <= self.allowed_lag() { others.with(self.cx.me()) } else { others }
+        let is_caught_up = |(_, peer): &(&ReplicaId, &Peer)| self.is_caught_up(peer);
+        let caught_up_peers: ReplicaSet = self.peers.by_id.iter().filter(is_caught_up).map(|(&id, _)| id).collect();
+        if self.own_lag() <= self.allowed_lag() { caught_up_peers.with(self.cx.me()) } else { caught_up_peers }
     }
 
     /// Whether a member is reachable and caught up. Its durable state must be in this epoch, so that it recovers into this epoch after a
     /// crash.
     pub(crate) fn is_caught_up(&self, peer: &Peer) -> bool {
-        let is_in_epoch = !peer.has_no_durable_state && peer.stored.as_ref().is_some_and(|stored| stored.epoch == self.cx.epoch());
-        is_in_epoch && peer.seems_up(self.cx) && self.lag(peer).is_some_and(|lag| lag <= self.allowed_lag())
+        let is_in_epoch = !peer.has_no_durable_state
+            && peer.durable_frontier.as_ref().is_some_and(|durable_frontier| durable_frontier.epoch == self.cx.epoch());
+        is_in_epoch && peer.is_presumed_up(self.cx) && self.lag(peer).is_some_and(|lag| lag <= self.allowed_lag())
     }
 
     /// Whether a live member has applied an instance that this replica has not.
     pub(crate) fn is_ahead(&self, id: ReplicaId) -> bool {
-        let ahead = |peer: &Peer| peer.executed.as_ref().is_some_and(|executed| !self.sequencer.covers(executed));
-        self.peers.get(id).is_some_and(|peer| peer.seems_up(self.cx) && ahead(peer))
+        let is_peer_ahead =
+            |peer: &Peer| peer.applied_frontier.as_ref().is_some_and(|applied_frontier| !self.sequencer.covers(applied_frontier));
+        self.peers.get(id).is_some_and(|peer| peer.is_presumed_up(self.cx) && is_peer_ahead(peer))
     }
 
     /// The known status of the other members.
     pub(crate) fn peer_status(&self) -> Vec<(ReplicaId, PeerStatus)> {
         let status = |(&id, peer): (&ReplicaId, &Peer)| {
-            let (executed, stored) = (peer.executed.clone()?, peer.stored.clone()?);
-            let (silent_for, incarnation, lag) = (self.cx.now.since(peer.last_contact), peer.incarnation, self.lag(peer));
-            Some((id, PeerStatus { executed, stored, silent_for, incarnation, lag }))
+            let (applied_frontier, durable_frontier) = (peer.applied_frontier.clone()?, peer.durable_frontier.clone()?);
+            let (time_since_contact, incarnation, lag) = (self.cx.now.since(peer.last_contact), peer.incarnation, self.lag(peer));
+            Some((id, PeerStatus { applied_frontier, durable_frontier, time_since_contact, incarnation, lag }))
         };
         self.peers.by_id.iter().filter_map(status).collect()
     }
@@ -77,6 +79,6 @@ impl GroupView<'_> {
 
     /// The number of this epoch's decisions that a member has applied, if it is in this epoch.
     fn applied_in_epoch(&self, peer: &Peer) -> Option<u64> {
-        peer.executed.as_ref().filter(|executed| executed.epoch == self.cx.epoch()).map(Frontier::count)
+        peer.applied_frontier.as_ref().filter(|applied_frontier| applied_frontier.epoch == self.cx.epoch()).map(Frontier::count)
     }
 }

@@ -20,32 +20,32 @@ pub(crate) const LAG_INSTANCES_MAX: u64 = 16_384;
 pub(crate) struct Peers {
     by_id: BTreeMap<ReplicaId, Peer>,
     recent_progress: RecentProgress,
-    /// The last reported progress. It is repeated at `progress_due` even if unchanged, because messages get lost and peers restart.
+    /// The last reported progress. It is repeated at `next_report_at` even if unchanged, because messages get lost and peers restart.
     reported_progress: Frontier,
     /// Whether this replica was far behind at its last progress report.
-    reported_lagging: bool,
-    progress_due: Time,
+    was_lagging: bool,
+    next_report_at: Time,
 }
 
 /// A replica's knowledge of another member.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     /// The member's last reported applied frontier.
-    pub(crate) executed: Option<Frontier>,
+    pub(crate) applied_frontier: Option<Frontier>,
     /// The member's last reported durable frontier.
-    pub(crate) stored: Option<Frontier>,
+    pub(crate) durable_frontier: Option<Frontier>,
     /// The incarnation of its disk; 0 until reported.
     pub(crate) incarnation: u64,
     /// When its last message arrived.
     pub(crate) last_contact: Time,
     /// The connection broke after its last message.
-    pub(crate) down: bool,
+    pub(crate) is_down: bool,
     /// It last reported that its state is not durable or not verified.
     has_no_durable_state: bool,
     /// The earliest time at which it may be sent another direct progress report.
     next_report_at: Time,
     /// The highest feature level that its release is known to support.
-    pub(crate) level: u32,
+    pub(crate) feature_level_max: u32,
 }
 
 /// The group's applied count, sampled at the last two election timeouts.
@@ -62,15 +62,15 @@ impl Peers {
             by_id: cx.other_members().iter().map(|id| (id, Peer::new(cx.now))).collect(),
             recent_progress: RecentProgress::new(cx.now),
             reported_progress: Frontier::start(cx.epoch()),
-            reported_lagging: false,
-            progress_due: cx.now,
+            was_lagging: false,
+            next_report_at: cx.now,
         }
     }
 
     /// Adopts the members of a new epoch.
     pub(crate) fn reset_for_epoch(&mut self, cx: &Context) {
         self.recent_progress = RecentProgress::new(cx.now);
-        let members = cx.settings.configuration.member_ids();
+        let members = cx.settings.configuration.replica_ids();
         self.by_id.retain(|id, _| members.contains(*id));
         for id in cx.other_members().iter() {
             self.by_id.entry(id).or_insert_with(|| Peer::new(cx.now));
@@ -86,75 +86,77 @@ impl Peers {
         if cx.other_members().contains(from) {
             let peer = self.by_id.entry(from).or_default();
             peer.last_contact = cx.now;
-            peer.down = false;
+            peer.is_down = false;
         }
     }
 
     /// Records a change of the connection to a member.
     pub(crate) fn record_health(&mut self, id: ReplicaId, health: Health) {
         if let Some(peer) = self.by_id.get_mut(&id) {
-            peer.down = health == Health::Down;
+            peer.is_down = health == Health::Down;
         }
     }
 
     /// Records the highest feature level that a member's release supports.
     pub(crate) fn record_level(&mut self, id: ReplicaId, level: u32) {
         if let Some(peer) = self.by_id.get_mut(&id) {
-            peer.level = level;
+            peer.feature_level_max = level;
         }
     }
 
     /// Those of `members` that seem to be up, or all of them if none does.
-    pub(crate) fn live_or_all(&self, members: ReplicaSet, cx: &Context) -> ReplicaSet {
-        let live: ReplicaSet = members.iter().filter(|&id| self.get(id).is_some_and(|peer| peer.seems_up(cx))).collect();
-        if live.is_empty() { members } else { live }
+    pub(crate) fn live_members_or_all(&self, members: ReplicaSet, cx: &Context) -> ReplicaSet {
+        let live_members: ReplicaSet = members.iter().filter(|&id| self.get(id).is_some_and(|peer| peer.is_presumed_up(cx))).collect();
+        if live_members.is_empty() { members } else { live_members }
     }
 
-    /// The members that have been silent for an election timeout longer than a live member can be. Their connections may still be open.
-    pub(crate) fn unresponsive(&self, cx: &Context) -> ReplicaSet {
+    /// The members that have sent nothing for an election timeout beyond the longest interval between progress reports. Their connections
+    /// may still be open.
+    pub(crate) fn unresponsive_members(&self, cx: &Context) -> ReplicaSet {
         let config = &cx.settings.config;
-        let silence_max = config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS + PROGRESS_MIN_HEARTBEATS) + config.election;
-        self.by_id.iter().filter(|(_, peer)| cx.now.since(peer.last_contact) > silence_max).map(|(&id, _)| id).collect()
+        let contact_timeout = config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS + PROGRESS_MIN_HEARTBEATS) + config.election;
+        self.by_id.iter().filter(|(_, peer)| cx.now.since(peer.last_contact) > contact_timeout).map(|(&id, _)| id).collect()
     }
 
     /// The voters that are known to have entered this epoch.
     pub(crate) fn voters_in_epoch(&self, cx: &Context) -> ReplicaSet {
         let is_in_epoch = |id: &ReplicaId| {
-            let executed = self.get(*id).and_then(|peer| peer.executed.as_ref());
-            executed.is_some_and(|executed| executed.epoch == cx.epoch())
+            let applied_frontier = self.get(*id).and_then(|peer| peer.applied_frontier.as_ref());
+            applied_frontier.is_some_and(|applied_frontier| applied_frontier.epoch == cx.epoch())
         };
         cx.settings.config.others().iter().filter(is_in_epoch).collect()
     }
 
     /// Whether some member is known to have applied this instance.
     pub(crate) fn has_any_applied(&self, epoch: Epoch, instance: Instance) -> bool {
-        let mut reported = self.by_id.values().filter_map(|peer| peer.executed.as_ref());
-        reported.any(|executed| executed.epoch == epoch && executed.contains(instance))
+        let mut reported_frontiers = self.by_id.values().filter_map(|peer| peer.applied_frontier.as_ref());
+        reported_frontiers.any(|applied_frontier| applied_frontier.epoch == epoch && applied_frontier.contains(instance))
     }
 
     /// The members whose durable state is in `epoch` or a later one.
-    pub(crate) fn members_that_stored(&self, epoch: Epoch) -> ReplicaSet {
-        let has_entered = |peer: &Peer| peer.stored.as_ref().is_some_and(|stored| stored.epoch >= epoch);
+    pub(crate) fn members_durable_in_epoch(&self, epoch: Epoch) -> ReplicaSet {
+        let has_entered = |peer: &Peer| peer.durable_frontier.as_ref().is_some_and(|durable_frontier| durable_frontier.epoch >= epoch);
         self.by_id.iter().filter(|(_, peer)| has_entered(peer)).map(|(&id, _)| id).collect()
     }
 
     /// The delay before this replica makes a proposal that any voter could make: one election timeout per live voter with a lower id.
     pub(crate) fn stagger_delay(&self, cx: &Context) -> Duration {
         let config = &cx.settings.config;
-        let before = config.others().iter().filter(|&id| id < config.me && self.get(id).is_some_and(|peer| !peer.down)).count();
-        config.election * u32::try_from(before).unwrap_or(u32::MAX)
+        let preceding_voter_count =
+            config.others().iter().filter(|&id| id < config.me && self.get(id).is_some_and(|peer| !peer.is_down)).count();
+        config.election * u32::try_from(preceding_voter_count).unwrap_or(u32::MAX)
     }
 }
 
 impl Peer {
-    /// Creates the record of a member that has not reported yet. Its silence counts from `now`.
+    /// Creates the record of a member that has not reported yet. `now` counts as its last contact.
     fn new(now: Time) -> Self {
         Self { last_contact: now, ..Self::default() }
     }
 
     /// Whether the member is connected and has sent a message recently.
-    pub(crate) fn seems_up(&self, cx: &Context) -> bool {
-        !self.down && cx.now.since(self.last_contact) < liveness_timeout(cx)
+    pub(crate) fn is_presumed_up(&self, cx: &Context) -> bool {
+        !self.is_down && cx.now.since(self.last_contact) < liveness_timeout(cx)
     }
 }
 
@@ -165,7 +167,7 @@ impl RecentProgress {
     }
 }
 
-/// The silence after which a member is presumed down. Members report their progress more often than this.
+/// The time without a message after which a member is presumed down. Members report their progress more often than this.
 pub(crate) fn liveness_timeout(cx: &Context) -> std::time::Duration {
     cx.settings.config.election * 4 + cx.settings.config.heartbeat * 2 * PROGRESS_REPEAT_HEARTBEATS
 }

@@ -25,8 +25,8 @@ impl Peers {
     pub(crate) fn record_report(
         &mut self,
         from: ReplicaId,
-        executed: Frontier,
-        stored: Frontier,
+        applied_frontier: Frontier,
+        durable_frontier: Frontier,
         incarnation: u64,
         replication: &mut Replication,
         cx: &Context,
@@ -37,14 +37,17 @@ impl Peers {
             return ReportOutcome::Stale;
         }
         peer.has_no_durable_state = false;
-        let entered = executed.epoch == cx.epoch() && peer.executed.as_ref().is_some_and(|before| before.epoch < cx.epoch());
-        for (known, reported) in [(&mut peer.executed, executed), (&mut peer.stored, stored)] {
-            match known {
-                Some(known) => known.join(&reported),
-                None => *known = Some(reported),
+        let has_entered_epoch = applied_frontier.epoch == cx.epoch()
+            && peer.applied_frontier.as_ref().is_some_and(|previous_frontier| previous_frontier.epoch < cx.epoch());
+        for (known_frontier, reported_frontier) in
+            [(&mut peer.applied_frontier, applied_frontier), (&mut peer.durable_frontier, durable_frontier)]
+        {
+            match known_frontier {
+                Some(known_frontier) => known_frontier.join(&reported_frontier),
+                None => *known_frontier = Some(reported_frontier),
             }
         }
-        if entered && cx.settings.config.voters().contains(from) {
+        if has_entered_epoch && cx.settings.config.voters().contains(from) {
             // The peer now accepts messages that it previously had to drop.
             replication.push_input(AnyInput::Peer(from, Health::Up));
         }
@@ -63,7 +66,7 @@ impl Peers {
     /// Records a member's disk incarnation. An earlier incarnation's state is lost, so the member no longer counts as caught up.
     fn record_incarnation(&mut self, from: ReplicaId, incarnation: u64) {
         if let Some(peer) = self.by_id.get_mut(&from).filter(|peer| peer.incarnation < incarnation) {
-            (peer.executed, peer.stored, peer.incarnation) = (None, None, incarnation);
+            (peer.applied_frontier, peer.durable_frontier, peer.incarnation) = (None, None, incarnation);
         }
     }
 
@@ -80,16 +83,16 @@ impl Peers {
 
     /// Makes the next progress report due now.
     pub(crate) fn expedite_report(&mut self, now: Time) {
-        self.progress_due = now;
+        self.next_report_at = now;
     }
 
     /// Reports this replica's progress to the members after it has changed, and periodically otherwise.
     pub(crate) fn report_progress_if_due(&mut self, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
         let interval = cx.settings.config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS - PROGRESS_MIN_HEARTBEATS);
         // Members that wait for this replica to catch up need a prompt report.
-        let is_urgent = *storage.stored() != self.reported_progress || self.reported_lagging;
-        let due = if is_urgent { self.progress_due - interval } else { self.progress_due };
-        if cx.now < due {
+        let is_urgent = *storage.durable_frontier() != self.reported_progress || self.was_lagging;
+        let due_at = if is_urgent { self.next_report_at - interval } else { self.next_report_at };
+        if cx.now < due_at {
             return;
         }
         self.broadcast_progress(cx.other_members(), sequencer, storage, cx, out);
@@ -97,9 +100,9 @@ impl Peers {
 
     /// Sends this replica's progress to these members.
     pub(crate) fn broadcast_progress(&mut self, to: ReplicaSet, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
-        self.reported_progress.clone_from(storage.stored());
-        self.reported_lagging = self.view(sequencer, cx).own_lag() > cx.settings.caught_up_lag_max;
-        self.progress_due = cx.now + cx.settings.config.heartbeat * PROGRESS_REPEAT_HEARTBEATS;
+        self.reported_progress.clone_from(storage.durable_frontier());
+        self.was_lagging = self.view(sequencer, cx).own_lag() > cx.settings.caught_up_lag_max;
+        self.next_report_at = cx.now + cx.settings.config.heartbeat * PROGRESS_REPEAT_HEARTBEATS;
         // A replica whose state is not durable yet reports no progress, because others would rely on state that a crash could lose.
         let incarnation = cx.settings.incarnation;
         let has_durable_state = !cx.lifecycle.has_no_durable_state() && !storage.is_engine_verifying();
@@ -124,5 +127,9 @@ impl Peers {
 }
 
 fn progress_message(sequencer: &Sequencer, storage: &Storage, cx: &Context) -> Body {
-    Body::Progress { executed: sequencer.frontier(), stored: storage.stored().clone(), incarnation: cx.settings.incarnation }
+    Body::Progress {
+        applied_frontier: sequencer.frontier(),
+        durable_frontier: storage.durable_frontier().clone(),
+        incarnation: cx.settings.incarnation,
+    }
 }

@@ -4,7 +4,7 @@ use super::Proposer;
 use super::batch_order::BATCH_ORDER_LEVEL;
 use super::command_queue::QueuedCommand;
 use super::inflight::{InflightBatch, retry_timeout};
-use crate::api::{Output, Refused, Token};
+use crate::api::{Output, Refused, RequestId};
 use crate::batch_item::Item;
 use crate::context::Context;
 use crate::replication::Replication;
@@ -15,39 +15,39 @@ impl Proposer {
     /// Builds and submits one batch. Rejects commands whose deadline has passed.
     pub(super) fn propose_batch<M: StateMachine>(&mut self, machine: &M, replication: &mut Replication, cx: &Context, out: &mut Output) {
         let (commands_max, bytes_max) = (cx.settings.batch_commands_max.max(1), cx.settings.batch_bytes_max);
-        let mut commands = Vec::with_capacity(self.pending.bytes().min(bytes_max));
-        let mut waiting = Vec::with_capacity(self.pending.len().min(commands_max));
+        let mut commands = Vec::with_capacity(self.command_queue.bytes().min(bytes_max));
+        let mut waiting_clients = Vec::with_capacity(self.command_queue.len().min(commands_max));
         // In a total order all commands conflict, so footprints are not computed.
         let is_total_order = cx.settings.order == Ordering::Total;
         let mut footprint = if is_total_order { Footprint::Everything } else { Footprint::NOTHING };
-        let mut after = Frontier::default();
-        while waiting.len() < commands_max {
-            let capacity = if waiting.is_empty() { usize::MAX } else { bytes_max.saturating_sub(commands.len()) };
-            let Some(next) = self.pending.pop(capacity) else { break };
-            if next.deadline <= cx.now {
-                out.replies.extend(next.token.map(|token| (token, Err(Refused::Expired))));
+        let mut required_frontier = Frontier::default();
+        while waiting_clients.len() < commands_max {
+            let capacity = if waiting_clients.is_empty() { usize::MAX } else { bytes_max.saturating_sub(commands.len()) };
+            let Some(command) = self.command_queue.pop(capacity) else { break };
+            if command.deadline <= cx.now {
+                out.replies.extend(command.request_id.map(|request_id| (request_id, Err(Refused::Expired))));
                 continue;
             }
             if !is_total_order {
-                add_to_footprint(&next, &mut footprint, machine);
-                next.after.iter().for_each(|position| after.join(position));
+                add_to_footprint(&command, &mut footprint, machine);
+                command.required_frontier.iter().for_each(|position| required_frontier.join(position));
             }
-            next.item.put(&mut commands);
-            waiting.push(next.token.map(|token| (token, next.deadline)));
+            command.item.put(&mut commands);
+            waiting_clients.push(command.request_id.map(|request_id| (request_id, command.deadline)));
         }
-        if waiting.is_empty() {
+        if waiting_clients.is_empty() {
             return;
         }
-        if after != Frontier::default() {
-            prepend_required_frontier(after, &mut footprint, &mut commands, &mut waiting, cx);
+        if required_frontier != Frontier::default() {
+            prepend_required_frontier(required_frontier, &mut footprint, &mut commands, &mut waiting_clients, cx);
         }
         footprint.normalise();
-        self.prepend_predecessors(&footprint, &mut commands, &mut waiting, cx);
+        self.prepend_predecessors(&footprint, &mut commands, &mut waiting_clients, cx);
         let number = self.inflight.allocate_number();
-        let id = BatchId { origin: cx.me(), boot: cx.settings.boot, number };
+        let id = BatchId { origin: cx.me(), boot: cx.settings.boot_count, number };
         let value = Value::Batch(Batch { id, logged_ms: cx.wall_ms, footprint, commands: commands.into() });
         let retry_at = cx.now + retry_timeout(0, cx);
-        self.inflight.by_number.insert(number, InflightBatch::new(value.clone(), waiting, cx.now, retry_at));
+        self.inflight.by_number.insert(number, InflightBatch::new(value.clone(), waiting_clients, cx.now, retry_at));
         self.pacer.record_proposal(cx.now);
         replication.push_input(AnyInput::Submit(value));
     }
@@ -58,32 +58,32 @@ fn prepend_required_frontier(
     frontier: Frontier,
     footprint: &mut Footprint,
     commands: &mut Vec<u8>,
-    waiting: &mut Vec<Option<(Token, Time)>>,
+    waiting_clients: &mut Vec<Option<(RequestId, Time)>>,
     cx: &Context,
 ) {
     if cx.settings.configuration.level < BATCH_ORDER_LEVEL {
         return footprint.join(Footprint::Everything);
     }
     commands.splice(0..0, Item::AfterFrontier { frontier }.to_bytes());
-    waiting.insert(0, None);
+    waiting_clients.insert(0, None);
 }
 
 /// Adds the keys that a command touches in the state machine and in its session.
-fn add_to_footprint<M: StateMachine>(waiting: &QueuedCommand, footprint: &mut Footprint, machine: &M) {
-    match &waiting.item {
-        Item::Apply { session, body } => {
+fn add_to_footprint<M: StateMachine>(command: &QueuedCommand, footprint: &mut Footprint, machine: &M) {
+    match &command.item {
+        Item::Command { session, body } => {
             footprint.join(machine.footprint(body));
             session.iter().for_each(|position| footprint.join(position.footprint()));
         }
         // A query is not a command, so the state machine cannot compute its footprint.
-        Item::Query { .. } => footprint.join(waiting.footprint.as_deref().cloned().unwrap_or(Footprint::Everything)),
+        Item::Query { .. } => footprint.join(command.footprint.as_deref().cloned().unwrap_or(Footprint::Everything)),
         Item::OpenSession { session } => footprint.join(SessionPosition::open_footprint(*session)),
         Item::ExpireSessions { .. }
-        | Item::Tick { .. }
+        | Item::TimeTick { .. }
         | Item::AdaptiveTick { .. }
         | Item::SessionTick { .. }
         | Item::CaptureState
-        | Item::StatePart { .. }
+        | Item::StateChunk { .. }
         | Item::AfterBatch { .. }
         | Item::AfterFrontier { .. } => {
             footprint.join(Footprint::Everything);

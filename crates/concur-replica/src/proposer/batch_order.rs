@@ -22,7 +22,7 @@
 //! Commands that a client sends concurrently to different members are not ordered.
 
 use super::Proposer;
-use crate::api::{Output, Token};
+use crate::api::{Output, RequestId};
 use crate::batch_item::Item;
 use crate::context::Context;
 use concur_core::{BatchId, Footprint, Ordering, Time, Wire};
@@ -36,27 +36,30 @@ impl Proposer {
         &self,
         footprint: &Footprint,
         commands: &mut Vec<u8>,
-        waiting: &mut Vec<Option<(Token, Time)>>,
+        waiting_clients: &mut Vec<Option<(RequestId, Time)>>,
         cx: &Context,
     ) {
         if cx.settings.configuration.level < BATCH_ORDER_LEVEL {
             return;
         }
         let predecessors_max = if cx.settings.order == Ordering::Total { 1 } else { usize::MAX };
-        let conflicting = self.inflight.batches().rev().filter(|(_, flight)| flight.value.footprint().interferes(footprint));
-        let (mut prefix, mut count) = (Vec::new(), 0);
-        for (number, _) in conflicting.take(predecessors_max) {
+        let conflicting_batches = self.inflight.batches().rev().filter(|(_, batch)| batch.value.footprint().interferes(footprint));
+        let (mut prefix, mut predecessor_count) = (Vec::new(), 0);
+        for (number, _) in conflicting_batches.take(predecessors_max) {
             Item::AfterBatch { number }.put(&mut prefix);
-            count += 1;
+            predecessor_count += 1;
         }
         commands.splice(0..0, prefix);
-        waiting.splice(0..0, std::iter::repeat_n(None, count));
+        waiting_clients.splice(0..0, std::iter::repeat_n(None, predecessor_count));
     }
 
     /// Skips a batch that committed before a predecessor. Its proposer resubmits it.
     pub(crate) fn skip_out_of_order_batch(&mut self, id: BatchId, cx: &Context, out: &mut Output) {
-        assert!(cx.settings.level >= BATCH_ORDER_LEVEL, "batches must not name predecessors before every member's release supports that");
-        out.notes.push(("batch committed out of order", None));
+        assert!(
+            cx.settings.feature_level_max >= BATCH_ORDER_LEVEL,
+            "batches must not name predecessors before every member's release supports that"
+        );
+        out.trace_notes.push(("batch committed out of order", None));
         if cx.is_local(id) {
             self.inflight.resubmit_out_of_order(id.number, cx.now);
         }

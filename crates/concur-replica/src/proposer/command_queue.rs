@@ -1,6 +1,6 @@
 //! The queue of commands that wait for a batch.
 
-use crate::api::Token;
+use crate::api::RequestId;
 use crate::batch_item::Item;
 use concur_core::{Footprint, Frontier, Time};
 use std::collections::VecDeque;
@@ -11,25 +11,25 @@ pub(crate) struct CommandQueue {
     commands: VecDeque<QueuedCommand>,
     bytes: usize,
     /// The commands that are blocked until this replica has applied their required frontier. `bytes` and `total_len` include them.
-    blocked: Vec<QueuedCommand>,
+    blocked_commands: Vec<QueuedCommand>,
 }
 
 /// A command and its waiting client. The replica's own commands have no client.
 #[derive(Debug)]
 pub(crate) struct QueuedCommand {
-    pub(crate) token: Option<Token>,
+    pub(crate) request_id: Option<RequestId>,
     pub(crate) item: Item,
     pub(crate) deadline: Time,
     /// Its read and write sets, if they cannot be derived from the item.
     pub(crate) footprint: Option<Box<Footprint>>,
     /// The frontier that must be applied before it.
-    pub(crate) after: Option<Box<Frontier>>,
+    pub(crate) required_frontier: Option<Box<Frontier>>,
 }
 
 impl QueuedCommand {
     /// Creates a command whose read and write sets are derived from its item.
-    pub(crate) fn new(token: Option<Token>, item: Item, deadline: Time) -> Self {
-        Self { token, item, deadline, footprint: None, after: None }
+    pub(crate) fn new(request_id: Option<RequestId>, item: Item, deadline: Time) -> Self {
+        Self { request_id, item, deadline, footprint: None, required_frontier: None }
     }
 }
 
@@ -40,7 +40,7 @@ impl CommandQueue {
 
     /// The number of queued commands, including blocked ones.
     pub(crate) fn total_len(&self) -> usize {
-        self.commands.len() + self.blocked.len()
+        self.commands.len() + self.blocked_commands.len()
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -55,31 +55,31 @@ impl CommandQueue {
     /// Queues a command that is blocked until its required frontier is applied.
     pub(crate) fn push_blocked(&mut self, command: QueuedCommand) {
         self.bytes += command.item.size_bytes();
-        self.blocked.push(command);
+        self.blocked_commands.push(command);
     }
 
     /// The frontiers that blocked commands require.
     pub(crate) fn awaited_frontiers(&self) -> impl Iterator<Item = &Frontier> {
-        self.blocked.iter().filter_map(|command| command.after.as_deref())
+        self.blocked_commands.iter().filter_map(|command| command.required_frontier.as_deref())
     }
 
     /// Unblocks the commands whose required frontier is applied.
     pub(crate) fn unblock(&mut self, is_applied: impl Fn(&Frontier) -> bool) {
-        let ready = |command: &mut QueuedCommand| command.after.as_ref().is_none_or(|after| is_applied(after));
-        self.commands.extend(self.blocked.extract_if(.., ready));
+        let is_ready = |command: &mut QueuedCommand| command.required_frontier.as_ref().is_none_or(|frontier| is_applied(frontier));
+        self.commands.extend(self.blocked_commands.extract_if(.., is_ready));
     }
 
     /// Removes all blocked commands.
-    pub(crate) fn reject_blocked(&mut self, on_rejected: impl FnMut(Token)) {
-        let blocked = std::mem::take(&mut self.blocked);
-        self.bytes -= blocked.iter().map(|command| command.item.size_bytes()).sum::<usize>();
-        blocked.into_iter().filter_map(|command| command.token).for_each(on_rejected);
+    pub(crate) fn reject_blocked(&mut self, on_rejected: impl FnMut(RequestId)) {
+        let blocked_commands = std::mem::take(&mut self.blocked_commands);
+        self.bytes -= blocked_commands.iter().map(|command| command.item.size_bytes()).sum::<usize>();
+        blocked_commands.into_iter().filter_map(|command| command.request_id).for_each(on_rejected);
     }
 
-    /// Takes the next command, if its size is at most `bytes`.
-    pub(crate) fn pop(&mut self, bytes: usize) -> Option<QueuedCommand> {
+    /// Takes the next command, if its size is at most `bytes_max`.
+    pub(crate) fn pop(&mut self, bytes_max: usize) -> Option<QueuedCommand> {
         let size = self.commands.front()?.item.size_bytes();
-        if size > bytes {
+        if size > bytes_max {
             return None;
         }
         self.bytes -= size;
@@ -87,17 +87,17 @@ impl CommandQueue {
     }
 
     /// Removes the commands whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Time, mut on_expired: impl FnMut(Token)) {
+    pub(crate) fn expire(&mut self, now: Time, mut on_expired: impl FnMut(RequestId)) {
         let bytes = &mut self.bytes;
         let mut is_live = |command: &QueuedCommand| {
-            let live = command.deadline > now;
-            if !live {
+            let is_before_deadline = command.deadline > now;
+            if !is_before_deadline {
                 *bytes -= command.item.size_bytes();
-                command.token.into_iter().for_each(&mut on_expired);
+                command.request_id.into_iter().for_each(&mut on_expired);
             }
-            live
+            is_before_deadline
         };
         self.commands.retain(&mut is_live);
-        self.blocked.retain(is_live);
+        self.blocked_commands.retain(is_live);
     }
 }

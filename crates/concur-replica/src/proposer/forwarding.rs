@@ -19,8 +19,8 @@ use concur_network::Body;
 
 /// The number of leader hints that a batch follows before it backs off.
 const REDIRECTS_MAX: u32 = 3;
-/// After this many heartbeats of silence a peer may have stopped.
-const SILENT_HEARTBEATS: u32 = 3;
+/// After this many heartbeats without a message, a peer may have stopped.
+const UNRESPONSIVE_HEARTBEATS: u32 = 3;
 
 impl Proposer {
     /// Handles a value that a peer forwards for proposal. An already applied batch is not proposed again; the peer will learn its decision.
@@ -28,7 +28,7 @@ impl Proposer {
         &mut self,
         from: ReplicaId,
         value: Value,
-        executed: &AppliedTable,
+        applied_table: &AppliedTable,
         replication: &mut Replication,
         cx: &Context,
         out: &mut Output,
@@ -38,8 +38,8 @@ impl Proposer {
             _ => true,
         };
         match value.id().filter(|id| id.origin == from && is_valid(&value)) {
-            None => out.notes.push(("malformed envelope dropped", None)),
-            Some(id) if executed.contains(id) => out.notes.push(("duplicate batch skipped", None)),
+            None => out.trace_notes.push(("malformed envelope dropped", None)),
+            Some(id) if applied_table.contains(id) => out.trace_notes.push(("duplicate batch skipped", None)),
             Some(_) if cx.settings.bundle_commands_min.is_some() => self.bundler.add_forwarded(from, value, cx.now),
             Some(_) => replication.push_input(AnyInput::Submit(value)),
         }
@@ -55,16 +55,16 @@ impl Proposer {
         cx: &Context,
         out: &mut Output,
     ) {
-        let (leader, busy) = match reason {
+        let (leader, is_busy) = match reason {
             Refusal::Redirect(leader) => (leader, false),
             Refusal::Lost => (None, false),
             Refusal::Busy => (None, true),
         };
         if id.origin != cx.me() {
-            return cx.send_body(ReplicaSet::one(id.origin), true, Body::ForwardRejected { id, leader, busy }, out);
+            return cx.send_body(ReplicaSet::one(id.origin), true, Body::ForwardRejected { id, leader, is_busy }, out);
         }
-        if id.boot == cx.settings.boot && !self.forward_batch(id.number, leader, peers, cx, out) {
-            self.schedule_retry(id.number, busy, replication, cx);
+        if id.boot == cx.settings.boot_count && !self.forward_batch(id.number, leader, peers, cx, out) {
+            self.schedule_retry(id.number, is_busy, replication, cx);
         }
     }
 
@@ -98,36 +98,36 @@ impl Proposer {
     }
 
     pub(super) fn resubmit_batch(&mut self, number: u64, replication: &mut Replication, cx: &Context) {
-        let retries = self.inflight.by_number.get(&number).map_or(0, |flight| flight.retries + 1).min(BACKOFF_DOUBLINGS_MAX);
-        let retry_at = cx.now + retry_timeout(retries, cx);
-        let Some(flight) = self.inflight.by_number.get_mut(&number) else { return };
-        flight.retries = retries;
-        flight.retry_at = retry_at;
-        flight.redirects = 0;
-        flight.awaits_leader = false;
-        (flight.is_retrying, flight.is_rejected) = (true, false);
-        replication.push_input(AnyInput::Submit(flight.value.clone()));
+        let retry_count = self.inflight.by_number.get(&number).map_or(0, |batch| batch.retry_count + 1).min(BACKOFF_DOUBLINGS_MAX);
+        let retry_at = cx.now + retry_timeout(retry_count, cx);
+        let Some(batch) = self.inflight.by_number.get_mut(&number) else { return };
+        batch.retry_count = retry_count;
+        batch.retry_at = retry_at;
+        batch.redirect_count = 0;
+        batch.awaits_leader = false;
+        (batch.is_retrying, batch.is_rejected) = (true, false);
+        replication.push_input(AnyInput::Submit(batch.value.clone()));
     }
 
     /// Forwards a batch to the hinted leader, if that is another replica and the redirect limit is not reached. A non-voter without a hint
     /// tries the live voters round robin. Returns false if the caller must schedule a retry.
     fn forward_batch(&mut self, number: u64, leader: Option<ReplicaId>, peers: &Peers, cx: &Context, out: &mut Output) -> bool {
         let (me, voters) = (cx.me(), cx.settings.config.voters());
-        let candidates = peers.live_or_all(voters.without(me), cx);
-        let (retry_at, silence) = (cx.now + retry_timeout(0, cx), cx.settings.config.heartbeat * SILENT_HEARTBEATS);
-        let Some(flight) = self.inflight.by_number.get_mut(&number) else { return true };
-        let rotation = (flight.retries + flight.redirects) as usize % candidates.len().max(1);
+        let candidates = peers.live_members_or_all(voters.without(me), cx);
+        let (retry_at, contact_timeout) = (cx.now + retry_timeout(0, cx), cx.settings.config.heartbeat * UNRESPONSIVE_HEARTBEATS);
+        let Some(batch) = self.inflight.by_number.get_mut(&number) else { return true };
+        let rotation = (batch.retry_count + batch.redirect_count) as usize % candidates.len().max(1);
         let fallback = if cx.lifecycle.is_voter() { None } else { candidates.iter().nth(rotation) };
         let to = leader.filter(|&to| to != me && voters.contains(to)).or(fallback);
-        // Do not resend the batch to a replica that already has it and has gone silent. Poll the protocol until it names another leader, or
-        // that replica responds.
-        let is_silent = |to: &ReplicaId| peers.get(*to).is_some_and(|peer| cx.now.since(peer.last_contact) >= silence);
-        let to = to.filter(|to| flight.forwarded_to != Some(*to) || !is_silent(to));
-        let Some(to) = to.filter(|_| flight.redirects < REDIRECTS_MAX) else { return false };
-        flight.redirects += 1;
-        flight.forwarded_to = Some(to);
-        flight.retry_at = retry_at;
-        let body = Body::Forward(flight.value.clone());
+        // Do not resend the batch to a replica that already has it and has become unresponsive. Poll the protocol until it names another
+        // leader, or that replica responds.
+        let is_unresponsive = |to: &ReplicaId| peers.get(*to).is_some_and(|peer| cx.now.since(peer.last_contact) >= contact_timeout);
+        let to = to.filter(|to| batch.forwarded_to != Some(*to) || !is_unresponsive(to));
+        let Some(to) = to.filter(|_| batch.redirect_count < REDIRECTS_MAX) else { return false };
+        batch.redirect_count += 1;
+        batch.forwarded_to = Some(to);
+        batch.retry_at = retry_at;
+        let body = Body::Forward(batch.value.clone());
         cx.send_body(ReplicaSet::one(to), false, body, out);
         true
     }
@@ -135,13 +135,13 @@ impl Proposer {
     /// Schedules a resubmission. With backoff, the delay doubles each time. Otherwise it ends as soon as the protocol may know a leader.
     fn schedule_retry(&mut self, number: u64, with_backoff: bool, replication: &mut Replication, cx: &Context) {
         let (now, heartbeat) = (cx.now, cx.settings.config.heartbeat.max(RETRY_DELAY_MIN));
-        let Some(flight) = self.inflight.by_number.get_mut(&number) else { return };
+        let Some(batch) = self.inflight.by_number.get_mut(&number) else { return };
         if !with_backoff {
-            flight.retries = 0;
-            flight.awaits_leader = true;
-            replication.record_unanswered(now);
+            batch.retry_count = 0;
+            batch.awaits_leader = true;
+            replication.record_unserved_request(now);
         }
-        (flight.is_retrying, flight.is_rejected) = (true, true);
-        flight.retry_at = flight.retry_at.min(now + heartbeat * (1 << flight.retries));
+        (batch.is_retrying, batch.is_rejected) = (true, true);
+        batch.retry_at = batch.retry_at.min(now + heartbeat * (1 << batch.retry_count));
     }
 }

@@ -1,6 +1,6 @@
 //! The in-flight batches of this replica's clients.
 
-use crate::api::Token;
+use crate::api::RequestId;
 use crate::context::{Context, RETRY_DELAY_MIN};
 use concur_core::{BatchId, ReplicaId, Time, Value};
 use std::collections::BTreeMap;
@@ -24,15 +24,15 @@ pub(crate) struct InflightBatch {
     pub(crate) value: Value,
     pub(crate) proposed_at: Time,
     /// The client that waits for each command.
-    pub(crate) waiting: Vec<Option<(Token, Time)>>,
+    pub(crate) waiting_clients: Vec<Option<(RequestId, Time)>>,
     /// The replica to which it was last forwarded, if any.
     pub(crate) forwarded_to: Option<ReplicaId>,
     /// When to resubmit it.
     pub(crate) retry_at: Time,
     /// The number of resubmissions since a replica last appeared to accept it.
-    pub(crate) retries: u32,
+    pub(crate) retry_count: u32,
     /// The number of leader hints followed since the last submission.
-    pub(crate) redirects: u32,
+    pub(crate) redirect_count: u32,
     /// The protocol knows no replica that could propose it.
     pub(crate) awaits_leader: bool,
     /// It was rejected, lost or committed out of order. No other batch is proposed until it is applied.
@@ -42,16 +42,16 @@ pub(crate) struct InflightBatch {
 }
 
 impl InflightBatch {
-    pub(crate) fn new(value: Value, waiting: Vec<Option<(Token, Time)>>, proposed_at: Time, retry_at: Time) -> Self {
+    pub(crate) fn new(value: Value, waiting_clients: Vec<Option<(RequestId, Time)>>, proposed_at: Time, retry_at: Time) -> Self {
         let (awaits_leader, is_retrying, is_rejected) = (false, false, false);
         Self {
             value,
             proposed_at,
-            waiting,
+            waiting_clients,
             forwarded_to: None,
             retry_at,
-            retries: 0,
-            redirects: 0,
+            retry_count: 0,
+            redirect_count: 0,
             awaits_leader,
             is_retrying,
             is_rejected,
@@ -77,37 +77,37 @@ impl InflightBatches {
     }
 
     /// Adds a proposed reconfiguration entry.
-    pub(crate) fn insert_reconfig(&mut self, number: u64, flight: InflightBatch, description: String) {
+    pub(crate) fn insert_reconfig(&mut self, number: u64, batch: InflightBatch, description: String) {
         assert!(self.reconfig.is_none(), "a replica must propose one change at a time");
         self.reconfig = Some((number, description));
-        self.by_number.insert(number, flight);
+        self.by_number.insert(number, batch);
     }
 
     /// Removes an applied reconfiguration entry if this replica proposed it, and returns its waiting client.
-    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<Token> {
+    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<RequestId> {
         let (number, _) =
-            self.reconfig.take_if(|(number, _)| self.by_number.get(number).is_some_and(|flight| flight.value.id() == Some(id)))?;
-        let flight = self.by_number.remove(&number)?;
-        flight.waiting.into_iter().flatten().map(|(token, _)| token).next()
+            self.reconfig.take_if(|(number, _)| self.by_number.get(number).is_some_and(|batch| batch.value.id() == Some(id)))?;
+        let batch = self.by_number.remove(&number)?;
+        batch.waiting_clients.into_iter().flatten().map(|(request_id, _)| request_id).next()
     }
 
     /// Removes the unapplied reconfiguration entries, and returns the waiting client of each.
-    pub(crate) fn take_unapplied_reconfigs(&mut self) -> Vec<Option<Token>> {
+    pub(crate) fn take_unapplied_reconfigs(&mut self) -> Vec<Option<RequestId>> {
         let Some((number, _)) = self.reconfig.take() else { return Vec::new() };
-        let flight = self.by_number.remove(&number);
-        flight.into_iter().map(|flight| flight.waiting.into_iter().flatten().map(|(token, _)| token).next()).collect()
+        let batch = self.by_number.remove(&number);
+        batch.into_iter().map(|batch| batch.waiting_clients.into_iter().flatten().map(|(request_id, _)| request_id).next()).collect()
     }
 
     /// Schedules all batches for immediate resubmission, and returns whether there are any.
     pub(crate) fn resubmit_all(&mut self, now: Time) -> bool {
-        for flight in self.by_number.values_mut() {
-            (flight.retry_at, flight.retries) = (now, 0);
+        for batch in self.by_number.values_mut() {
+            (batch.retry_at, batch.retry_count) = (now, 0);
         }
         !self.by_number.is_empty()
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        self.by_number.values().map(|flight| flight.retry_at).min()
+        self.by_number.values().map(|batch| batch.retry_at).min()
     }
 
     /// Removes an applied batch.
@@ -117,59 +117,59 @@ impl InflightBatches {
 
     /// The in-flight batches, by number, without the reconfiguration entry.
     pub(crate) fn batches(&self) -> impl DoubleEndedIterator<Item = (u64, &InflightBatch)> {
-        self.by_number.iter().filter(|(_, flight)| !flight.value.is_reconfig()).map(|(&number, flight)| (number, flight))
+        self.by_number.iter().filter(|(_, batch)| !batch.value.is_reconfig()).map(|(&number, batch)| (number, batch))
     }
 
     /// Whether a batch was rejected, lost or committed out of order, and is not applied yet.
     pub(crate) fn has_retrying_batch(&self) -> bool {
-        self.batches().any(|(_, flight)| flight.is_retrying)
+        self.batches().any(|(_, batch)| batch.is_retrying)
     }
 
     /// Resubmits a batch that committed before a predecessor, together with the earlier batches, which may be lost.
     pub(crate) fn resubmit_out_of_order(&mut self, number: u64, now: Time) {
         let mut retry_at = now;
-        for (&earlier, flight) in self.by_number.range_mut(..=number).filter(|(_, flight)| !flight.value.is_reconfig()) {
-            if flight.is_rejected {
-                retry_at = retry_at.max(flight.retry_at);
-            } else if !flight.is_retrying || earlier == number {
-                (flight.retry_at, flight.retries, flight.is_retrying) = (retry_at, 0, true);
+        for (&earlier_number, batch) in self.by_number.range_mut(..=number).filter(|(_, batch)| !batch.value.is_reconfig()) {
+            if batch.is_rejected {
+                retry_at = retry_at.max(batch.retry_at);
+            } else if !batch.is_retrying || earlier_number == number {
+                (batch.retry_at, batch.retry_count, batch.is_retrying) = (retry_at, 0, true);
             }
         }
     }
 
     /// The ids of the in-flight batches.
     pub(crate) fn ids(&self) -> Vec<BatchId> {
-        self.by_number.values().filter_map(|flight| flight.value.id()).collect()
+        self.by_number.values().filter_map(|batch| batch.value.id()).collect()
     }
 
     /// Removes the clients whose deadline has passed. Their commands may still be applied.
-    pub(crate) fn expire(&mut self, now: Time, mut on_expired: impl FnMut(Token)) {
-        for waiting in self.by_number.values_mut().flat_map(|flight| &mut flight.waiting) {
-            if let Some((token, deadline)) = *waiting
+    pub(crate) fn expire(&mut self, now: Time, mut on_expired: impl FnMut(RequestId)) {
+        for waiting_client in self.by_number.values_mut().flat_map(|batch| &mut batch.waiting_clients) {
+            if let Some((request_id, deadline)) = *waiting_client
                 && deadline <= now
             {
-                on_expired(token);
-                *waiting = None;
+                on_expired(request_id);
+                *waiting_client = None;
             }
         }
     }
 
     /// Resubmits the batches for which no leader was known.
     pub(crate) fn retry_leaderless(&mut self, now: Time) {
-        for flight in self.by_number.values_mut().filter(|flight| flight.awaits_leader) {
-            flight.retry_at = flight.retry_at.min(now);
+        for batch in self.by_number.values_mut().filter(|batch| batch.awaits_leader) {
+            batch.retry_at = batch.retry_at.min(now);
         }
     }
 
     /// Schedules an early resubmission of the batches forwarded to a peer that is probably down.
     pub(crate) fn handle_peer_down(&mut self, id: ReplicaId, retry_at: Time) {
-        for flight in self.by_number.values_mut().filter(|flight| flight.forwarded_to == Some(id)) {
-            flight.retry_at = flight.retry_at.min(retry_at);
+        for batch in self.by_number.values_mut().filter(|batch| batch.forwarded_to == Some(id)) {
+            batch.retry_at = batch.retry_at.min(retry_at);
         }
     }
 }
 
 /// An election timeout, doubled for each retry.
-pub(super) fn retry_timeout(retries: u32, cx: &Context) -> Duration {
-    cx.settings.config.election.max(RETRY_DELAY_MIN) * (1 << retries.min(BACKOFF_DOUBLINGS_MAX))
+pub(super) fn retry_timeout(retry_count: u32, cx: &Context) -> Duration {
+    cx.settings.config.election.max(RETRY_DELAY_MIN) * (1 << retry_count.min(BACKOFF_DOUBLINGS_MAX))
 }

@@ -15,8 +15,8 @@ mod inflight;
 mod pipeline_pacer;
 mod windowed_min;
 
-use crate::api::{Output, Refused, Reply, Settings, Token};
-use crate::applied_state::stamp;
+use crate::api::{Output, Refused, Reply, RequestId, Settings};
+use crate::applied_state::current_stamp;
 use crate::context::Context;
 use crate::replication::Replication;
 use batch_order::BATCH_ORDER_LEVEL;
@@ -31,7 +31,7 @@ use pipeline_pacer::PipelinePacer;
 /// The commands and batches of this replica's clients, from their arrival until they are applied.
 #[derive(Debug, Default)]
 pub(crate) struct Proposer {
-    pending: CommandQueue,
+    command_queue: CommandQueue,
     inflight: InflightBatches,
     pacer: PipelinePacer,
     bundler: BatchBundler,
@@ -41,46 +41,46 @@ impl Proposer {
     /// Queues a command for the next batch.
     pub(crate) fn enqueue_command(&mut self, command: QueuedCommand, cx: &Context, out: &mut Output) {
         let size = command.item.size_bytes();
-        let is_full =
-            self.pending.total_len() >= cx.settings.pending_commands_max || self.pending.bytes() + size > cx.settings.pending_bytes_max;
+        let is_full = self.command_queue.total_len() >= cx.settings.pending_commands_max
+            || self.command_queue.bytes() + size > cx.settings.pending_bytes_max;
         let error = if size > cx.settings.config.message_bytes_max {
             Refused::TooLarge
         } else if is_full {
             Refused::Busy
-        } else if command.after.is_some() {
-            return self.pending.push_blocked(command);
+        } else if command.required_frontier.is_some() {
+            return self.command_queue.push_blocked(command);
         } else {
-            return self.pending.push(command);
+            return self.command_queue.push(command);
         };
-        out.replies.extend(command.token.map(|token| (token, Err(error))));
+        out.replies.extend(command.request_id.map(|request_id| (request_id, Err(error))));
     }
 
     /// Queues a command that must be applied after a position. In a total order this always holds, because the position was committed
     /// before the command is proposed. In a partial order this replica must apply the position first. That proves that it exists, so a
     /// client cannot block others with a bogus position.
-    pub(crate) fn enqueue_command_after(&mut self, after: Frontier, command: QueuedCommand, cx: &Context, out: &mut Output) {
-        let after = (cx.settings.order == Ordering::Partial).then(|| Box::new(after));
-        self.enqueue_command(QueuedCommand { after, ..command }, cx, out);
+    pub(crate) fn enqueue_command_after(&mut self, frontier: Frontier, command: QueuedCommand, cx: &Context, out: &mut Output) {
+        let frontier = (cx.settings.order == Ordering::Partial).then(|| Box::new(frontier));
+        self.enqueue_command(QueuedCommand { required_frontier: frontier, ..command }, cx, out);
     }
 
     /// Unblocks the commands whose required frontier is applied.
     pub(crate) fn unblock_commands(&mut self, sequencer: &Sequencer) {
-        self.pending.unblock(|after| sequencer.covers(after));
+        self.command_queue.unblock(|frontier| sequencer.covers(frontier));
     }
 
     /// On shutdown, rejects the commands that wait for an unapplied position.
     pub(crate) fn reject_blocked_commands(&mut self, out: &mut Output) {
-        self.pending.reject_blocked(|token| out.replies.push((token, Err(Refused::Stopping))));
+        self.command_queue.reject_blocked(|request_id| out.replies.push((request_id, Err(Refused::Stopping))));
     }
 
     /// Rejects the queued commands whose deadline has passed.
     pub(crate) fn expire_queued(&mut self, now: Time, out: &mut Output) {
-        self.pending.expire(now, |token| out.replies.push((token, Err(Refused::Expired))));
+        self.command_queue.expire(now, |request_id| out.replies.push((request_id, Err(Refused::Expired))));
     }
 
     /// Reports an unknown outcome for the proposed commands whose deadline has passed.
     pub(crate) fn expire_inflight(&mut self, now: Time, out: &mut Output) {
-        self.inflight.expire(now, |token| out.replies.push((token, Err(Refused::Unknown))));
+        self.inflight.expire(now, |request_id| out.replies.push((request_id, Err(Refused::Unknown))));
     }
 
     /// Batches the waiting commands while the in-flight limit allows, and resubmits overdue batches.
@@ -89,34 +89,35 @@ impl Proposer {
             return; // Nothing is proposed during an epoch change.
         }
         if self.bundler.expire_wait(cx.now) {
-            out.notes.push(("bundle wait timed out", None));
+            out.trace_notes.push(("bundle wait timed out", None));
         }
         replication.push_inputs(self.bundler.take_ready(cx.now).into_iter().map(AnyInput::Submit));
         while self.next_batch_at(cx).is_some_and(|at| at <= cx.now) {
             self.propose_batch(machine, replication, cx, out);
         }
-        let overdue: Vec<u64> = self.inflight.by_number.iter().filter(|(_, f)| f.retry_at <= cx.now).map(|(&n, _)| n).collect();
-        for number in overdue {
+        let overdue_numbers: Vec<u64> =
+            self.inflight.by_number.iter().filter(|(_, batch)| batch.retry_at <= cx.now).map(|(&n, _)| n).collect();
+        for number in overdue_numbers {
             self.resubmit_batch(number, replication, cx);
         }
     }
 
     /// The earliest time for the next batch; `None` if no command is waiting, or if a batch must commit first.
     fn next_batch_at(&self, cx: &Context) -> Option<Time> {
-        if self.pending.len() == 0 {
+        if self.command_queue.len() == 0 {
             return None;
         }
-        let in_flight = self.inflight.len();
-        if in_flight == 0 {
+        let in_flight_count = self.inflight.len();
+        if in_flight_count == 0 {
             return Some(self.bundler.wait_deadline().unwrap_or(cx.now));
         }
         let Settings { batches_in_flight_max, config, configuration, .. } = &cx.settings;
         let limit = batches_in_flight_max.min(&config.window_max);
         // Stop pipelining during a retry: later batches would commit first and be skipped.
-        if configuration.level < BATCH_ORDER_LEVEL || in_flight >= *limit || self.inflight.has_retrying_batch() {
+        if configuration.level < BATCH_ORDER_LEVEL || in_flight_count >= *limit || self.inflight.has_retrying_batch() {
             return None;
         }
-        self.pacer.next_at(cx.settings.batch_spacing, *limit)
+        self.pacer.next_batch_at(cx.settings.batch_spacing, *limit)
     }
 
     /// When [`propose`](Self::propose) has work to do.
@@ -131,58 +132,58 @@ impl Proposer {
         &mut self,
         next: &Configuration,
         description: String,
-        waiting: Option<(Token, Time)>,
+        waiting_client: Option<(RequestId, Time)>,
         replication: &mut Replication,
         cx: &Context,
     ) {
         let number = self.inflight.allocate_number();
-        let id = BatchId { origin: cx.me(), boot: cx.settings.boot, number };
+        let id = BatchId { origin: cx.me(), boot: cx.settings.boot_count, number };
         let reconfig = Value::Seal(ReconfigEntry { id, body: next.to_bytes() });
         let retry_at = cx.now + retry_timeout(0, cx);
-        self.inflight.insert_reconfig(number, InflightBatch::new(reconfig.clone(), vec![waiting], cx.now, retry_at), description);
+        self.inflight.insert_reconfig(number, InflightBatch::new(reconfig.clone(), vec![waiting_client], cx.now, retry_at), description);
         replication.push_input(AnyInput::Submit(reconfig));
     }
 
     /// Removes a local batch that is being applied, and returns the client that waits for each of its commands.
-    pub(crate) fn complete_batch(&mut self, number: u64, now: Time) -> Vec<Option<(Token, Time)>> {
-        let Some(flight) = self.inflight.remove(number) else { return Vec::new() };
-        self.pacer.record_latency(now.since(flight.proposed_at), now);
-        flight.waiting
+    pub(crate) fn complete_batch(&mut self, number: u64, now: Time) -> Vec<Option<(RequestId, Time)>> {
+        let Some(batch) = self.inflight.remove(number) else { return Vec::new() };
+        self.pacer.record_latency(now.since(batch.proposed_at), now);
+        batch.waiting_clients
     }
 
     /// Records that a batch of any member was applied, so that the bundler can await that member's next batch.
-    pub(crate) fn record_applied(&mut self, id: BatchId, commands: usize, cx: &Context) {
+    pub(crate) fn record_applied(&mut self, id: BatchId, command_count: usize, cx: &Context) {
         if let Some(commands_min) = cx.settings.bundle_commands_min {
-            self.bundler.record_applied(id, commands, commands_min, cx.settings.batch_spacing.saturating_mul(2), cx.now);
+            self.bundler.record_applied(id, command_count, commands_min, cx.settings.batch_spacing.saturating_mul(2), cx.now);
         }
     }
 
     /// Removes an applied reconfiguration entry if this replica proposed it, and returns its waiting client.
-    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<Token> {
+    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<RequestId> {
         self.inflight.complete_reconfig(id)
     }
 
     /// Rejects the unapplied changes that this replica proposed. After a snapshot install it cannot know which were applied, and reports an
     /// unknown outcome.
-    pub(crate) fn reject_superseded_changes(&mut self, executed: bool, sequencer: &Sequencer, cx: &Context, out: &mut Output) {
-        let (epoch, stamp) = (cx.epoch(), stamp(Level::Strong, sequencer, cx));
-        for token in self.inflight.take_unapplied_reconfigs() {
-            out.notes.push(("reconfiguration superseded", None));
+    pub(crate) fn reject_superseded_changes(&mut self, is_outcome_known: bool, sequencer: &Sequencer, cx: &Context, out: &mut Output) {
+        let (epoch, stamp) = (cx.epoch(), current_stamp(Level::Strong, sequencer, cx));
+        for request_id in self.inflight.take_unapplied_reconfigs() {
+            out.trace_notes.push(("reconfiguration superseded", None));
             let body = Outcome::Refused(ChangeError::Superseded { epoch }).to_bytes();
-            let result = if executed { Ok(Reply { body, stamp }) } else { Err(Refused::Unknown) };
-            out.replies.extend(token.map(|token| (token, result)));
+            let result = if is_outcome_known { Ok(Reply { body, stamp }) } else { Err(Refused::Unknown) };
+            out.replies.extend(request_id.map(|request_id| (request_id, result)));
         }
     }
 
     /// Reports an unknown outcome for in-flight batches that the snapshot includes, because their replies are not available here.
-    pub(crate) fn fail_batches_in_snapshot(&mut self, executed: &AppliedTable, out: &mut Output) {
+    pub(crate) fn fail_batches_in_snapshot(&mut self, applied_table: &AppliedTable, out: &mut Output) {
         for id in self.inflight.ids() {
-            if !executed.contains(id) {
+            if !applied_table.contains(id) {
                 continue;
             }
-            let waiting = self.inflight.remove(id.number).map(|InflightBatch { waiting, .. }| waiting);
-            for (token, _) in waiting.into_iter().flatten().flatten() {
-                out.replies.push((token, Err(Refused::Unknown)));
+            let waiting = self.inflight.remove(id.number).map(|InflightBatch { waiting_clients, .. }| waiting_clients);
+            for (request_id, _) in waiting.into_iter().flatten().flatten() {
+                out.replies.push((request_id, Err(Refused::Unknown)));
             }
         }
     }
@@ -195,7 +196,7 @@ impl Proposer {
     /// Schedules all batches for resubmission in the new epoch.
     pub(crate) fn begin_epoch(&mut self, now: Time, out: &mut Output) {
         if self.inflight.resubmit_all(now) {
-            out.notes.push(("batch resubmitted after a reconfiguration", None));
+            out.trace_notes.push(("batch resubmitted after a reconfiguration", None));
         }
     }
 
@@ -205,8 +206,8 @@ impl Proposer {
     }
 
     /// The number of commands waiting for a batch.
-    pub(crate) fn pending_commands(&self) -> usize {
-        self.pending.len()
+    pub(crate) fn pending_command_count(&self) -> usize {
+        self.command_queue.len()
     }
 
     /// The number of uncommitted batches.
@@ -216,7 +217,7 @@ impl Proposer {
 
     /// Whether no command is queued, blocked or in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.inflight.len() + self.pending.total_len() == 0
+        self.inflight.len() + self.command_queue.total_len() == 0
     }
 
     /// A description of the in-flight change, if any.
@@ -226,6 +227,6 @@ impl Proposer {
 
     /// The frontiers that blocked commands require.
     pub(crate) fn awaited_frontiers(&self) -> impl Iterator<Item = &Frontier> {
-        self.pending.awaited_frontiers()
+        self.command_queue.awaited_frontiers()
     }
 }

@@ -37,13 +37,13 @@ impl PipelinePacer {
 
     /// When the next batch may be proposed while others are in flight, given the in-flight `limit`. `None` if the latency is so low that
     /// the next batch should wait for a commit.
-    pub(crate) fn next_at(&self, interval_min: Duration, limit: usize) -> Option<Time> {
+    pub(crate) fn next_batch_at(&self, interval_min: Duration, limit: usize) -> Option<Time> {
         let latency = self.min_latency.get();
         // Spread the allowed batches evenly over the latency.
-        let share = latency / u32::try_from(limit).unwrap_or(u32::MAX).max(1);
+        let latency_per_batch = latency / u32::try_from(limit).unwrap_or(u32::MAX).max(1);
         // A zero interval disables pacing.
-        let wait = if interval_min.is_zero() { interval_min } else { interval_min.max(share) };
-        (latency >= interval_min * 2).then(|| self.proposed_at + wait)
+        let interval = if interval_min.is_zero() { interval_min } else { interval_min.max(latency_per_batch) };
+        (latency >= interval_min * 2).then(|| self.proposed_at + interval)
     }
 }
 
@@ -58,19 +58,19 @@ mod tests {
         let (mut pacer, millis) = (PipelinePacer::default(), Duration::from_millis);
         let now = Time::from_millis(60_000);
         pacer.record_proposal(now);
-        assert_eq!(pacer.next_at(SPACING, 64), None, "there is no sample yet");
+        assert_eq!(pacer.next_batch_at(SPACING, 64), None, "there is no sample yet");
         pacer.record_latency(millis(80), now);
-        assert_eq!((pacer.next_at(SPACING, 64), pacer.next_at(SPACING, 4)), (Some(now + millis(5)), Some(now + millis(20))));
+        assert_eq!((pacer.next_batch_at(SPACING, 64), pacer.next_batch_at(SPACING, 4)), (Some(now + millis(5)), Some(now + millis(20))));
         pacer.record_latency(millis(2), now + millis(1));
         pacer.record_latency(millis(300), now + millis(2));
-        assert_eq!(pacer.next_at(SPACING, 64), None, "a slow disk must not count as network latency");
+        assert_eq!(pacer.next_batch_at(SPACING, 64), None, "a slow disk must not count as network latency");
         // Routes change, so a minimum that does not recur within a whole window expires.
         pacer.record_latency(millis(80), now + WINDOW);
-        assert_eq!(pacer.next_at(SPACING, 64), None);
+        assert_eq!(pacer.next_batch_at(SPACING, 64), None);
         pacer.record_latency(millis(80), now + WINDOW * 2);
-        assert_eq!(pacer.next_at(SPACING, 64), Some(now + millis(5)));
+        assert_eq!(pacer.next_batch_at(SPACING, 64), Some(now + millis(5)));
         pacer.measured_under(Epoch(1), Some(ReplicaId(2)));
-        assert_eq!(pacer.next_at(SPACING, 64), None, "a new leader resets the samples");
-        assert_eq!(pacer.next_at(Duration::ZERO, 64), Some(now), "a zero interval disables pacing");
+        assert_eq!(pacer.next_batch_at(SPACING, 64), None, "a new leader resets the samples");
+        assert_eq!(pacer.next_batch_at(Duration::ZERO, 64), Some(now), "a zero interval disables pacing");
     }
 }

@@ -24,17 +24,17 @@ impl Reads {
         if self.startup_gate.as_ref().is_some_and(|gate| gate.quorum_deadline.is_some() && !gate.is_probing && gate.probe_at <= now) {
             self.probe_quorum();
         }
-        let overdue: Vec<ReadId> = self.rounds.iter().filter(|(_, round)| round.retry_at <= now).map(|(&id, _)| id).collect();
-        for id in overdue {
+        let overdue_ids: Vec<ReadId> = self.rounds.iter().filter(|(_, round)| round.retry_at <= now).map(|(&id, _)| id).collect();
+        for id in overdue_ids {
             // Each request gets a new id, so that a late response to an old request never serves later reads.
             let round = self.rounds.remove(&id).expect("the round was found above");
-            self.waiting.extend(round.reads);
+            self.queued_reads.extend(round.reads);
         }
-        if self.waiting.is_empty() || self.rounds.len() >= BARRIERS_IN_FLIGHT_MAX {
+        if self.queued_reads.is_empty() || self.rounds.len() >= BARRIERS_IN_FLIGHT_MAX {
             return;
         }
-        let reads = std::mem::take(&mut self.waiting);
-        let id = self.allocate_id(cx.settings.boot);
+        let reads = std::mem::take(&mut self.queued_reads);
+        let id = self.allocate_id(cx.settings.boot_count);
         let footprint = barrier_footprint(&reads, cx);
         let requested = (footprint == Footprint::Everything).then(|| Timestamp::now(cx));
         self.rounds
@@ -43,7 +43,7 @@ impl Reads {
             return replication.push_input(AnyInput::Read { id, footprint });
         }
         // A non-voter sends the request to the voters, round robin.
-        let requested = peers.live_or_all(cx.settings.config.others(), cx);
+        let requested = peers.live_members_or_all(cx.settings.config.others(), cx);
         if let Some(to) = requested.iter().nth(id.number as usize % requested.len().max(1)) {
             cx.send_body(ReplicaSet::one(to), false, Body::BarrierRequest { id, footprint }, out);
         }
@@ -59,17 +59,17 @@ impl Reads {
         cx: &Context,
         out: &mut Output,
     ) {
-        if !cx.lifecycle.is_voter() || self.remote.len() >= REMOTE_BARRIERS_MAX {
+        if !cx.lifecycle.is_voter() || self.remote_requests.len() >= REMOTE_BARRIERS_MAX {
             return send_barrier_response(from, remote_id, None, cx, out);
         }
-        let id = self.allocate_id(cx.settings.boot);
-        self.remote.insert(id, (from, remote_id, cx.now + cx.settings.config.election * 2));
+        let id = self.allocate_id(cx.settings.boot_count);
+        self.remote_requests.insert(id, (from, remote_id, cx.now + cx.settings.config.election * 2));
         replication.push_input(AnyInput::Read { id, footprint });
     }
 
     /// Handles the protocol's barrier, for local reads or for the member that requested it.
     pub(crate) fn handle_barrier_granted(&mut self, id: ReadId, frontier: Frontier, cx: &Context, out: &mut Output) {
-        match self.remote.remove(&id) {
+        match self.remote_requests.remove(&id) {
             Some((requester, remote_id, _)) => send_barrier_response(requester, remote_id, Some(frontier), cx, out),
             None => self.record_grant(id, frontier, cx.now, cx.settings.config.election),
         }
@@ -77,10 +77,10 @@ impl Reads {
 
     /// Handles the protocol's rejection of a barrier request.
     pub(crate) fn handle_barrier_rejected(&mut self, id: ReadId, replication: &mut Replication, cx: &Context, out: &mut Output) {
-        match self.remote.remove(&id) {
+        match self.remote_requests.remove(&id) {
             Some((requester, remote_id, _)) => send_barrier_response(requester, remote_id, None, cx, out),
             None => {
-                replication.record_unanswered(cx.now);
+                replication.record_unserved_request(cx.now);
                 self.record_rejection(id, cx.now + cx.settings.config.heartbeat.max(cx.leader_poll_interval()));
             }
         }
@@ -103,9 +103,9 @@ impl Reads {
 
     pub(crate) fn leave_epoch(&mut self, cx: &Context, out: &mut Output) {
         if self.invalidate_barriers() {
-            out.notes.push(("read barrier invalidated by a reconfiguration", None));
+            out.trace_notes.push(("read barrier invalidated by a reconfiguration", None));
         }
-        for (to, id) in self.take_remote() {
+        for (to, id) in self.take_remote_requests() {
             send_barrier_response(to, id, None, cx, out);
         }
     }
@@ -114,18 +114,18 @@ impl Reads {
     /// read was requeued.
     fn invalidate_barriers(&mut self) -> bool {
         let rounds = std::mem::take(&mut self.rounds).into_values().map(|round| round.reads);
-        let granted = std::mem::take(&mut self.granted).into_iter().map(|granted| granted.reads);
-        let before = self.waiting.len();
-        self.waiting.extend(rounds.chain(granted).flatten());
+        let granted = std::mem::take(&mut self.granted_reads).into_iter().map(|granted| granted.reads);
+        let previous_len = self.queued_reads.len();
+        self.queued_reads.extend(rounds.chain(granted).flatten());
         if let Some(gate) = &mut self.startup_gate {
             gate.is_probing = gate.quorum_deadline.is_some();
         }
-        self.waiting.len() > before
+        self.queued_reads.len() > previous_len
     }
 
     /// Removes and returns the barrier requests of other members.
-    fn take_remote(&mut self) -> Vec<(ReplicaId, ReadId)> {
-        std::mem::take(&mut self.remote).into_values().map(|(requester, id, _)| (requester, id)).collect()
+    fn take_remote_requests(&mut self) -> Vec<(ReplicaId, ReadId)> {
+        std::mem::take(&mut self.remote_requests).into_values().map(|(requester, id, _)| (requester, id)).collect()
     }
 
     fn allocate_id(&mut self, boot: BootCount) -> ReadId {
@@ -134,15 +134,15 @@ impl Reads {
     }
 
     /// Records the frontier at which a round of reads may be served.
-    fn record_grant(&mut self, id: ReadId, frontier: Frontier, now: Time, election: Duration) {
+    fn record_grant(&mut self, id: ReadId, frontier: Frontier, now: Time, election_timeout: Duration) {
         let Some(round) = self.rounds.remove(&id) else { return };
         if let Some(gate) = &mut self.startup_gate
-            && round.reads.iter().any(|read| read.token.is_none())
+            && round.reads.iter().any(|read| read.request_id.is_none())
         {
             (gate.is_probing, gate.probe_at, gate.quorum_deadline) =
-                (false, now + election, Some(now + election * QUORUM_TIMEOUT_ELECTIONS));
+                (false, now + election_timeout, Some(now + election_timeout * QUORUM_TIMEOUT_ELECTIONS));
         }
-        self.granted.push(GrantedReads { frontier, reads: round.reads, requested_at: round.requested_at });
+        self.granted_reads.push(GrantedReads { frontier, reads: round.reads, requested_at: round.requested_at });
     }
 
     /// Records that the protocol has no barrier for these reads yet. The request is retried when that may have changed, at `retry_at` at

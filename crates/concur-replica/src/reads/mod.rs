@@ -8,10 +8,10 @@
 //! its applied state and keeps probing for a quorum.
 
 mod barriers;
-mod replies;
+mod serving;
 
-use crate::api::{Output, Refused, Reply, Token};
-use crate::applied_state::{AppliedState, stamp};
+use crate::api::{Output, Refused, Reply, RequestId};
+use crate::applied_state::{AppliedState, current_stamp};
 use crate::context::Context;
 use bytes::Bytes;
 use concur_core::{Footprint, Frontier, Ordering, ReadId, ReplicaId, StateMachine, Time};
@@ -25,19 +25,19 @@ const QUORUM_TIMEOUT_ELECTIONS: u32 = 3;
 /// The waiting reads, by stage: before the barrier request, awaiting its response, and awaiting the barrier's application.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    waiting: Vec<PendingRead>,
+    queued_reads: Vec<PendingRead>,
     rounds: BTreeMap<ReadId, BarrierRound>,
-    granted: Vec<GrantedReads>,
+    granted_reads: Vec<GrantedReads>,
     /// The reads that wait until a position is applied.
     awaiting_position: Vec<(Frontier, PendingRead)>,
     /// When the latest applied barrier for the whole state was requested. Every write acknowledged before that is applied.
     last_barrier_at: Option<Timestamp>,
     /// The barriers requested by non-voters: the member, its id for the request, and the expiry time.
-    remote: BTreeMap<ReadId, (ReplicaId, ReadId, Time)>,
+    remote_requests: BTreeMap<ReadId, (ReplicaId, ReadId, Time)>,
     /// Holds serializable reads until the first barrier is applied.
     startup_gate: Option<StartupGate>,
     /// The total number of waiting reads.
-    count: usize,
+    read_count: usize,
     next_number: u64,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Reads {
 #[derive(Debug, Default)]
 struct StartupGate {
     /// The held serializable reads.
-    held: Vec<PendingRead>,
+    held_reads: Vec<PendingRead>,
     /// A barrier was requested, and no quorum has responded yet.
     is_probing: bool,
     /// When to request another barrier, if none is in flight. While the replica catches up, this checks that a quorum is still available.
@@ -59,7 +59,7 @@ struct StartupGate {
 #[derive(Debug)]
 pub(crate) struct PendingRead {
     /// The driver's id for it; `None` for an internal read.
-    pub(crate) token: Option<Token>,
+    pub(crate) request_id: Option<RequestId>,
     pub(crate) footprint: Footprint,
     pub(crate) query: Option<Bytes>,
     pub(crate) deadline: Time,
@@ -119,16 +119,16 @@ impl Reads {
         cx: &Context,
         out: &mut Output,
     ) {
-        let (lost_at, is_full) =
-            (cx.now + cx.settings.config.election * QUORUM_TIMEOUT_ELECTIONS, self.count >= cx.settings.pending_reads_max);
+        let (quorum_deadline, is_full) =
+            (cx.now + cx.settings.config.election * QUORUM_TIMEOUT_ELECTIONS, self.read_count >= cx.settings.pending_reads_max);
         let Some(gate) = &mut self.startup_gate else { return serve_read(Level::Eventual, read, state, cx, out) };
         if is_full {
             return reject_read(read, Refused::Busy, out);
         }
-        gate.held.push(read);
+        gate.held_reads.push(read);
         let is_first = gate.quorum_deadline.is_none();
-        gate.quorum_deadline.get_or_insert(lost_at);
-        self.count += 1;
+        gate.quorum_deadline.get_or_insert(quorum_deadline);
+        self.read_count += 1;
         if is_first {
             self.probe_quorum();
         }
@@ -146,26 +146,26 @@ impl Reads {
         if state.sequencer.covers(&frontier) {
             return serve_read(Level::Eventual, read, state, cx, out);
         }
-        if self.count >= cx.settings.pending_reads_max {
+        if self.read_count >= cx.settings.pending_reads_max {
             return reject_read(read, Refused::Busy, out);
         }
-        self.count += 1;
+        self.read_count += 1;
         self.awaiting_position.push((frontier, read));
     }
 
-    /// Serves a read immediately if a barrier requested at most `age` ago is applied, and otherwise after the next barrier. While such
-    /// reads keep arriving, the barrier is refreshed before it expires, so that they do not wait.
+    /// Serves a read immediately if a barrier requested at most `staleness_max` ago is applied, and otherwise after the next barrier. While
+    /// such reads keep arriving, the barrier is refreshed before it expires, so that they do not wait.
     pub(crate) fn handle_bounded_read<M: StateMachine>(
         &mut self,
-        age: Duration,
+        staleness_max: Duration,
         read: PendingRead,
         state: &AppliedState<M>,
         cx: &Context,
         out: &mut Output,
     ) {
         let now = Timestamp::now(cx);
-        if let Some(requested) = self.last_barrier_at.filter(|&requested| now.since(requested) <= age) {
-            if now.since(requested) > age / 2 && !self.has_full_barrier_pending() {
+        if let Some(requested_at) = self.last_barrier_at.filter(|&requested_at| now.since(requested_at) <= staleness_max) {
+            if now.since(requested_at) > staleness_max / 2 && !self.has_full_barrier_pending() {
                 self.probe_quorum();
             }
             return serve_read(Level::Eventual, read, state, cx, out);
@@ -179,7 +179,7 @@ impl Reads {
 
     /// Queues a read for the next barrier.
     pub(crate) fn enqueue_read(&mut self, read: PendingRead, cx: &Context, out: &mut Output) {
-        if cx.lifecycle.is_empty() || self.count >= cx.settings.pending_reads_max {
+        if cx.lifecycle.is_empty() || self.read_count >= cx.settings.pending_reads_max {
             return reject_read(read, Refused::Busy, out);
         }
         self.push(read);
@@ -188,39 +188,39 @@ impl Reads {
     /// On shutdown, rejects the reads that wait for the first barrier or for an unapplied position, so that their clients try another
     /// member.
     pub(crate) fn reject_held_reads(&mut self, out: &mut Output) {
-        let mut held = self.startup_gate.take().map(|gate| gate.held).unwrap_or_default();
-        held.extend(std::mem::take(&mut self.awaiting_position).into_iter().map(|(_, read)| read));
-        self.count -= held.len();
-        held.into_iter().for_each(|read| reject_read(read, Refused::Stopping, out));
+        let mut held_reads = self.startup_gate.take().map(|gate| gate.held_reads).unwrap_or_default();
+        held_reads.extend(std::mem::take(&mut self.awaiting_position).into_iter().map(|(_, read)| read));
+        self.read_count -= held_reads.len();
+        held_reads.into_iter().for_each(|read| reject_read(read, Refused::Stopping, out));
     }
 
     /// Rejects the reads whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Output) {
-        let mut on_expired = |token| out.replies.push((token, Err(Refused::Expired)));
+        let mut on_expired = |request_id| out.replies.push((request_id, Err(Refused::Expired)));
         let rounds = self.rounds.values_mut().map(|round| &mut round.reads);
-        let granted = self.granted.iter_mut().map(|granted| &mut granted.reads);
-        let held = self.startup_gate.iter_mut().map(|gate| &mut gate.held);
-        for reads in std::iter::once(&mut self.waiting).chain(rounds).chain(granted).chain(held) {
-            let before = reads.len();
+        let granted = self.granted_reads.iter_mut().map(|granted| &mut granted.reads);
+        let held_reads = self.startup_gate.iter_mut().map(|gate| &mut gate.held_reads);
+        for reads in std::iter::once(&mut self.queued_reads).chain(rounds).chain(granted).chain(held_reads) {
+            let previous_len = reads.len();
             reads.retain(|read| {
                 if read.deadline <= now {
-                    read.token.into_iter().for_each(&mut on_expired);
+                    read.request_id.into_iter().for_each(&mut on_expired);
                 }
                 read.deadline > now
             });
-            self.count -= before - reads.len();
+            self.read_count -= previous_len - reads.len();
         }
         self.rounds.retain(|_, round| !round.reads.is_empty());
-        self.remote.retain(|_, (_, _, until)| *until > now);
-        self.granted.retain(|granted| !granted.reads.is_empty());
-        let before = self.awaiting_position.len();
+        self.remote_requests.retain(|_, (_, _, expires_at)| *expires_at > now);
+        self.granted_reads.retain(|granted| !granted.reads.is_empty());
+        let previous_len = self.awaiting_position.len();
         self.awaiting_position.retain(|(_, read)| {
             if read.deadline <= now {
-                read.token.into_iter().for_each(&mut on_expired);
+                read.request_id.into_iter().for_each(&mut on_expired);
             }
             read.deadline > now
         });
-        self.count -= before - self.awaiting_position.len();
+        self.read_count -= previous_len - self.awaiting_position.len();
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {
@@ -229,35 +229,35 @@ impl Reads {
     }
 
     /// Whether serializable reads are held, because the replica has just started and is probing for a quorum or catching up.
-    pub(crate) fn is_holding(&self, cx: &Context) -> bool {
+    pub(crate) fn is_holding_reads(&self, cx: &Context) -> bool {
         self.startup_gate.as_ref().is_some_and(|gate| gate.quorum_deadline.is_none_or(|at| at > cx.now))
     }
 
     /// Whether no read is waiting.
     pub(crate) fn is_idle(&self) -> bool {
-        self.count == 0
+        self.read_count == 0
     }
 
     /// The positions that reads wait for.
     pub(crate) fn awaited_frontiers(&self) -> impl Iterator<Item = &Frontier> {
-        self.awaiting_position.iter().map(|(after, _)| after)
+        self.awaiting_position.iter().map(|(frontier, _)| frontier)
     }
 
     /// Queues a read for the next barrier.
     fn push(&mut self, read: PendingRead) {
-        self.count += 1;
-        self.waiting.push(read);
+        self.read_count += 1;
+        self.queued_reads.push(read);
     }
 
     /// Whether a barrier for the whole state is in flight or queued.
     fn has_full_barrier_pending(&self) -> bool {
         let covers_all_keys = |read: &PendingRead| read.footprint == Footprint::Everything;
-        self.waiting.iter().any(covers_all_keys) || self.rounds.values().any(|round| round.requested_at.is_some())
+        self.queued_reads.iter().any(covers_all_keys) || self.rounds.values().any(|round| round.requested_at.is_some())
     }
 
     /// Queues an internal read. Its barrier is the first since startup, or confirms that a quorum is still available.
     fn probe_quorum(&mut self) {
-        self.push(PendingRead { token: None, footprint: Footprint::Everything, query: None, deadline: Time(u64::MAX) });
+        self.push(PendingRead { request_id: None, footprint: Footprint::Everything, query: None, deadline: Time(u64::MAX) });
         if let Some(gate) = &mut self.startup_gate {
             gate.is_probing = true;
         }
@@ -266,9 +266,9 @@ impl Reads {
 
 impl StartupGate {
     fn wake_at(&self) -> Option<Time> {
-        let lost_at = self.quorum_deadline?;
+        let quorum_deadline = self.quorum_deadline?;
         let probe_at = (!self.is_probing).then_some(self.probe_at);
-        probe_at.into_iter().chain((!self.held.is_empty()).then_some(lost_at)).min()
+        probe_at.into_iter().chain((!self.held_reads.is_empty()).then_some(quorum_deadline)).min()
     }
 }
 
@@ -278,10 +278,11 @@ fn serve_read<M: StateMachine>(level: Level, read: PendingRead, state: &AppliedS
         return reject_read(read, Refused::Busy, out);
     }
     let body = read.query.map(|query| state.machine.query(&query)).unwrap_or_default();
-    out.replies.extend(read.token.map(|token| (token, Ok(Reply { body, stamp: stamp(level, &state.sequencer, cx) }))));
+    out.replies
+        .extend(read.request_id.map(|request_id| (request_id, Ok(Reply { body, stamp: current_stamp(level, &state.sequencer, cx) }))));
 }
 
 /// Rejects a read.
 pub(crate) fn reject_read(read: PendingRead, error: Refused, out: &mut Output) {
-    out.replies.extend(read.token.map(|token| (token, Err(error))));
+    out.replies.extend(read.request_id.map(|request_id| (request_id, Err(error))));
 }

@@ -1,7 +1,7 @@
-//! Admission: the replica dispatches each offered event to the part that handles it.
+//! Admission: the replica dispatches each offered event to the component that handles it.
 
 use super::Replica;
-use crate::api::{Event, Output, Refused, Request, Token};
+use crate::api::{Event, Output, Refused, Request, RequestId};
 use crate::batch_item::Item;
 use crate::peers::progress::ReportOutcome;
 use crate::proposer::command_queue::QueuedCommand;
@@ -19,15 +19,15 @@ impl<M: StateMachine> Replica<M> {
         while let Some(event) = self.inbox.pop() {
             match event {
                 Event::Request { request: Request::Read { .. }, .. } if self.is_applying() => self.inbox.defer(event, &self.cx, out),
-                Event::Request { token, request } => self.handle_request(token, request, out),
+                Event::Request { request_id, request } => self.handle_request(request_id, request, out),
                 Event::Message { from, bytes } => self.handle_message(from, &bytes, out),
-                Event::Durable(ticket) => self.replication.handle_durable(ticket, &self.cx, out),
-                Event::Stored(frontier) => self.handle_stored(frontier, out),
-                Event::Peer(id, health) => self.handle_peer_health(id, health, out),
-                Event::Level(id, level) => self.peers.record_level(id, level),
-                Event::View(view, part) => self.snapshots.sender.handle_view_part(view, part, &self.cx, out),
-                Event::Leave => {
-                    self.cx.stopping = true;
+                Event::RecordsDurable(ticket) => self.replication.handle_durable(ticket, &self.cx, out),
+                Event::StateStored(frontier) => self.handle_state_stored(frontier, out),
+                Event::PeerHealth(id, health) => self.handle_peer_health(id, health, out),
+                Event::PeerFeatureLevel(id, level) => self.peers.record_level(id, level),
+                Event::ViewChunkRead(view, chunk) => self.snapshots.sender.handle_view_chunk(view, chunk, &self.cx, out),
+                Event::Shutdown => {
+                    self.cx.is_stopping = true;
                     self.reads.reject_held_reads(out);
                     self.proposer.reject_blocked_commands(out);
                     self.replication.push_input(AnyInput::Leave);
@@ -36,35 +36,39 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn handle_request(&mut self, token: Token, request: Request, out: &mut Output) {
-        if self.cx.stopping {
-            return out.replies.push((token, Err(Refused::Stopping)));
+    fn handle_request(&mut self, request_id: RequestId, request: Request, out: &mut Output) {
+        if self.cx.is_stopping {
+            return out.replies.push((request_id, Err(Refused::Stopping)));
         }
         match request {
             Request::Command { session, body, timeout } => {
                 let deadline = self.cx.now + timeout;
-                self.proposer.enqueue_command(QueuedCommand::new(Some(token), Item::Apply { session, body }, deadline), &self.cx, out);
+                self.proposer.enqueue_command(
+                    QueuedCommand::new(Some(request_id), Item::Command { session, body }, deadline),
+                    &self.cx,
+                    out,
+                );
             }
-            Request::CommandAfter { after, session, body, timeout } => {
-                let command = QueuedCommand::new(Some(token), Item::Apply { session, body }, self.cx.now + timeout);
-                self.proposer.enqueue_command_after(after, command, &self.cx, out);
+            Request::CommandAfter { required_frontier, session, body, timeout } => {
+                let command = QueuedCommand::new(Some(request_id), Item::Command { session, body }, self.cx.now + timeout);
+                self.proposer.enqueue_command_after(required_frontier, command, &self.cx, out);
             }
             Request::OpenSession { session, timeout } => {
                 let deadline = self.cx.now + timeout;
-                self.proposer.enqueue_command(QueuedCommand::new(Some(token), Item::OpenSession { session }, deadline), &self.cx, out);
+                self.proposer.enqueue_command(QueuedCommand::new(Some(request_id), Item::OpenSession { session }, deadline), &self.cx, out);
             }
             Request::Read { consistency, footprint, query, timeout } => {
-                let read = PendingRead { token: Some(token), footprint, query, deadline: self.cx.now + timeout };
+                let read = PendingRead { request_id: Some(request_id), footprint, query, deadline: self.cx.now + timeout };
                 match consistency {
                     Consistency::Eventual => self.reads.handle_eventual_read(read, &self.state, &self.cx, out),
                     Consistency::After(frontier) => self.reads.handle_read_after(frontier, read, &self.state, &self.cx, out),
-                    Consistency::Bounded(age) => self.reads.handle_bounded_read(age, read, &self.state, &self.cx, out),
+                    Consistency::Bounded(staleness_max) => self.reads.handle_bounded_read(staleness_max, read, &self.state, &self.cx, out),
                     Consistency::Strong => self.handle_strong_read(read, out),
                 }
             }
             Request::Change { change, timeout } => {
-                let (membership, mut parts) = self.split_membership();
-                membership.handle_change_request(token, change, timeout, &mut parts, out);
+                let (membership, mut components) = self.split_membership();
+                membership.handle_change_request(request_id, change, timeout, &mut components, out);
             }
         }
     }
@@ -78,7 +82,7 @@ impl<M: StateMachine> Replica<M> {
             let Some(body) = read.query else {
                 return reject_read(read, Refused::NeedsQuery, out);
             };
-            let command = QueuedCommand::new(read.token, Item::Query { body }, read.deadline);
+            let command = QueuedCommand::new(read.request_id, Item::Query { body }, read.deadline);
             return self.proposer.enqueue_command(QueuedCommand { footprint: Some(Box::new(read.footprint)), ..command }, &self.cx, out);
         }
         self.reads.enqueue_read(read, &self.cx, out);
@@ -87,7 +91,7 @@ impl<M: StateMachine> Replica<M> {
     fn handle_message(&mut self, from: ReplicaId, bytes: &Bytes, out: &mut Output) {
         if from == self.cx.me() {
             // A replica never sends to itself over a link. An envelope that claims to be its own has bypassed the durability wait.
-            return out.notes.push(("envelope from self dropped", None));
+            return out.trace_notes.push(("envelope from self dropped", None));
         }
         if let Some(chunk) = EncodedChunk::decode(bytes, self.cx.settings.config.group) {
             self.peers.record_contact(from, &self.cx);
@@ -98,29 +102,33 @@ impl<M: StateMachine> Replica<M> {
             };
         }
         let Ok(envelope) = Envelope::decode(bytes) else {
-            return out.notes.push(("malformed envelope dropped", None));
+            return out.trace_notes.push(("malformed envelope dropped", None));
         };
         if envelope.group != self.cx.settings.config.group {
-            return out.notes.push(("envelope of another group dropped", None));
+            return out.trace_notes.push(("envelope of another group dropped", None));
         }
         self.peers.record_contact(from, &self.cx);
         let epoch = envelope.epoch;
         match envelope.body {
-            Body::SnapshotChunk(_) | Body::SnapshotRequest { .. } | Body::Feed(_) if self.is_applying() => {
+            Body::SnapshotChunk(_) | Body::SnapshotRequest { .. } | Body::FeedChunk(_) if self.is_applying() => {
                 self.inbox.defer(Event::Message { from, bytes: bytes.clone() }, &self.cx, out);
             }
             // These messages describe replica state rather than decisions, so they are valid in every epoch.
-            Body::Progress { executed, stored, incarnation } => self.handle_progress(from, executed, stored, incarnation, out),
+            Body::Progress { applied_frontier, durable_frontier, incarnation } => {
+                self.handle_progress(from, applied_frontier, durable_frontier, incarnation, out)
+            }
             Body::Term { term } => self.membership.terms.handle_term(term),
             Body::NoDurableState { incarnation } => self.peers.handle_no_durable_state(from, incarnation, &self.cx),
-            Body::SnapshotRequest { transfer, chunk } => {
-                let request = ChunkRequest { from, transfer, chunk };
-                self.snapshots.sender.handle_request(request, &self.state.sequencer, &self.feed.sender, &mut self.cx, out)
+            Body::SnapshotRequest { transfer_id, chunk_index } => {
+                let request = ChunkRequest { from, transfer_id, chunk_index };
+                self.snapshots.sender.handle_request(request, &self.state.sequencer, &self.feeds.sender, &mut self.cx, out)
             }
             Body::SnapshotChunk(chunk) => self.receive_snapshot_chunk(from, chunk.into(), out),
-            Body::SnapshotGone { transfer } => self.snapshots.receiver.handle_snapshot_gone(from, transfer, &self.peers, &self.cx, out),
-            Body::FeedRequest { frontier, is_start } => self.feed.sender.handle_request(from, frontier, is_start, &self.cx, out),
-            Body::Feed(feed) => self.handle_feed(from, feed, out),
+            Body::SnapshotGone { transfer_id } => {
+                self.snapshots.receiver.handle_snapshot_gone(from, transfer_id, &self.peers, &self.cx, out)
+            }
+            Body::FeedRequest { frontier, is_start } => self.feeds.sender.handle_request(from, frontier, is_start, &self.cx, out),
+            Body::FeedChunk(feed) => self.handle_feed(from, feed, out),
             Body::FeedGone {} => self.handle_feed_gone(from, out),
             // A barrier's frontier carries its own epoch.
             Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),
@@ -130,7 +138,7 @@ impl<M: StateMachine> Replica<M> {
             body if epoch >= self.cx.epoch() => self.buffer_future_message(from, epoch, body, out),
             // The sender is in an earlier epoch: report this replica's progress to it.
             _ => {
-                out.notes.push(("message of an earlier epoch", None));
+                out.trace_notes.push(("message of an earlier epoch", None));
                 self.peers.send_progress_to(from, &self.state.sequencer, &self.storage, &self.cx, out);
             }
         }
@@ -140,15 +148,17 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn handle_current_epoch_message(&mut self, from: ReplicaId, body: Body, out: &mut Output) {
         match body {
             Body::Protocol(message) => self.replication.push_input(AnyInput::Receive { from, message }),
-            Body::Forward(value) => self.proposer.handle_forward(from, value, &self.state.executed, &mut self.replication, &self.cx, out),
-            Body::ForwardRejected { id, leader, busy } => {
-                let reason = if busy { Refusal::Busy } else { Refusal::Redirect(leader) };
+            Body::Forward(value) => {
+                self.proposer.handle_forward(from, value, &self.state.applied_table, &mut self.replication, &self.cx, out)
+            }
+            Body::ForwardRejected { id, leader, is_busy } => {
+                let reason = if is_busy { Refusal::Busy } else { Refusal::Redirect(leader) };
                 self.proposer.handle_forward_rejected(id, reason, &self.peers, &mut self.replication, &self.cx, out)
             }
             Body::BarrierRequest { id, footprint } => {
                 self.reads.handle_barrier_request(from, id, footprint, &mut self.replication, &self.cx, out)
             }
-            _ => unreachable!("handled by the caller"),
+            _ => unreachable!("`handle_message` handles all messages that are valid in every epoch"),
         }
     }
 
@@ -161,19 +171,26 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Handles a member's progress report.
-    fn handle_progress(&mut self, from: ReplicaId, executed: Frontier, stored: Frontier, incarnation: u64, out: &mut Output) {
-        if stored.lanes.len().max(executed.lanes.len()) > REPLICAS_MAX {
+    fn handle_progress(
+        &mut self,
+        from: ReplicaId,
+        applied_frontier: Frontier,
+        durable_frontier: Frontier,
+        incarnation: u64,
+        out: &mut Output,
+    ) {
+        if durable_frontier.lanes.len().max(applied_frontier.lanes.len()) > REPLICAS_MAX {
             return;
         }
-        let (epoch, peer_epoch) = (self.cx.epoch(), executed.epoch);
-        self.snapshots.sender.close_if_stored(from, &stored);
+        let (epoch, peer_epoch) = (self.cx.epoch(), applied_frontier.epoch);
+        self.snapshots.sender.close_if_stored(from, &durable_frontier);
         let is_member = |id| self.cx.settings.configuration.member(id).is_some();
         // A removed member stops once it learns that the others have stored this epoch.
         let was_removed = peer_epoch == epoch && !is_member(from) && is_member(self.cx.me());
         if peer_epoch < epoch || was_removed {
             self.peers.send_progress_to(from, &self.state.sequencer, &self.storage, &self.cx, out);
         }
-        let outcome = self.peers.record_report(from, executed, stored, incarnation, &mut self.replication, &self.cx);
+        let outcome = self.peers.record_report(from, applied_frontier, durable_frontier, incarnation, &mut self.replication, &self.cx);
         if outcome != ReportOutcome::Stale {
             self.observe_epoch(from, peer_epoch, out);
         }
@@ -191,17 +208,17 @@ impl<M: StateMachine> Replica<M> {
             self.proposer.handle_peer_down(id, &self.cx);
         }
         if health == Health::Up {
-            self.membership.terms.share_now(&self.cx, out);
+            self.membership.terms.send_term_now(&self.cx, out);
         }
     }
 
     /// Handles the engine's report that the state up to `frontier` is durable.
-    fn handle_stored(&mut self, frontier: Frontier, out: &mut Output) {
-        self.storage.record_stored(&frontier);
+    fn handle_state_stored(&mut self, frontier: Frontier, out: &mut Output) {
+        self.storage.record_durable_frontier(&frontier);
         if self.cx.lifecycle.has_no_durable_state() {
             self.peers.expedite_report(self.cx.now);
         }
-        self.snapshots.receiver.notify_if_stored(self.storage.stored(), &mut self.replication, &self.cx);
+        self.snapshots.receiver.notify_if_stored(self.storage.durable_frontier(), &mut self.replication, &self.cx);
         self.begin_epoch(out);
         self.advance_floor();
     }

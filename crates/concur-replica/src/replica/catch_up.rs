@@ -5,9 +5,9 @@ use crate::api::{InstalledSnapshot, Output};
 use crate::snapshot::receiver::ReceivedSnapshot;
 use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
 use concur_execution::{NextDecision, Sequencer};
-use concur_network::{EncodedChunk, Feed, FeedEntry};
+use concur_network::{EncodedChunk, FeedChunk, FeedEntry};
 
-/// A learner that receives this many batches in one part is catching up. It reports its progress immediately, because its promotion may
+/// A learner that receives this many batches in one chunk is catching up. It reports its progress immediately, because its promotion may
 /// depend on it.
 const CATCH_UP_BATCHES_MIN: usize = 256;
 
@@ -15,59 +15,59 @@ impl<M: StateMachine> Replica<M> {
     /// Records a member's epoch, and follows the member if that epoch is later than this voter's.
     pub(super) fn observe_epoch(&mut self, from: ReplicaId, epoch: Epoch, out: &mut Output) {
         let group = self.peers.view(&self.state.sequencer, &self.cx);
-        self.feed.receiver.observe_epoch(from, epoch, self.snapshots.receiver.is_active(), group, out);
+        self.feeds.receiver.observe_epoch(from, epoch, self.snapshots.receiver.is_active(), group, out);
     }
 
     pub(super) fn handle_feed_gone(&mut self, from: ReplicaId, out: &mut Output) {
-        if self.feed.receiver.handle_feed_gone(from, &self.cx) {
+        if self.feeds.receiver.handle_feed_gone(from, &self.cx) {
             self.fetch_snapshot(from, None, out);
         }
     }
 
-    /// Handles a feed part, followed by any out-of-order parts that it unblocks.
-    pub(super) fn handle_feed(&mut self, from: ReplicaId, feed: Feed, out: &mut Output) {
-        self.process_feed_part(from, feed, out);
-        while let Some(next) = self.feed.receiver.take_next_part() {
-            self.process_feed_part(from, next, out);
+    /// Handles a feed chunk, followed by any out-of-order chunks that it unblocks.
+    pub(super) fn handle_feed(&mut self, from: ReplicaId, chunk: FeedChunk, out: &mut Output) {
+        self.process_feed_chunk(from, chunk, out);
+        while let Some(next_chunk) = self.feeds.receiver.take_next_chunk() {
+            self.process_feed_chunk(from, next_chunk, out);
         }
     }
 
-    fn process_feed_part(&mut self, from: ReplicaId, feed: Feed, out: &mut Output) {
-        let Some(entries) = self.feed.receiver.accept_part(from, feed, &self.state.sequencer, &self.cx, out) else { return };
+    fn process_feed_chunk(&mut self, from: ReplicaId, chunk: FeedChunk, out: &mut Output) {
+        let Some(entries) = self.feeds.receiver.accept_chunk(from, chunk, &self.state.sequencer, &self.cx, out) else { return };
         if !self.cx.lifecycle.is_voter() {
             let is_catching_up = entries.iter().filter(|entry| !entry.value.is_noop()).count() >= CATCH_UP_BATCHES_MIN;
             self.apply_feed_entries(entries, out);
             if is_catching_up {
                 self.broadcast_progress(self.cx.other_members(), out);
             }
-        } else if self.feed.receiver.buffer_entries(entries, &self.cx) {
+        } else if self.feeds.receiver.buffer_entries(entries, &self.cx) {
             self.apply_feed_through_reconfig(from, out);
-        } else if self.feed.receiver.is_buffer_full() {
+        } else if self.feeds.receiver.is_buffer_full() {
             self.fall_back_to_snapshot(from, out);
         }
     }
 
     /// Applies a voter's buffered feed through the reconfiguration entry, and enters the next epoch.
     fn apply_feed_through_reconfig(&mut self, from: ReplicaId, out: &mut Output) {
-        if !self.feed.receiver.buffer_reaches_reconfig(&self.state.sequencer, &self.cx) {
-            out.notes.push(("invalid feed dropped", None));
+        if !self.feeds.receiver.buffer_reaches_reconfig(&self.state.sequencer, &self.cx) {
+            out.trace_notes.push(("invalid feed dropped", None));
             return self.fall_back_to_snapshot(from, out);
         }
-        out.notes.push(("reconfiguration applied from the feed", None));
-        let gathered = self.feed.receiver.take_buffered();
+        out.trace_notes.push(("reconfiguration applied from the feed", None));
+        let buffered_entries = self.feeds.receiver.take_buffered_entries();
         self.append_noops_to_feed();
         // The rest of this epoch is applied in the source's order, because this replica no longer decides anything in it.
-        self.state.sequencer = Sequencer::follower(self.state.sequencer.mark());
-        self.apply_feed_entries(gathered, out);
+        self.state.sequencer = Sequencer::new_follower(self.state.sequencer.mark());
+        self.apply_feed_entries(buffered_entries, out);
         assert!(self.cx.lifecycle.is_changing_epoch(), "the buffered entries must include the reconfiguration entry");
     }
 
     /// Applies new entries in the source's order, until this replica's own protocol takes over.
     fn apply_feed_entries(&mut self, entries: Vec<FeedEntry>, out: &mut Output) {
         let is_total_order = self.cx.settings.strategy.traits.order == Ordering::Total;
-        let mut made_progress = false;
-        for FeedEntry { epoch, run, value, order } in entries {
-            let instance = run.first;
+        let mut has_progressed = false;
+        for FeedEntry { epoch, instances, value, order } in entries {
+            let instance = instances.first;
             if epoch < self.cx.epoch() || (epoch == self.cx.epoch() && self.state.sequencer.contains(instance)) {
                 continue;
             }
@@ -75,10 +75,10 @@ impl<M: StateMachine> Replica<M> {
             let has_gap = is_total_order && epoch == self.cx.epoch() && instance.number != self.state.sequencer.applied_count();
             let is_invalid_reconfig = matches!(&value, Value::Seal(reconfig) if !self.cx.is_valid_reconfig(reconfig));
             if epoch > self.cx.epoch() || self.cx.lifecycle.is_changing_epoch() || self.is_applying() || has_gap || is_invalid_reconfig {
-                self.feed.receiver.record_gap();
+                self.feeds.receiver.record_gap();
                 break;
             }
-            made_progress = true;
+            has_progressed = true;
             self.state.sequencer.record_applied(instance, order.clone());
             self.apply_decision(NextDecision { instance, value, order }, out);
             // A voter has discarded its own sequencer, so it must reach the reconfiguration entry in this step.
@@ -86,19 +86,19 @@ impl<M: StateMachine> Replica<M> {
                 self.resume_long_command(out);
             }
         }
-        if made_progress {
-            self.feed.receiver.record_progress(self.cx.now);
-            out.notes.push(("feed applied", None));
+        if has_progressed {
+            self.feeds.receiver.record_progress(self.cx.now);
+            out.trace_notes.push(("feed applied", None));
         }
     }
 
     fn fall_back_to_snapshot(&mut self, from: ReplicaId, out: &mut Output) {
-        self.feed.receiver.drop_buffered();
+        self.feeds.receiver.drop_buffered_entries();
         self.fetch_snapshot(from, None, out);
     }
 
     pub(super) fn fetch_snapshot(&mut self, from: ReplicaId, frontier: Option<&Frontier>, out: &mut Output) {
-        self.snapshots.receiver.fetch(from, frontier, self.peers.view(&self.state.sequencer, &self.cx), out);
+        self.snapshots.receiver.start_fetch(from, frontier, self.peers.view(&self.state.sequencer, &self.cx), out);
     }
 
     /// Handles a snapshot chunk, and installs the snapshot once it is complete.
@@ -111,27 +111,27 @@ impl<M: StateMachine> Replica<M> {
 
     /// Replaces the state with a snapshot.
     fn install_snapshot(&mut self, snapshot: ReceivedSnapshot<M>, out: &mut Output) {
-        let ReceivedSnapshot { mark, configuration, executed, machine, entries } = snapshot;
-        if machine.finish(&mut self.state.machine).is_err() {
-            return out.notes.push(("malformed snapshot dropped", None));
+        let ReceivedSnapshot { mark, configuration, applied_table, machine_loader, entry_count } = snapshot;
+        if machine_loader.finish(&mut self.state.machine).is_err() {
+            return out.trace_notes.push(("malformed snapshot dropped", None));
         }
         // The whole snapshot goes to the engine, and supersedes all earlier changes.
         self.storage.record_flush(&self.state.machine.changes());
         out.write_batch = None;
-        self.state.executed = executed;
-        self.time.reset_after_snapshot(self.cx.now);
-        out.notes.push(("state installed", None));
-        out.state_changed = true;
-        out.install = Some(InstalledSnapshot { mark: mark.clone(), entries });
-        self.proposer.fail_batches_in_snapshot(&self.state.executed, out);
-        self.feed.sender.restart(mark.frontier.clone());
+        self.state.applied_table = applied_table;
+        self.group_time.reset_after_snapshot(self.cx.now);
+        out.trace_notes.push(("state installed", None));
+        out.has_state_changed = true;
+        out.installed_snapshot = Some(InstalledSnapshot { mark: mark.clone(), entry_count });
+        self.proposer.fail_batches_in_snapshot(&self.state.applied_table, out);
+        self.feeds.sender.restart(mark.frontier.clone());
         if mark.frontier.epoch > self.cx.epoch() || self.cx.lifecycle.is_empty() {
-            out.notes.push(("snapshot of a later epoch installed", None));
+            out.trace_notes.push(("snapshot of a later epoch installed", None));
             return self.switch_epoch(configuration, mark, false, out);
         }
-        self.state.sequencer.install(&mark);
+        self.state.sequencer.install_snapshot(&mark);
         self.applier.recheck_missing_instances();
-        self.feed.receiver.restart(self.cx.now);
+        self.feeds.receiver.restart(self.cx.now);
         self.snapshots.receiver.record_install(mark);
     }
 }

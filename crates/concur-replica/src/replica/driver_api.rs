@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::api::{MemberState, Settings, Status, WriteBatch};
-use crate::applied_state::stamp;
+use crate::applied_state::current_stamp;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
 use concur_core::{Change, Inspection, Loader, Mark, Records, ReplicaSet, StateMachine, StoredState, Wire};
@@ -14,17 +14,17 @@ impl<M: StateMachine> Replica<M> {
     pub fn status(&self) -> Status {
         Status {
             protocol: self.cx.inspect(),
-            executed: self.state.sequencer.frontier(),
-            stored: self.storage.stored().clone(),
+            applied_frontier: self.state.sequencer.frontier(),
+            durable_frontier: self.storage.durable_frontier().clone(),
             peers: self.peers.view(&self.state.sequencer, &self.cx).peer_status(),
-            pending_commands: self.proposer.pending_commands(),
+            pending_command_count: self.proposer.pending_command_count(),
             batches_in_flight: self.proposer.batches_in_flight(),
-            unexecuted: self.state.sequencer.waiting(),
-            fetching: self.snapshots.receiver.is_active(),
+            unapplied_count: self.state.sequencer.waiting_count(),
+            is_fetching_snapshot: self.snapshots.receiver.is_active(),
             configuration: self.cx.settings.configuration.clone(),
             role: self.cx.member_state(),
-            follows: self.feed.receiver.source(),
-            change: self.proposer.pending_change(),
+            feed_source: self.feeds.receiver.source(),
+            pending_change: self.proposer.pending_change(),
             pending_leader_transfer: self
                 .membership
                 .pending_leader_transfer(self.peers.view(&self.state.sequencer, &self.cx), &self.proposer),
@@ -49,7 +49,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The term to report to clients.
     pub fn term(&self) -> u64 {
-        self.membership.terms.current(&self.cx)
+        self.membership.terms.current_term(&self.cx)
     }
 
     /// The number of uncommitted batches from this replica's clients.
@@ -59,28 +59,29 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether serializable reads are held, because the replica has just started and is probing for a quorum or catching up.
     pub fn is_holding_reads(&self) -> bool {
-        self.reads.is_holding(&self.cx)
+        self.reads.is_holding_reads(&self.cx)
     }
 
-    /// Whether this replica proposed the last tick, so that it is the first to see a deadline pass.
-    pub fn is_timekeeper(&self) -> bool {
-        self.time.is_timekeeper(&self.cx)
+    /// Whether this replica proposed the last time tick, so that it is the first to see a deadline pass.
+    pub fn is_tick_proposer(&self) -> bool {
+        self.group_time.is_tick_proposer(&self.cx)
     }
 
-    /// The members that have been silent for an election timeout longer than a live member can be. Their connections may still be open.
-    pub fn unresponsive(&self) -> ReplicaSet {
-        self.peers.unresponsive(&self.cx)
+    /// The members that have sent nothing for an election timeout beyond the longest interval between progress reports. Their connections
+    /// may still be open.
+    pub fn unresponsive_members(&self) -> ReplicaSet {
+        self.peers.unresponsive_members(&self.cx)
     }
 
     /// Whether this replica was removed and is no longer needed: a quorum of the remaining voters has stored the current epoch. Until then
     /// it may be the only member that knows of the decision.
-    pub fn is_released(&self) -> bool {
+    pub fn can_exit_after_removal(&self) -> bool {
         let configuration = &self.cx.settings.configuration;
-        let entered = || self.peers.members_that_stored(configuration.epoch);
-        configuration.member(self.cx.me()).is_none() && configuration.quorum_error(&self.cx.settings.strategy, entered()).is_none()
+        let members_in_epoch = || self.peers.members_durable_in_epoch(configuration.epoch);
+        configuration.member(self.cx.me()).is_none() && configuration.quorum_error(&self.cx.settings.strategy, members_in_epoch()).is_none()
     }
 
-    /// Reports that another founding member has derived a different cluster id. The voters then agree on one configuration.
+    /// Reports that another initial member has derived a different cluster id. The voters then agree on one configuration.
     pub fn confirm_configuration(&mut self) {
         self.membership.request_confirmation();
     }
@@ -114,13 +115,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The stamp for a reply that touches no state.
-    pub fn stamp_now(&self) -> Stamp {
-        stamp(Level::Eventual, &self.state.sequencer, &self.cx)
+    pub fn current_stamp(&self) -> Stamp {
+        current_stamp(Level::Eventual, &self.state.sequencer, &self.cx)
     }
 
     /// A hash of the applied state and of the table of applied batches. Replicas with equal frontiers have equal digests.
     pub fn digest(&self) -> u64 {
-        self.state.machine.digest().rotate_left(1) ^ self.state.executed.digest()
+        self.state.machine.digest().rotate_left(1) ^ self.state.applied_table.digest()
     }
 }
 
@@ -141,7 +142,7 @@ impl<M: StateMachine> Replica<M> {
         self.has_state() && self.cx.settings.configuration.level >= concur_peers::PACKED_FORMAT_LEVEL
     }
 
-    /// Gives the state machine read access to its stored state. Call it after each [`install`](crate::Output::install).
+    /// Gives the state machine read access to its stored state. Call it after each [snapshot install](crate::Output::installed_snapshot).
     pub fn attach_stored_state(&mut self, state: Arc<dyn StoredState>) {
         self.state.machine.stored_in(Arc::new(MachineStoredState(state)));
     }
@@ -154,7 +155,7 @@ impl<M: StateMachine> Replica<M> {
     /// Takes the changes that no step has emitted. Call it after the writes of the last step. If the machine [reports its full
     /// state](Self::reports_full_state), this scans the whole state, so wait until the engine has capacity.
     pub fn take_unflushed(&mut self) -> Option<WriteBatch> {
-        let applied_bytes = self.feed.sender.applied_bytes();
+        let applied_bytes = self.feeds.sender.applied_bytes();
         (self.storage.has_unflushed() && !self.is_applying())
             .then(|| self.storage.build_write_batch(applied_bytes, &mut self.state, &self.cx))
     }
@@ -166,15 +167,15 @@ impl<M: StateMachine> Replica<M> {
 
     /// Reports whether the engine is waiting for disk space. While it waits, this replica proposes no reconfiguration: a replica cannot
     /// vote in an epoch whose start is not durable, and members with the same data fill their disks at about the same time.
-    pub fn set_engine_out_of_space(&mut self, out_of_space: bool) {
-        self.storage.set_engine_out_of_space(out_of_space);
+    pub fn set_engine_out_of_space(&mut self, is_out_of_space: bool) {
+        self.storage.set_engine_out_of_space(is_out_of_space);
     }
 
     /// Reports whether the engine is still verifying its file. It cannot start an epoch meanwhile, so this replica proposes no
     /// reconfiguration, and does not count as caught up for another member's.
-    pub fn set_engine_verifying(&mut self, verifying: bool) {
-        if self.storage.is_engine_verifying() != verifying {
-            self.storage.set_engine_verifying(verifying);
+    pub fn set_engine_verifying(&mut self, is_verifying: bool) {
+        if self.storage.is_engine_verifying() != is_verifying {
+            self.storage.set_engine_verifying(is_verifying);
             self.peers.expedite_report(self.cx.now);
         }
     }
@@ -183,13 +184,13 @@ impl<M: StateMachine> Replica<M> {
 /// Snapshot transfers.
 impl<M: StateMachine> Replica<M> {
     /// Whether a snapshot is being fetched. The engine keeps the staged chunks while it is.
-    pub fn is_fetching(&self) -> bool {
+    pub fn is_fetching_snapshot(&self) -> bool {
         self.snapshots.receiver.is_fetching()
     }
 
     /// Pauses or resumes the snapshot fetch, as backpressure from the driver's writes.
-    pub fn set_fetch_paused(&mut self, paused: bool) {
-        self.snapshots.receiver.set_paused(paused, &self.cx);
+    pub fn set_fetch_paused(&mut self, is_paused: bool) {
+        self.snapshots.receiver.set_paused(is_paused, &self.cx);
     }
 
     /// Overrides [`StateMachine::loader`] for snapshots, for example to load them on another thread.
@@ -197,8 +198,7 @@ impl<M: StateMachine> Replica<M> {
         self.snapshots.receiver.set_loader(loader);
     }
 
-    /// Gives the snapshot loader read access to the staged snapshot. Call it after the first
-    /// [part](crate::Output::snapshot_parts).
+    /// Gives the snapshot loader read access to the staged snapshot. Call it after the first [chunk](crate::Output::snapshot_chunks).
     pub fn attach_staged_snapshot(&mut self, state: Arc<dyn StoredState>) {
         self.snapshots.receiver.attach_staged_snapshot(state);
     }

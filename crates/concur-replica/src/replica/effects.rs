@@ -1,4 +1,4 @@
-//! Steps the protocol, and dispatches each of its effects to the part that performs it.
+//! Steps the protocol, and dispatches each of its effects to the component that performs it.
 
 use super::Replica;
 use crate::api::{Decision, Output};
@@ -11,10 +11,10 @@ impl<M: StateMachine> Replica<M> {
         let mut had_input = false;
         while let Some(input) = self.replication.pop_input() {
             had_input = true;
-            let deferrable = self.replication.deferred_send.deferrable_receivers(&input, &self.cx);
+            let deferrable_receivers = self.replication.deferred_send.deferrable_receivers(&input, &self.cx);
             if self.cx.lifecycle.is_voter() {
                 self.replication.step_protocol(input, &mut self.cx);
-                self.perform_effects(deferrable, out);
+                self.perform_effects(deferrable_receivers, out);
             } else {
                 self.handle_input_as_non_voter(input, out);
             }
@@ -22,31 +22,35 @@ impl<M: StateMachine> Replica<M> {
         had_input
     }
 
-    /// Performs the protocol's effects. Messages to the members in `deferrable` may be deferred.
-    pub(super) fn perform_effects(&mut self, deferrable: ReplicaSet, out: &mut Output) {
+    /// Performs the protocol's effects. Messages to the members in `deferrable_receivers` may be deferred.
+    pub(super) fn perform_effects(&mut self, deferrable_receivers: ReplicaSet, out: &mut Output) {
         let mut effects = self.replication.take_effects();
         // The members whose clients wait for the decisions among these effects, if there are any.
-        let mut waiting: Option<ReplicaSet> = None;
+        let mut waiting_members: Option<ReplicaSet> = None;
         for effect in effects.drain(..) {
             match effect {
                 AnyEffect::Persist(record) => out.records.push(record),
-                AnyEffect::Send { to, message, urgent, after } => {
-                    let waiting = waiting.filter(|_| self.cx.lifecycle.protocol().is_some_and(|protocol| protocol.is_notice(&message)));
-                    let first = out.sends.len();
-                    self.replication.send_when_durable(after, HeldMessage { to, message, urgent }, &self.cx, out);
-                    let deferred_to = waiting.map_or(if urgent { ReplicaSet::EMPTY } else { deferrable }, |waiting| to.minus(waiting));
-                    out.deferrable_sends.extend((first..out.sends.len()).filter(|at| deferred_to.contains(out.sends[*at].to)));
+                AnyEffect::Send { to, message, urgent: is_urgent, after } => {
+                    let waiting_members =
+                        waiting_members.filter(|_| self.cx.lifecycle.protocol().is_some_and(|protocol| protocol.is_notice(&message)));
+                    let first_index = out.sends.len();
+                    self.replication.send_when_durable(after, HeldMessage { to, message, is_urgent }, &self.cx, out);
+                    let deferred_to = waiting_members
+                        .map_or(if is_urgent { ReplicaSet::EMPTY } else { deferrable_receivers }, |waiting_members| {
+                            to.minus(waiting_members)
+                        });
+                    out.deferrable_sends.extend((first_index..out.sends.len()).filter(|index| deferred_to.contains(out.sends[*index].to)));
                 }
-                AnyEffect::Solicit { phase, attempt, message, urgent, after } => {
+                AnyEffect::Solicit { phase, attempt, message, urgent: is_urgent, after } => {
                     let config = &self.cx.settings.config;
-                    let to = self.cx.settings.volume.targets(&config.quorums, phase, attempt, config.me);
-                    self.replication.send_when_durable(after, HeldMessage { to, message, urgent }, &self.cx, out);
+                    let to = self.cx.settings.fanout.targets(&config.quorums, phase, attempt, config.me);
+                    self.replication.send_when_durable(after, HeldMessage { to, message, is_urgent }, &self.cx, out);
                 }
-                AnyEffect::Decide { run, value, order, dependencies } => {
+                AnyEffect::Decide { run: instances, value, order, dependencies } => {
                     let origins =
                         if value.is_reconfig() { self.cx.other_members() } else { value.id().map(|id| id.origin).into_iter().collect() };
-                    waiting = Some(waiting.unwrap_or(ReplicaSet::EMPTY).union(origins));
-                    let decision = Decision { epoch: self.cx.epoch(), run, value, order, dependencies };
+                    waiting_members = Some(waiting_members.unwrap_or(ReplicaSet::EMPTY).union(origins));
+                    let decision = Decision { epoch: self.cx.epoch(), instances, value, order, dependencies };
                     self.applier.commit(decision, &mut self.state.sequencer, &self.cx, out);
                 }
                 AnyEffect::ReadAt { id, frontier } => self.reads.handle_barrier_granted(id, frontier, &self.cx, out),
@@ -55,15 +59,15 @@ impl<M: StateMachine> Replica<M> {
                 }
                 AnyEffect::RefuseRead { id, reason: _ } => self.reads.handle_barrier_rejected(id, &mut self.replication, &self.cx, out),
                 AnyEffect::Fetch { from, frontier } => self.fetch_snapshot(from, Some(&frontier), out),
-                AnyEffect::Note { name, instance } => out.notes.push((name, instance)),
-                AnyEffect::Dropped { why } => out.notes.push((why, None)),
+                AnyEffect::Note { name, instance } => out.trace_notes.push((name, instance)),
+                AnyEffect::Dropped { why } => out.trace_notes.push((why, None)),
             }
         }
-        if waiting.is_some() {
+        if waiting_members.is_some() {
             self.replication.deferred_send.record_fastest_quorum(&self.cx);
         }
         self.replication.recycle_effects(effects);
-        out.last_ticket = self.replication.persisted(&self.cx);
+        out.last_ticket = self.replication.last_persisted_ticket(&self.cx);
     }
 
     /// Handles an input at a non-voter, which forwards proposals to a voter.

@@ -10,7 +10,7 @@
 //!                                   handles buffered messages, and re-proposes its uncommitted batches
 //! ```
 //!
-//! A replica moves to the next epoch only by applying the entry, from its own protocol or from a feed ([`crate::feed::receiver`]), or by
+//! A replica moves to the next epoch only by applying the entry, from its own protocol or from a feed ([`crate::feeds::receiver`]), or by
 //! installing a snapshot of a later state.
 //!
 //! For example, n1, n2 and n3 run Raft in epoch 4, and n1 leads. Then n4 replaces n1: slot 100 commits a reconfiguration entry with the
@@ -34,7 +34,7 @@
 
 use super::Replica;
 use crate::api::{Output, Reply};
-use crate::applied_state::stamp;
+use crate::applied_state::current_stamp;
 use crate::group_time::enable_group_time;
 use crate::lifecycle::{EpochChange, Lifecycle};
 use bytes::Bytes;
@@ -49,69 +49,69 @@ impl<M: StateMachine> Replica<M> {
             panic!("a reconfiguration entry must be decoded before it is proposed")
         };
         assert_eq!(next.epoch.0, self.cx.epoch().0 + 1, "a reconfiguration entry must lead to the next epoch");
-        if next.level > self.cx.settings.level {
+        if next.level > self.cx.settings.feature_level_max {
             // The next epoch needs a newer release. This release applies nothing of it; after an upgrade the entry is applied again.
             self.cx.lifecycle.mark_outdated();
-            return out.notes.push(("group needs a newer release", None));
+            return out.trace_notes.push(("group needs a newer release", None));
         }
-        out.notes.push(("reconfiguration applied", None));
-        self.state.executed.insert_batch(reconfig.id);
-        if let Some(token) = self.proposer.complete_reconfig(reconfig.id) {
-            let (body, stamp) = (Outcome::Done(next.clone()).to_bytes(), stamp(Level::Strong, &self.state.sequencer, &self.cx));
-            out.replies.push((token, Ok(Reply { body, stamp })));
+        out.trace_notes.push(("reconfiguration applied", None));
+        self.state.applied_table.insert_batch(reconfig.id);
+        if let Some(request_id) = self.proposer.complete_reconfig(reconfig.id) {
+            let (body, stamp) = (Outcome::Done(next.clone()).to_bytes(), current_stamp(Level::Strong, &self.state.sequencer, &self.cx));
+            out.replies.push((request_id, Ok(Reply { body, stamp })));
         }
         let mark = Mark::start(next.epoch);
         self.switch_epoch(next, mark, true, out);
     }
 
     /// Moves to another epoch and discards the old epoch's volatile state.
-    pub(super) fn switch_epoch(&mut self, next: Configuration, mark: Mark<Bytes>, fresh: bool, out: &mut Output) {
-        let old_members = self.cx.settings.configuration.member_ids();
-        self.membership.adopt_configuration(next, fresh, &mut self.cx);
+    pub(super) fn switch_epoch(&mut self, next: Configuration, mark: Mark<Bytes>, is_fresh_start: bool, out: &mut Output) {
+        let old_members = self.cx.settings.configuration.replica_ids();
+        self.membership.adopt_configuration(next, is_fresh_start, &mut self.cx);
         if enable_group_time(&mut self.state, &self.cx) {
             // Releases below feature level 1 did not always store a state machine's deletions.
-            self.applier.reconciler.mark_diverged(&mut self.state.executed, self.cx.now);
+            self.applier.reconciler.mark_diverged(&mut self.state.applied_table, self.cx.now);
         }
-        self.leave_epoch(mark.clone(), fresh);
+        self.leave_epoch(mark.clone(), is_fresh_start);
         self.state.sequencer = match self.cx.settings.may_vote() {
             true => Sequencer::new(self.cx.settings.strategy.traits.order, &mark),
-            false => Sequencer::follower(mark.clone()),
+            false => Sequencer::new_follower(mark.clone()),
         };
         self.storage.reset_for_epoch(self.cx.epoch());
         self.peers.reset_for_epoch(&self.cx);
         let sources = if self.cx.settings.may_vote() { ReplicaSet::EMPTY } else { self.cx.other_members() };
-        self.feed.receiver.reset_for_epoch(sources, self.cx.now);
+        self.feeds.receiver.reset_for_epoch(sources, self.cx.now);
         self.reads.leave_epoch(&self.cx, out);
-        self.proposer.reject_superseded_changes(fresh, &self.state.sequencer, &self.cx, out);
-        out.state_changed = true;
-        let members = self.cx.settings.configuration.member_ids();
+        self.proposer.reject_superseded_changes(is_fresh_start, &self.state.sequencer, &self.cx, out);
+        out.has_state_changed = true;
+        let members = self.cx.settings.configuration.replica_ids();
         // Members that have not applied the entry must get it from those that have.
         self.broadcast_progress(old_members.union(members).without(self.cx.me()), out);
     }
 
     /// Stops voting in the old epoch. Its promises are obsolete, because the reconfiguration entry is committed.
-    fn leave_epoch(&mut self, mark: Mark<Bytes>, fresh: bool) {
+    fn leave_epoch(&mut self, mark: Mark<Bytes>, is_fresh_start: bool) {
         self.replication.leave_epoch(&self.cx);
         self.applier.leave_epoch();
         self.proposer.leave_epoch();
         self.snapshots.receiver.reset_for_epoch();
-        self.cx.lifecycle.leave_epoch(mark, fresh, self.cx.now);
+        self.cx.lifecycle.leave_epoch(mark, is_fresh_start, self.cx.now);
     }
 
     /// Starts voting in the new epoch once the engine holds its start durably.
     pub(super) fn begin_epoch(&mut self, out: &mut Output) {
-        let Lifecycle::ChangingEpoch(EpochChange { mark, fresh, since, .. }) = &self.cx.lifecycle else { return };
-        if !self.storage.stored().covers(&mark.frontier) {
+        let Lifecycle::ChangingEpoch(EpochChange { mark, is_fresh_start, started_at, .. }) = &self.cx.lifecycle else { return };
+        if !self.storage.durable_frontier().covers(&mark.frontier) {
             return;
         }
-        let (fresh, since) = (*fresh, *since);
+        let (is_fresh_start, since) = (*is_fresh_start, *started_at);
         self.cx.lifecycle = Lifecycle::non_voter(self.cx.settings.configuration.member(self.cx.me()).is_some());
         self.membership.record_epoch_change(self.cx.now.since(since));
-        out.notes.push((if fresh { "epoch entered" } else { "epoch entered by snapshot" }, None));
+        out.trace_notes.push((if is_fresh_start { "epoch entered" } else { "epoch entered by snapshot" }, None));
         if self.cx.settings.may_vote() {
-            self.start_protocol(fresh, out);
+            self.start_protocol(is_fresh_start, out);
         } else if self.cx.settings.config.voters().contains(self.cx.me()) {
-            out.notes.push(("disk of another incarnation does not vote", None));
+            out.trace_notes.push(("disk of another incarnation does not vote", None));
         }
         self.proposer.begin_epoch(self.cx.now, out);
         for (from, body) in self.membership.future_messages.take_epoch(self.cx.epoch()) {
@@ -120,12 +120,18 @@ impl<M: StateMachine> Replica<M> {
         self.broadcast_progress(self.cx.other_members(), out);
     }
 
-    fn start_protocol(&mut self, fresh: bool, out: &mut Output) {
-        let first = self.cx.settings.configuration.first;
-        if fresh && first == Some(self.cx.me()) {
-            out.notes.push(("epoch entered as first leader", None));
+    fn start_protocol(&mut self, is_fresh_start: bool, out: &mut Output) {
+        let first_leader = self.cx.settings.configuration.first;
+        if is_fresh_start && first_leader == Some(self.cx.me()) {
+            out.trace_notes.push(("epoch entered as first leader", None));
         }
-        let boot = AnyBoot { records: Vec::new(), mark: self.state.sequencer.mark(), first, fresh, boot: self.cx.settings.boot };
+        let boot = AnyBoot {
+            records: Vec::new(),
+            mark: self.state.sequencer.mark(),
+            first: first_leader,
+            fresh: is_fresh_start,
+            boot: self.cx.settings.boot_count,
+        };
         let rng = Rng::new(self.cx.rng.next_u64());
         if let Err(error) = self.replication.start_protocol(boot, rng, &mut self.cx) {
             // The quorums were checked before the change was proposed.

@@ -11,14 +11,14 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn execute(&mut self, out: &mut Output) {
         while !self.cx.lifecycle.is_outdated()
             && !self.is_applying()
-            && let Some(next) = self.state.sequencer.pop()
+            && let Some(decision) = self.state.sequencer.pop()
         {
-            self.apply_decision(next, out);
+            self.apply_decision(decision, out);
         }
         self.proposer.unblock_commands(&self.state.sequencer);
         self.append_noops_to_feed();
-        let awaited = self.proposer.awaited_frontiers().chain(self.reads.awaited_frontiers());
-        self.applier.request_missing_instances(awaited, self.peers.view(&self.state.sequencer, &self.cx), &mut self.replication);
+        let awaited_frontiers = self.proposer.awaited_frontiers().chain(self.reads.awaited_frontiers());
+        self.applier.request_missing_instances(awaited_frontiers, self.peers.view(&self.state.sequencer, &self.cx), &mut self.replication);
     }
 
     /// Applies the ready decisions, unless the applier defers them to a later step.
@@ -30,19 +30,19 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Applies one decision, from this replica's protocol or from a feed.
-    pub(super) fn apply_decision(&mut self, next: NextDecision, out: &mut Output) {
-        out.state_changed = true;
-        let NextDecision { instance, value, order } = next;
-        if self.cx.settings.record_executions {
-            out.executed.push((self.cx.epoch(), instance, value.id()));
+    pub(super) fn apply_decision(&mut self, decision: NextDecision, out: &mut Output) {
+        out.has_state_changed = true;
+        let NextDecision { instance, value, order } = decision;
+        if self.cx.settings.is_recording_decisions {
+            out.applied_instances.push((self.cx.epoch(), instance, value.id()));
         }
         // Record it first, because applying a reconfiguration entry changes the epoch under which it would be recorded.
         self.append_to_feed(NextDecision { instance, value: value.clone(), order });
         match value {
             Value::Noop => {}
             Value::Batch(batch) => {
-                let (applier, mut parts) = self.split_applier();
-                applier.apply_batch(&batch, &mut parts, out);
+                let (applier, mut components) = self.split_applier();
+                applier.apply_batch(&batch, &mut components, out);
             }
             Value::Seal(reconfig) => self.apply_reconfig(&reconfig, out),
         }
@@ -50,8 +50,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Continues a partly applied batch. Once it is complete, the events that waited for it are handled next.
     pub(super) fn resume_long_command(&mut self, out: &mut Output) {
-        let (applier, mut parts) = self.split_applier();
-        if applier.resume_batch(&mut parts, out) {
+        let (applier, mut components) = self.split_applier();
+        if applier.resume_batch(&mut components, out) {
             self.inbox.requeue_deferred();
         }
     }
@@ -63,7 +63,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn append_to_feed(&mut self, next: NextDecision) {
-        self.feed.sender.append(next, self.snapshots.sender.retained_feed_start(), &self.cx);
+    pub(super) fn append_to_feed(&mut self, decision: NextDecision) {
+        self.feeds.sender.append(decision, self.snapshots.sender.retained_feed_start(), &self.cx);
     }
 }

@@ -8,7 +8,7 @@ impl<M: StateMachine> Replica<M> {
     /// Expires requests and idle sessions, reports progress, and proposes automatic changes.
     pub(super) fn run_housekeeping(&mut self, out: &mut Output) {
         self.snapshots.receiver.request_chunk_if_due(&self.peers, &self.cx, out);
-        self.feed.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        self.feeds.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
         if self.cx.now < self.housekeeping_at {
             return;
         }
@@ -21,18 +21,18 @@ impl<M: StateMachine> Replica<M> {
             self.applier.recheck_missing_instances();
         }
         self.replication.deferred_send.probe_all_voters();
-        self.snapshots.sender.close_idle_views(&self.feed.sender, &self.cx);
+        self.snapshots.sender.close_idle_views(&self.feeds.sender, &self.cx);
         self.advance_floor();
-        self.time.expire_sessions(&self.state, &mut self.proposer, &self.cx, out);
+        self.group_time.expire_sessions(&self.state, &mut self.proposer, &self.cx, out);
         self.peers.sample_progress(&self.state.sequencer, &self.cx);
-        let (membership, mut parts) = self.split_membership();
-        membership.propose_automatic_change(&mut parts, out);
-        membership.transfer_to_preferred_leader(&mut parts, out);
+        let (membership, mut components) = self.split_membership();
+        membership.propose_automatic_change(&mut components, out);
+        membership.transfer_to_preferred_leader(&mut components, out);
         let leader = self.cx.inspect().leader;
-        self.time.update_tick_delay(leader, &self.peers, &self.cx);
+        self.group_time.update_tick_delay(leader, &self.peers, &self.cx);
         self.proposer.record_leader(leader, &self.cx);
         self.applier.reconciler.reconcile(&self.state, &self.storage, &self.peers, &mut self.proposer, &self.cx, out);
-        self.membership.terms.share(&self.cx, out);
+        self.membership.terms.send_term_if_due(&self.cx, out);
         self.peers.report_progress_if_due(&self.state.sequencer, &self.storage, &self.cx, out);
     }
 

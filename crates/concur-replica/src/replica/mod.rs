@@ -11,12 +11,12 @@ mod startup;
 
 use crate::api::{Event, Output};
 use crate::applied_state::AppliedState;
-use crate::applier::{Applier, ApplyParts};
+use crate::applier::{Applier, ApplyComponents};
 use crate::context::Context;
 use crate::feed::Feeds;
 use crate::group_time::GroupTime;
 use crate::inbox::Inbox;
-use crate::membership::{ChangeParts, Membership};
+use crate::membership::{ChangeComponents, Membership};
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::reads::Reads;
@@ -41,8 +41,8 @@ pub struct Replica<M> {
     storage: Storage,
     peers: Peers,
     membership: Membership,
-    time: GroupTime,
-    feed: Feeds,
+    group_time: GroupTime,
+    feeds: Feeds,
     snapshots: Snapshots<M>,
     /// The next time to report progress and to expire requests.
     housekeeping_at: Time,
@@ -56,13 +56,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Runs all stages for the events offered so far and the time that has passed. `now` is sampled after the events were taken from their
-    /// queues. `wall_ms` is the wall clock, and becomes the logged time of new proposals. The effects are added to `out`.
+    /// queues. `wall_ms` is the wall clock, and becomes the timestamp (*logged time*) of new proposals. The effects are added to `out`.
     pub fn step(&mut self, now: Time, wall_ms: u64, out: &mut Output) {
         self.cx.now = self.cx.now.max(now);
         self.cx.wall_ms = wall_ms;
         self.resume_long_command(out);
         if self.applier.is_deferred() {
-            if self.inbox.sole_durable_ticket().is_some_and(|ticket| ticket > self.replication.durable()) {
+            if self.inbox.sole_durable_ticket().is_some_and(|ticket| ticket > self.replication.durable_ticket()) {
                 return self.process_inbox(out);
             }
             // Any other event must see the state that it would have seen without the deferral.
@@ -81,7 +81,7 @@ impl<M: StateMachine> Replica<M> {
                 self.reads.retry_rejected(self.cx.now);
             }
             self.execute_or_defer(out);
-            self.time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
+            self.group_time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
             self.proposer.propose(&self.state.machine, &mut self.replication, &self.cx, out);
             self.reads.request_barrier(&self.peers, &mut self.replication, &self.cx, out);
             if !self.step_protocol(out) {
@@ -94,8 +94,8 @@ impl<M: StateMachine> Replica<M> {
         if !self.is_applying() {
             self.reads.serve_ready(&self.state, &self.cx, out);
         }
-        self.feed.sender.send_new_entries(&self.cx, out);
-        let applied_bytes = self.feed.sender.applied_bytes();
+        self.feeds.sender.send_new_entries(&self.cx, out);
+        let applied_bytes = self.feeds.sender.applied_bytes();
         self.storage.flush_changes(self.is_applying(), applied_bytes, &mut self.state, &self.cx, out);
         self.membership.report_configuration(&self.cx, out);
     }
@@ -110,29 +110,33 @@ impl<M: StateMachine> Replica<M> {
         }
         // On a busy replica, other events trigger steps that also do the housekeeping. Wait an extra half heartbeat before requesting a
         // dedicated step.
-        let housekeeping = self.housekeeping_at + self.cx.settings.config.heartbeat / 2;
-        let others = [
+        let housekeeping_at = self.housekeeping_at + self.cx.settings.config.heartbeat / 2;
+        let deadlines = [
             self.cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()),
             self.proposer.wake_at(&self.cx),
             self.reads.wake_at(),
             self.replication.retry_at(),
             self.snapshots.receiver.wake_at(),
-            self.feed.receiver.wake_at(&self.cx),
-            self.time.next_tick_at(&self.state, &self.cx),
+            self.feeds.receiver.wake_at(&self.cx),
+            self.group_time.next_tick_at(&self.state, &self.cx),
         ];
-        others.into_iter().flatten().fold(housekeeping, Time::min)
+        deadlines.into_iter().flatten().fold(housekeeping_at, Time::min)
     }
 
-    /// The applier, with the other parts that it borrows.
-    fn split_applier(&mut self) -> (&mut Applier, ApplyParts<'_, M>) {
-        (&mut self.applier, ApplyParts { cx: &self.cx, state: &mut self.state, proposer: &mut self.proposer, time: &mut self.time })
+    /// The applier, with the other components that it borrows.
+    fn split_applier(&mut self) -> (&mut Applier, ApplyComponents<'_, M>) {
+        (
+            &mut self.applier,
+            ApplyComponents { cx: &self.cx, state: &mut self.state, proposer: &mut self.proposer, group_time: &mut self.group_time },
+        )
     }
 
-    /// The membership, with the other parts that it borrows to propose a change.
-    fn split_membership(&mut self) -> (&mut Membership, ChangeParts<'_>) {
+    /// The membership, with the other components that it borrows to propose a change.
+    fn split_membership(&mut self) -> (&mut Membership, ChangeComponents<'_>) {
         let group = self.peers.view(&self.state.sequencer, &self.cx);
-        let parts = ChangeParts { group, storage: &self.storage, proposer: &mut self.proposer, replication: &mut self.replication };
-        (&mut self.membership, parts)
+        let components =
+            ChangeComponents { group, storage: &self.storage, proposer: &mut self.proposer, replication: &mut self.replication };
+        (&mut self.membership, components)
     }
 }
 

@@ -30,23 +30,23 @@ impl<M: StateMachine> Replica<M> {
     /// [`Corrupt`] if the log and the stored state are invalid or inconsistent, or need an unsupported feature level or strategy.
     pub fn start(
         settings: Settings,
-        recovered: RecoveredState,
+        recovered_state: RecoveredState,
         machine: M,
         now: Time,
         wall_ms: u64,
         rng: Rng,
         out: &mut Output,
     ) -> Result<Self, Corrupt> {
-        Self::start_from(settings, recovered, None, machine, now, wall_ms, rng, out)
+        Self::start_from(settings, recovered_state, None, machine, now, wall_ms, rng, out)
     }
 
-    /// Like [`start`](Self::start), for a state that need not fit into memory. If `stored` is given, the state machine resumes from it, and
-    /// `recovered` contains only the replica's own entries ([`read_replica_entries`](crate::read_replica_entries)).
+    /// Like [`start`](Self::start), for a state that need not fit into memory. If `stored_state` is given, the state machine resumes from
+    /// it, and `recovered_state` contains only the replica's own entries ([`read_replica_entries`](crate::read_replica_entries)).
     #[allow(clippy::too_many_arguments)]
     pub fn start_from(
         settings: Settings,
-        recovered: RecoveredState,
-        stored: Option<Arc<dyn StoredState>>,
+        recovered_state: RecoveredState,
+        stored_state: Option<Arc<dyn StoredState>>,
         mut machine: M,
         now: Time,
         wall_ms: u64,
@@ -54,52 +54,60 @@ impl<M: StateMachine> Replica<M> {
         out: &mut Output,
     ) -> Result<Self, Corrupt> {
         let mut settings = settings;
-        let (state, machine_entries) = ReplicaMetadata::read(recovered.state_entries)?;
-        let is_empty = settings.joined_existing && state.mark.is_none();
+        let (metadata, machine_entries) = ReplicaMetadata::read(recovered_state.state_entries)?;
+        let is_empty = settings.has_joined_existing && metadata.mark.is_none();
         // Within the same epoch, prefer the given configuration: it has the members' current addresses.
-        if let Some(configuration) = state.configuration.filter(|known| known.epoch != settings.config.epoch) {
+        if let Some(configuration) =
+            metadata.configuration.filter(|stored_configuration| stored_configuration.epoch != settings.config.epoch)
+        {
             settings.adopt_configuration(configuration)?;
         }
-        let has_mark = state.mark.is_some();
-        let mark = state.mark.unwrap_or_else(|| Mark::start(settings.config.epoch));
+        let has_mark = metadata.mark.is_some();
+        let mark = metadata.mark.unwrap_or_else(|| Mark::start(settings.config.epoch));
         if mark.frontier.epoch != settings.config.epoch {
             return Err(Corrupt::new("the applied state and its configuration are in different epochs"));
         }
         let mut storage = Storage::new(mark.frontier.clone());
-        let stored = stored.map(|stored| Arc::new(MachineStoredState(stored)) as Arc<dyn StoredState>);
-        let has_state = stored.as_deref().map_or(Ok(!machine_entries.is_empty()), has_entries)?;
+        let stored_state = stored_state.map(|stored_state| Arc::new(MachineStoredState(stored_state)) as Arc<dyn StoredState>);
+        let has_state = stored_state.as_deref().map_or(Ok(!machine_entries.is_empty()), has_entries)?;
         if has_state && !has_mark {
             return Err(Corrupt::new("the stored state has no applied position"));
         }
         // A machine with initial content must also load an empty stored state, from which everything was deleted.
         if has_state || (has_mark && machine.image().next().is_some()) {
-            match &stored {
-                Some(stored) => machine.resume(stored.clone())?,
+            match &stored_state {
+                Some(stored_state) => machine.resume(stored_state.clone())?,
                 None => machine.load(&mut machine_entries.into_iter())?,
             }
             // The engine already has these changes, since the state came from it.
             storage.record_flush(&machine.changes());
         }
-        if let Some(stored) = stored {
-            machine.stored_in(stored);
+        if let Some(stored_state) = stored_state {
+            machine.stored_in(stored_state);
         }
         let lifecycle =
             if is_empty { Lifecycle::Empty } else { Lifecycle::non_voter(settings.configuration.member(settings.config.me).is_some()) };
-        let mut cx = Context { settings, lifecycle, now, wall_ms, stopping: false, rng: Rng::new(rng.clone().next_u64()) };
+        let mut cx = Context { settings, lifecycle, now, wall_ms, is_stopping: false, rng: Rng::new(rng.clone().next_u64()) };
         let mut replication = Replication::default();
         if !is_empty && cx.settings.may_vote() {
-            let (first, fresh) = (cx.settings.configuration.first, cx.settings.is_bootstrap);
-            let boot = AnyBoot { records: recovered.records, mark: mark.clone(), first, fresh, boot: cx.settings.boot };
+            let (first, is_fresh_start) = (cx.settings.configuration.first, cx.settings.is_bootstrap);
+            let boot = AnyBoot {
+                records: recovered_state.records,
+                mark: mark.clone(),
+                first,
+                fresh: is_fresh_start,
+                boot: cx.settings.boot_count,
+            };
             replication.start_protocol(boot, rng, &mut cx)?;
         } else {
-            check_records_are_obsolete(&recovered.records, cx.epoch(), is_empty)?;
+            check_records_are_obsolete(&recovered_state.records, cx.epoch(), is_empty)?;
         }
         let sequencer = match cx.lifecycle.is_voter() {
             true => Sequencer::new(cx.settings.strategy.traits.order, &mark),
-            false => Sequencer::follower(mark.clone()),
+            false => Sequencer::new_follower(mark.clone()),
         };
         let mut replica = Self {
-            state: AppliedState { machine, sequencer, executed: state.executed },
+            state: AppliedState { machine, sequencer, applied_table: metadata.applied_table },
             inbox: Inbox::default(),
             proposer: Proposer::default(),
             replication,
@@ -108,8 +116,8 @@ impl<M: StateMachine> Replica<M> {
             storage,
             peers: Peers::new(&cx),
             membership: Membership::new(now),
-            time: GroupTime::new(now),
-            feed: Feeds::new(mark.frontier),
+            group_time: GroupTime::new(now),
+            feeds: Feeds::new(mark.frontier),
             snapshots: Snapshots::default(),
             housekeeping_at: now,
             cx,
@@ -122,13 +130,13 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-fn has_entries(stored: &dyn StoredState) -> Result<bool, Corrupt> {
-    let mut found = false;
-    stored.scan_keys(&[], &mut |_| {
-        found = true;
+fn has_entries(stored_state: &dyn StoredState) -> Result<bool, Corrupt> {
+    let mut has_entry = false;
+    stored_state.scan_keys(&[], &mut |_| {
+        has_entry = true;
         false
     })?;
-    Ok(found)
+    Ok(has_entry)
 }
 
 /// Checks that a replica that starts as a non-voter has only records of finished epochs. An epoch's first record is written only after the

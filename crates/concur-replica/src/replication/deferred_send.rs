@@ -21,7 +21,7 @@ pub(crate) struct DeferredSendState {
     /// The voters whose acknowledgements committed the last proposal.
     fastest_quorum: ReplicaSet,
     /// Whether the next proposal goes to all voters immediately.
-    probe_all: bool,
+    should_probe_all: bool,
     /// The origin of the last proposal.
     last_origin: Option<ReplicaId>,
 }
@@ -30,9 +30,9 @@ impl DeferredSendState {
     /// The members for which the messages caused by this input may be deferred.
     pub(crate) fn deferrable_receivers(&mut self, input: &AnyInput, cx: &Context) -> ReplicaSet {
         let AnyInput::Submit(Value::Batch(batch)) = input else { return ReplicaSet::EMPTY };
-        let (up_to_date, origin) = (up_to_date(cx), batch.id.origin);
-        let sole_origin = self.last_origin.replace(origin).filter(|before| *before == origin);
-        if std::mem::take(&mut self.probe_all) || up_to_date.is_empty() {
+        let (up_to_date, origin) = (up_to_date_voters(cx), batch.id.origin);
+        let sole_origin = self.last_origin.replace(origin).filter(|previous_origin| *previous_origin == origin);
+        if std::mem::take(&mut self.should_probe_all) || up_to_date.is_empty() {
             return ReplicaSet::EMPTY;
         }
         // A node handles no message while it syncs, so the write waits for the leader's sync and its origin's sync in any case.
@@ -47,15 +47,15 @@ impl DeferredSendState {
 
     /// Records the voters that acknowledged the decision which the protocol has just reported.
     pub(crate) fn record_fastest_quorum(&mut self, cx: &Context) {
-        self.fastest_quorum = up_to_date(cx);
+        self.fastest_quorum = up_to_date_voters(cx);
     }
 
     /// Sends the next proposal to all voters immediately.
     pub(crate) fn probe_all_voters(&mut self) {
-        self.probe_all = true;
+        self.should_probe_all = true;
     }
 }
 
-fn up_to_date(cx: &Context) -> ReplicaSet {
+fn up_to_date_voters(cx: &Context) -> ReplicaSet {
     cx.lifecycle.protocol().map_or(ReplicaSet::EMPTY, |protocol| protocol.up_to_date())
 }

@@ -1,5 +1,5 @@
-//! `Replication` stands between the replica and its protocol. It queues the protocol's inputs, and holds the protocol's messages until the
-//! records that they depend on are durable.
+//! `Replication` connects the replica to its protocol. It queues the protocol's inputs, and holds the protocol's messages until the records
+//! that they depend on are durable.
 
 mod deferred_send;
 mod protocol_retry;
@@ -23,7 +23,7 @@ pub(crate) struct Replication {
     effects: Vec<AnyEffect>,
     /// Messages that wait until records are durable.
     held_messages: BTreeMap<Ticket, Vec<HeldMessage>>,
-    durable: Ticket,
+    durable_ticket: Ticket,
     /// The number of records that earlier epochs' protocols persisted in this run. The current protocol's tickets are offset by it.
     ticket_base: u64,
     retry: ProtocolRetry,
@@ -35,7 +35,7 @@ pub(crate) struct Replication {
 pub(crate) struct HeldMessage {
     pub(crate) to: ReplicaSet,
     pub(crate) message: Bytes,
-    pub(crate) urgent: bool,
+    pub(crate) is_urgent: bool,
 }
 
 impl Replication {
@@ -48,7 +48,7 @@ impl Replication {
 
     /// Discards the old protocol's inputs, effects and held messages. Call it while that protocol still votes.
     pub(crate) fn leave_epoch(&mut self, cx: &Context) {
-        self.ticket_base = self.persisted(cx).0;
+        self.ticket_base = self.last_persisted_ticket(cx).0;
         self.held_messages.clear();
         self.effects.clear();
         self.inputs.clear();
@@ -94,7 +94,7 @@ impl Replication {
     }
 
     /// Records that the protocol could not serve a batch or a read.
-    pub(crate) fn record_unanswered(&mut self, now: Time) {
+    pub(crate) fn record_unserved_request(&mut self, now: Time) {
         self.retry.record_failure(now);
     }
 
@@ -113,35 +113,35 @@ impl Replication {
     }
 
     /// The ticket of the last record that the protocol persisted.
-    pub(crate) fn persisted(&self, cx: &Context) -> Ticket {
+    pub(crate) fn last_persisted_ticket(&self, cx: &Context) -> Ticket {
         Ticket(self.ticket_base + cx.lifecycle.protocol().map_or(0, |protocol| protocol.persisted().0))
     }
 
     /// The ticket of the last durable record.
-    pub(crate) fn durable(&self) -> Ticket {
-        self.durable
+    pub(crate) fn durable_ticket(&self) -> Ticket {
+        self.durable_ticket
     }
 
     /// Sends a message once the current protocol's ticket `after` is durable.
-    pub(crate) fn send_when_durable(&mut self, after: Ticket, held: HeldMessage, cx: &Context, out: &mut Output) {
+    pub(crate) fn send_when_durable(&mut self, after: Ticket, held_message: HeldMessage, cx: &Context, out: &mut Output) {
         let after = self.to_replica_ticket(after);
-        if after > self.durable {
-            self.held_messages.entry(after).or_default().push(held);
+        if after > self.durable_ticket {
+            self.held_messages.entry(after).or_default().push(held_message);
         } else {
-            self.release_message(held, cx, out);
+            self.release_message(held_message, cx, out);
         }
     }
 
     /// Every record up to `ticket` is durable: sends the messages that were held for them.
     pub(crate) fn handle_durable(&mut self, ticket: Ticket, cx: &Context, out: &mut Output) {
-        assert!(ticket <= self.persisted(cx), "a record must be persisted before it is durable");
-        self.durable = self.durable.max(ticket);
+        assert!(ticket <= self.last_persisted_ticket(cx), "a record must be persisted before it is durable");
+        self.durable_ticket = self.durable_ticket.max(ticket);
         while let Some(entry) = self.held_messages.first_entry() {
-            if *entry.key() > self.durable {
+            if *entry.key() > self.durable_ticket {
                 return;
             }
-            for held in entry.remove() {
-                self.release_message(held, cx, out);
+            for held_message in entry.remove() {
+                self.release_message(held_message, cx, out);
             }
         }
     }
@@ -151,12 +151,12 @@ impl Replication {
         if after == Ticket(0) { after } else { Ticket(self.ticket_base + after.0) }
     }
 
-    fn release_message(&mut self, held: HeldMessage, cx: &Context, out: &mut Output) {
-        let HeldMessage { to, message, urgent } = held;
+    fn release_message(&mut self, held_message: HeldMessage, cx: &Context, out: &mut Output) {
+        let HeldMessage { to, message, is_urgent } = held_message;
         let me = cx.me();
         if to.contains(me) {
             self.push_input(AnyInput::Receive { from: me, message: message.clone() });
         }
-        cx.send_body(to.without(me), urgent, Body::Protocol(message), out);
+        cx.send_body(to.without(me), is_urgent, Body::Protocol(message), out);
     }
 }

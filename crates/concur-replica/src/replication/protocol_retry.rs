@@ -24,7 +24,7 @@ impl ProtocolRetry {
     /// Records an input other than a request, which may change the protocol's response. The retry is due `delay_min` after the last
     /// failure.
     pub(crate) fn record_input(&mut self, delay_min: Duration) {
-        self.retry_at = self.retry_at.or(self.failed_at.map(|asked_at| asked_at + delay_min));
+        self.retry_at = self.retry_at.or(self.failed_at.map(|failed_at| failed_at + delay_min));
     }
 
     /// When to retry, if such an input has arrived.

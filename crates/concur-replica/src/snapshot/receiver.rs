@@ -11,7 +11,7 @@
 //! stay ahead in some lane for ever: new proposals depend on the truncated instances, and so wait for the snapshot.
 
 use super::sender::CHUNKS_IN_FLIGHT_MAX;
-use crate::api::{Output, SnapshotPart};
+use crate::api::{FetchedChunk, Output};
 use crate::context::Context;
 use crate::peers::Peers;
 use crate::peers::group_view::GroupView;
@@ -34,11 +34,11 @@ const LIVE_SOURCE_REQUESTS_MAX: u32 = 40;
 
 /// The snapshot that is being fetched or installed.
 pub(crate) struct SnapshotReceiver<M> {
-    fetching: Option<IncomingSnapshot<M>>,
+    incoming_snapshot: Option<IncomingSnapshot<M>>,
     /// Backpressure from the driver: request no further chunk for now.
-    fetch_paused: bool,
+    is_fetch_paused: bool,
     /// The position of a snapshot that was installed here and is not durable yet.
-    installing: Option<Mark<Bytes>>,
+    installed_mark: Option<Mark<Bytes>>,
     loader: fn(&M) -> Box<dyn Loader<M>>,
 }
 
@@ -46,85 +46,85 @@ pub(crate) struct SnapshotReceiver<M> {
 pub(crate) struct ReceivedSnapshot<M> {
     pub(crate) mark: Mark<Bytes>,
     pub(crate) configuration: Configuration,
-    pub(crate) executed: AppliedTable,
-    pub(crate) machine: Box<dyn Loader<M>>,
+    pub(crate) applied_table: AppliedTable,
+    pub(crate) machine_loader: Box<dyn Loader<M>>,
     /// The number of entries.
-    pub(crate) entries: usize,
+    pub(crate) entry_count: usize,
 }
 
 /// A snapshot that is being received.
 struct IncomingSnapshot<M> {
-    from: ReplicaId,
+    source: ReplicaId,
     /// The transfer id; 0 until the first chunk arrives.
-    transfer: u64,
+    transfer_id: u64,
     next_chunk: u64,
     /// Chunks that arrived out of order.
-    out_of_order: BTreeMap<u64, EncodedChunk>,
+    out_of_order_chunks: BTreeMap<u64, EncodedChunk>,
     /// The state built from the chunks so far.
-    loaded: Option<StagedState<M>>,
+    staged_state: Option<StagedState<M>>,
     request_at: Time,
     /// The number of requests for the current chunk.
-    requests: u32,
+    request_count: u32,
     /// The number of times that the transfer was started.
-    attempts: u32,
+    attempt_count: u32,
 }
 
 /// The state that is being built from a snapshot's chunks.
 struct StagedState<M> {
     metadata: ReplicaMetadata,
-    machine: Box<dyn Loader<M>>,
+    machine_loader: Box<dyn Loader<M>>,
     /// The number of entries received.
-    entries: usize,
+    entry_count: usize,
 }
 
 impl<M: StateMachine> Default for SnapshotReceiver<M> {
     fn default() -> Self {
-        Self { fetching: None, fetch_paused: false, installing: None, loader: M::loader }
+        Self { incoming_snapshot: None, is_fetch_paused: false, installed_mark: None, loader: M::loader }
     }
 }
 
 impl<M> SnapshotReceiver<M> {
     /// Starts fetching a snapshot that covers `frontier`, unless that frontier is already applied or a live source is already sending one.
-    pub(crate) fn fetch(&mut self, from: ReplicaId, frontier: Option<&Frontier>, group: GroupView<'_>, out: &mut Output) {
+    pub(crate) fn start_fetch(&mut self, from: ReplicaId, frontier: Option<&Frontier>, group: GroupView<'_>, out: &mut Output) {
         let cx = group.cx;
-        let is_responsive = |incoming: &IncomingSnapshot<M>| incoming.from == from || incoming.requests < 2;
-        let in_flight = self.installing.is_some() || self.fetching.as_ref().is_some_and(is_responsive);
-        if in_flight || from == cx.me() || frontier.is_some_and(|frontier| group.sequencer.covers(frontier)) {
+        let is_responsive = |incoming: &IncomingSnapshot<M>| incoming.source == from || incoming.request_count < 2;
+        let is_in_flight = self.installed_mark.is_some() || self.incoming_snapshot.as_ref().is_some_and(is_responsive);
+        if is_in_flight || from == cx.me() || frontier.is_some_and(|frontier| group.sequencer.covers(frontier)) {
             return;
         }
-        out.notes.push(("state fetched", None));
-        self.fetching = Some(IncomingSnapshot::new(from, cx.now));
+        out.trace_notes.push(("state fetched", None));
+        self.incoming_snapshot = Some(IncomingSnapshot::new(from, cx.now));
         self.request_chunk_if_due(group.peers, cx, out);
     }
 
     /// Requests the next missing chunk if a request is due.
     pub(crate) fn request_chunk_if_due(&mut self, peers: &Peers, cx: &Context, out: &mut Output) {
         let request_at = cx.now + cx.settings.config.election;
-        let is_up = |from| peers.get(from).is_some_and(|peer| peer.seems_up(cx));
-        let source = self.fetching.as_ref().filter(|incoming| incoming.request_at <= cx.now && !self.fetch_paused);
-        let Some(requests_max) = source.map(|incoming| match incoming.next_chunk > 0 && is_up(incoming.from) {
+        let is_up = |from| peers.get(from).is_some_and(|peer| peer.is_presumed_up(cx));
+        let source = self.incoming_snapshot.as_ref().filter(|incoming| incoming.request_at <= cx.now && !self.is_fetch_paused);
+        let Some(requests_max) = source.map(|incoming| match incoming.next_chunk > 0 && is_up(incoming.source) {
             true => LIVE_SOURCE_REQUESTS_MAX,
             false => CHUNK_REQUESTS_MAX,
         }) else {
             return;
         };
-        let Some(incoming) = &mut self.fetching else { return };
-        incoming.requests += 1;
-        if incoming.requests > requests_max || incoming.attempts > ATTEMPTS_MAX {
-            self.fetching = None;
-            return out.notes.push(("snapshot fetch abandoned", None));
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        incoming.request_count += 1;
+        if incoming.request_count > requests_max || incoming.attempt_count > ATTEMPTS_MAX {
+            self.incoming_snapshot = None;
+            return out.trace_notes.push(("snapshot fetch abandoned", None));
         }
         incoming.request_at = request_at;
-        let body = Body::SnapshotRequest { transfer: incoming.transfer, chunk: incoming.next_chunk };
-        let to = ReplicaSet::one(incoming.from);
+        let body = Body::SnapshotRequest { transfer_id: incoming.transfer_id, chunk_index: incoming.next_chunk };
+        let to = ReplicaSet::one(incoming.source);
         cx.send_body(to, false, body, out);
     }
 
     /// Restarts a transfer that the source no longer knows.
-    pub(crate) fn handle_snapshot_gone(&mut self, from: ReplicaId, transfer: u64, peers: &Peers, cx: &Context, out: &mut Output) {
+    pub(crate) fn handle_snapshot_gone(&mut self, from: ReplicaId, transfer_id: u64, peers: &Peers, cx: &Context, out: &mut Output) {
         let now = cx.now;
-        let Some(incoming) = &mut self.fetching else { return };
-        if incoming.from == from && incoming.transfer == transfer && transfer != 0 {
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        if incoming.source == from && incoming.transfer_id == transfer_id && transfer_id != 0 {
             incoming.restart(now);
             self.request_chunk_if_due(peers, cx, out);
         }
@@ -140,28 +140,28 @@ impl<M> SnapshotReceiver<M> {
         out: &mut Output,
     ) -> Option<ReceivedSnapshot<M>> {
         let cx = group.cx;
-        if out.install.is_some() {
-            return None; // The driver would mistake it for a part of the snapshot that this step has installed.
+        if out.installed_snapshot.is_some() {
+            return None; // The driver would mistake it for a chunk of the snapshot that this step has installed.
         }
-        let incoming = self.fetching.as_mut()?;
-        let is_first = incoming.transfer == 0 && chunk.chunk == 0;
-        let is_awaited = (incoming.next_chunk..incoming.next_chunk + CHUNKS_IN_FLIGHT_MAX).contains(&chunk.chunk);
-        if incoming.from != from || !is_awaited || !(is_first || incoming.transfer == chunk.transfer) {
+        let incoming = self.incoming_snapshot.as_mut()?;
+        let is_first = incoming.transfer_id == 0 && chunk.chunk_index == 0;
+        let is_awaited = (incoming.next_chunk..incoming.next_chunk + CHUNKS_IN_FLIGHT_MAX).contains(&chunk.chunk_index);
+        if incoming.source != from || !is_awaited || !(is_first || incoming.transfer_id == chunk.transfer_id) {
             return None;
         }
-        incoming.transfer = chunk.transfer;
-        incoming.out_of_order.insert(chunk.chunk, chunk);
-        let before = incoming.next_chunk;
-        while let Some(incoming) = &mut self.fetching
-            && let Some(chunk) = incoming.out_of_order.remove(&incoming.next_chunk)
+        incoming.transfer_id = chunk.transfer_id;
+        incoming.out_of_order_chunks.insert(chunk.chunk_index, chunk);
+        let previous_next_chunk = incoming.next_chunk;
+        while let Some(incoming) = &mut self.incoming_snapshot
+            && let Some(chunk) = incoming.out_of_order_chunks.remove(&incoming.next_chunk)
         {
-            let is_last = chunk.last;
+            let is_last = chunk.is_last;
             self.load_chunk(chunk, machine, cx, out);
             if is_last {
                 return self.finish_transfer(group, out);
             }
         }
-        if self.fetching.as_ref().is_some_and(|incoming| incoming.next_chunk > before) {
+        if self.incoming_snapshot.as_ref().is_some_and(|incoming| incoming.next_chunk > previous_next_chunk) {
             self.request_chunk_if_due(group.peers, cx, out);
         }
         None
@@ -169,26 +169,26 @@ impl<M> SnapshotReceiver<M> {
 
     /// Loads the next chunk in sequence.
     fn load_chunk(&mut self, chunk: EncodedChunk, machine: &M, cx: &Context, out: &mut Output) {
-        let Some(incoming) = &mut self.fetching else { return };
-        (incoming.next_chunk, incoming.requests, incoming.request_at) = (chunk.chunk + 1, 0, cx.now);
-        out.snapshot_parts.push(SnapshotPart { first: chunk.chunk == 0, entries: chunk.entries.clone() });
-        let staged = incoming.loaded.get_or_insert_with(|| StagedState::new((self.loader)(machine)));
-        if staged.add(chunk.entries).is_err() {
-            self.fetching = None;
-            out.notes.push(("malformed snapshot dropped", None));
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        (incoming.next_chunk, incoming.request_count, incoming.request_at) = (chunk.chunk_index + 1, 0, cx.now);
+        out.snapshot_chunks.push(FetchedChunk { is_first: chunk.chunk_index == 0, entries: chunk.entries.clone() });
+        let staged_state = incoming.staged_state.get_or_insert_with(|| StagedState::new((self.loader)(machine)));
+        if staged_state.add(chunk.entries).is_err() {
+            self.incoming_snapshot = None;
+            out.trace_notes.push(("malformed snapshot dropped", None));
         }
     }
 
     /// Returns the loaded snapshot if it is valid and ahead. If it is ahead in one lane and behind in another, requests a later snapshot.
     fn finish_transfer(&mut self, group: GroupView<'_>, out: &mut Output) -> Option<ReceivedSnapshot<M>> {
         let GroupView { cx, sequencer, .. } = group;
-        let mut reject = |note| {
-            out.notes.push((note, None));
+        let mut reject = |trace_note| {
+            out.trace_notes.push((trace_note, None));
             None
         };
-        let mut incoming = self.fetching.take()?;
-        let StagedState { metadata, machine, entries } = incoming.loaded.take()?;
-        let ReplicaMetadata { mark: Some(mark), configuration: Some(configuration), executed } = metadata else {
+        let mut incoming = self.incoming_snapshot.take()?;
+        let StagedState { metadata, machine_loader, entry_count } = incoming.staged_state.take()?;
+        let ReplicaMetadata { mark: Some(mark), configuration: Some(configuration), applied_table } = metadata else {
             return reject("malformed snapshot dropped");
         };
         let starts_epoch = mark.frontier.epoch > cx.epoch() || cx.lifecycle.is_empty();
@@ -205,20 +205,20 @@ impl<M> SnapshotReceiver<M> {
         }
         if !mark.frontier.covers(&sequencer.frontier()) {
             incoming.restart(cx.now + cx.settings.config.heartbeat);
-            self.fetching = Some(incoming);
+            self.incoming_snapshot = Some(incoming);
             return reject("incomparable snapshot dropped");
         }
-        Some(ReceivedSnapshot { mark, configuration, executed, machine, entries })
+        Some(ReceivedSnapshot { mark, configuration, applied_table, machine_loader, entry_count })
     }
 
     /// Records a snapshot of the current epoch that is installed but not durable yet.
     pub(crate) fn record_install(&mut self, mark: Mark<Bytes>) {
-        self.installing = Some(mark);
+        self.installed_mark = Some(mark);
     }
 
     /// Notifies the protocol of an installed snapshot once the engine holds it durably.
-    pub(crate) fn notify_if_stored(&mut self, stored: &Frontier, replication: &mut Replication, cx: &Context) {
-        if let Some(mark) = self.installing.take_if(|mark| stored.covers(&mark.frontier))
+    pub(crate) fn notify_if_stored(&mut self, durable_frontier: &Frontier, replication: &mut Replication, cx: &Context) {
+        if let Some(mark) = self.installed_mark.take_if(|mark| durable_frontier.covers(&mark.frontier))
             && cx.lifecycle.is_voter()
         {
             replication.push_input(AnyInput::Installed(mark));
@@ -227,21 +227,21 @@ impl<M> SnapshotReceiver<M> {
 
     /// Drops a pending install notification at an epoch change. The new protocol must not be notified of a snapshot from the old epoch.
     pub(crate) fn reset_for_epoch(&mut self) {
-        self.installing = None;
+        self.installed_mark = None;
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        self.fetching.as_ref().filter(|_| !self.fetch_paused).map(|incoming| incoming.request_at)
+        self.incoming_snapshot.as_ref().filter(|_| !self.is_fetch_paused).map(|incoming| incoming.request_at)
     }
 
     /// Whether a snapshot is being fetched.
     pub(crate) fn is_fetching(&self) -> bool {
-        self.fetching.is_some()
+        self.incoming_snapshot.is_some()
     }
 
     /// Whether a snapshot is being fetched, or is installed but not durable yet.
     pub(crate) fn is_active(&self) -> bool {
-        self.fetching.is_some() || self.installing.is_some()
+        self.incoming_snapshot.is_some() || self.installed_mark.is_some()
     }
 
     pub(crate) fn set_loader(&mut self, loader: fn(&M) -> Box<dyn Loader<M>>) {
@@ -249,42 +249,51 @@ impl<M> SnapshotReceiver<M> {
     }
 
     /// Pauses or resumes the snapshot fetch, as backpressure from the driver's writes.
-    pub(crate) fn set_paused(&mut self, paused: bool, cx: &Context) {
-        let was_paused = std::mem::replace(&mut self.fetch_paused, paused);
-        if let Some(incoming) = self.fetching.as_mut().filter(|_| was_paused && !paused) {
+    pub(crate) fn set_paused(&mut self, is_paused: bool, cx: &Context) {
+        let was_paused = std::mem::replace(&mut self.is_fetch_paused, is_paused);
+        if let Some(incoming) = self.incoming_snapshot.as_mut().filter(|_| was_paused && !is_paused) {
             incoming.request_at = cx.now;
         }
     }
 
     /// Gives the snapshot loader read access to the staged snapshot.
     pub(crate) fn attach_staged_snapshot(&mut self, state: Arc<dyn StoredState>) {
-        if let Some(loaded) = self.fetching.as_mut().and_then(|fetching| fetching.loaded.as_mut()) {
-            loaded.machine.stored_in(Arc::new(MachineStoredState(state)));
+        if let Some(staged_state) = self.incoming_snapshot.as_mut().and_then(|incoming| incoming.staged_state.as_mut()) {
+            staged_state.machine_loader.stored_in(Arc::new(MachineStoredState(state)));
         }
     }
 }
 
 impl<M> IncomingSnapshot<M> {
-    fn new(from: ReplicaId, request_at: Time) -> Self {
-        Self { from, transfer: 0, next_chunk: 0, out_of_order: BTreeMap::new(), loaded: None, request_at, requests: 0, attempts: 1 }
+    fn new(source: ReplicaId, request_at: Time) -> Self {
+        Self {
+            source,
+            transfer_id: 0,
+            next_chunk: 0,
+            out_of_order_chunks: BTreeMap::new(),
+            staged_state: None,
+            request_at,
+            request_count: 0,
+            attempt_count: 1,
+        }
     }
 
-    fn restart(&mut self, ask_at: Time) {
-        *self = Self { attempts: self.attempts + 1, ..Self::new(self.from, ask_at) };
+    fn restart(&mut self, request_at: Time) {
+        *self = Self { attempt_count: self.attempt_count + 1, ..Self::new(self.source, request_at) };
     }
 }
 
 impl<M> StagedState<M> {
-    fn new(machine: Box<dyn Loader<M>>) -> Self {
-        Self { metadata: ReplicaMetadata::default(), machine, entries: 0 }
+    fn new(machine_loader: Box<dyn Loader<M>>) -> Self {
+        Self { metadata: ReplicaMetadata::default(), machine_loader, entry_count: 0 }
     }
 
     /// Adds the next chunk.
     fn add(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
-        self.entries += entries.len();
+        self.entry_count += entries.len();
         match entries.strip_prefix(MACHINE_PREFIX) {
-            Some(entries) => self.machine.add_encoded(entries),
-            None => self.machine.add(self.metadata.extract(entries.to_vec())?),
+            Some(entries) => self.machine_loader.add_encoded(entries),
+            None => self.machine_loader.add(self.metadata.extract(entries.to_vec())?),
         }
     }
 }

@@ -3,12 +3,12 @@
 //! Chunks are pipelined, and the window grows with each acknowledgement. A request for a chunk acknowledges all earlier chunks. A repeated
 //! request means that the chunk was lost or the peer is slow, and resets the window to one chunk.
 //!
-//! The driver reads the view in the background, a few parts ahead, so no client request waits for it. The view is opened once the engine
+//! The driver reads the view in the background, a few chunks ahead, so no client request waits for it. The view is opened once the engine
 //! holds everything that was applied when the peer's request arrived. Each peer has one view, until it has stored the snapshot durably or
-//! has long been silent. A peer that repeats its request before the first chunk arrives gets the same view, however long that takes.
+//! has long been unresponsive. A peer that repeats its request before the first chunk arrives gets the same view, however long that takes.
 //! Entries after the view are not truncated during the transfer.
 
-use crate::api::{OutgoingMessage, Output, ViewPart, ViewRequest};
+use crate::api::{OutgoingMessage, Output, ViewChunk, ViewRequest};
 use crate::context::Context;
 use crate::feed::sender::FeedSender;
 use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
@@ -25,7 +25,7 @@ pub(crate) const CHUNKS_IN_FLIGHT_MAX: u64 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSender {
     /// The views that are being sent, by peer.
-    sending: BTreeMap<ReplicaId, OutgoingSnapshot>,
+    outgoing_snapshots: BTreeMap<ReplicaId, OutgoingSnapshot>,
 }
 
 /// A peer's request for a chunk.
@@ -33,14 +33,14 @@ pub(crate) struct SnapshotSender {
 pub(crate) struct ChunkRequest {
     pub(crate) from: ReplicaId,
     /// The transfer id; 0 if the peer knows none yet.
-    pub(crate) transfer: u64,
-    pub(crate) chunk: u64,
+    pub(crate) transfer_id: u64,
+    pub(crate) chunk_index: u64,
 }
 
 /// A snapshot that is being sent to a peer from an engine view.
 #[derive(Debug)]
 struct OutgoingSnapshot {
-    transfer: u64,
+    transfer_id: u64,
     /// A frontier that the snapshot covers. Later entries are not truncated until the peer has stored this frontier.
     frontier: Frontier,
     opened_at: Time,
@@ -53,11 +53,11 @@ struct OutgoingSnapshot {
     next_chunk: u64,
     /// The number of chunks that may be in flight.
     window: u64,
-    /// The parts read so far, starting at `requested_chunk`.
-    parts: VecDeque<ViewPart>,
-    /// Whether a part is being read.
+    /// The chunks read so far, starting at `requested_chunk`.
+    buffered_chunks: VecDeque<ViewChunk>,
+    /// Whether a chunk is being read.
     is_reading: bool,
-    /// Whether the last part was read.
+    /// Whether the last chunk was read.
     is_fully_read: bool,
     /// The feed number from which entries are retained for the peer.
     feed_start: u64,
@@ -75,24 +75,27 @@ impl SnapshotSender {
         cx: &mut Context,
         out: &mut Output,
     ) {
-        let ChunkRequest { from, transfer, chunk } = request;
+        let ChunkRequest { from, transfer_id, chunk_index } = request;
         if cx.lifecycle.is_empty() {
             return;
         }
-        if transfer == 0 && chunk == 0 {
+        if transfer_id == 0 && chunk_index == 0 {
             self.open_view(from, sequencer, feed_sender, cx, out);
         }
         let now = cx.now;
-        let view = self.sending.get_mut(&from).filter(|view| transfer == 0 || view.transfer == transfer);
+        let view = self.outgoing_snapshots.get_mut(&from).filter(|view| transfer_id == 0 || view.transfer_id == transfer_id);
         let Some(view) = view else {
-            return cx.send_body(ReplicaSet::one(from), false, Body::SnapshotGone { transfer }, out);
+            return cx.send_body(ReplicaSet::one(from), false, Body::SnapshotGone { transfer_id }, out);
         };
         view.used_at = now;
-        if chunk == view.requested_chunk {
-            (view.next_chunk, view.window) = (chunk, 1);
-        } else if transfer != 0 && chunk > view.requested_chunk && chunk - view.requested_chunk <= view.parts.len() as u64 {
-            view.parts.drain(..(chunk - view.requested_chunk) as usize);
-            (view.requested_chunk, view.next_chunk) = (chunk, view.next_chunk.max(chunk));
+        if chunk_index == view.requested_chunk {
+            (view.next_chunk, view.window) = (chunk_index, 1);
+        } else if transfer_id != 0
+            && chunk_index > view.requested_chunk
+            && chunk_index - view.requested_chunk <= view.buffered_chunks.len() as u64
+        {
+            view.buffered_chunks.drain(..(chunk_index - view.requested_chunk) as usize);
+            (view.requested_chunk, view.next_chunk) = (chunk_index, view.next_chunk.max(chunk_index));
             view.window = (2 * view.window).min(CHUNKS_IN_FLIGHT_MAX);
         } else {
             // A stale request.
@@ -101,34 +104,34 @@ impl SnapshotSender {
         self.send_chunks(from, cx, out);
     }
 
-    /// Handles a view part that the driver has read. `None` means that the view is no longer available.
-    pub(crate) fn handle_view_part(&mut self, transfer: u64, part: Option<ViewPart>, cx: &Context, out: &mut Output) {
-        let Some((&peer, view)) = self.sending.iter_mut().find(|(_, view)| view.transfer == transfer) else { return };
-        if let Some(part) = part {
-            (view.is_reading, view.is_fully_read) = (false, part.last);
-            view.parts.push_back(part);
+    /// Handles a view chunk that the driver has read. `None` means that the view is no longer available.
+    pub(crate) fn handle_view_chunk(&mut self, transfer_id: u64, view_chunk: Option<ViewChunk>, cx: &Context, out: &mut Output) {
+        let Some((&peer, view)) = self.outgoing_snapshots.iter_mut().find(|(_, view)| view.transfer_id == transfer_id) else { return };
+        if let Some(view_chunk) = view_chunk {
+            (view.is_reading, view.is_fully_read) = (false, view_chunk.is_last);
+            view.buffered_chunks.push_back(view_chunk);
             return self.send_chunks(peer, cx, out);
         }
-        self.sending.remove(&peer);
-        cx.send_body(ReplicaSet::one(peer), false, Body::SnapshotGone { transfer }, out);
+        self.outgoing_snapshots.remove(&peer);
+        cx.send_body(ReplicaSet::one(peer), false, Body::SnapshotGone { transfer_id }, out);
     }
 
-    /// Closes idle views. A peer is silent while it installs a snapshot, which on a slow or busy machine takes about as long as the
+    /// Closes idle views. A peer sends no request while it installs a snapshot, which on a slow or busy machine takes about as long as the
     /// transfer. If the entries after the view were truncated by then, the peer would have to restart indefinitely. A view that retains too
     /// many entries is closed regardless.
     pub(crate) fn close_idle_views(&mut self, feed_sender: &FeedSender, cx: &Context) {
         let (now, idle_timeout) = (cx.now, cx.settings.config.election * VIEW_IDLE_ELECTIONS);
-        let (applied_bytes, retained_max) = (feed_sender.applied_bytes(), cx.settings.transfer_retained_bytes_max);
-        self.sending.retain(|_, view| {
+        let (applied_bytes, retained_bytes_max) = (feed_sender.applied_bytes(), cx.settings.transfer_retained_bytes_max);
+        self.outgoing_snapshots.retain(|_, view| {
             let is_active = now.since(view.used_at) < idle_timeout.max(view.used_at.since(view.opened_at) * 2);
-            is_active && applied_bytes - view.applied_bytes <= retained_max
+            is_active && applied_bytes - view.applied_bytes <= retained_bytes_max
         });
     }
 
     /// Closes a peer's view once its reported durable frontier covers the view.
-    pub(crate) fn close_if_stored(&mut self, peer: ReplicaId, stored: &Frontier) {
-        if self.sending.get(&peer).is_some_and(|view| stored.covers(&view.frontier)) {
-            self.sending.remove(&peer);
+    pub(crate) fn close_if_stored(&mut self, peer: ReplicaId, durable_frontier: &Frontier) {
+        if self.outgoing_snapshots.get(&peer).is_some_and(|view| durable_frontier.covers(&view.frontier)) {
+            self.outgoing_snapshots.remove(&peer);
         }
     }
 
@@ -136,36 +139,39 @@ impl SnapshotSender {
     /// views are closed, so they do not block truncation for long.
     pub(crate) fn limit_floor(&self, floor: &mut Frontier) {
         let epoch = floor.epoch;
-        self.sending.values().filter(|view| view.frontier.epoch == epoch).for_each(|view| floor.intersect_prefix(&view.frontier));
+        self.outgoing_snapshots
+            .values()
+            .filter(|view| view.frontier.epoch == epoch)
+            .for_each(|view| floor.intersect_prefix(&view.frontier));
     }
 
     /// The feed number from which entries must be retained for peers that are receiving a snapshot.
     pub(crate) fn retained_feed_start(&self) -> Option<u64> {
-        self.sending.values().map(|view| view.feed_start).min()
+        self.outgoing_snapshots.values().map(|view| view.feed_start).min()
     }
 
     /// Whether a view is still being sent. The driver closes all other views.
     pub(crate) fn needs_view(&self, view: u64) -> bool {
-        self.sending.values().any(|sent| sent.transfer == view)
+        self.outgoing_snapshots.values().any(|snapshot| snapshot.transfer_id == view)
     }
 
     /// Opens a view for a peer. An existing view is reused if none of it was sent, or only the first chunk very recently, so that a
     /// duplicated request does not start a second transfer. If the peer has received a whole view and starts again, that view was unusable,
     /// and it gets a new one.
     fn open_view(&mut self, peer: ReplicaId, sequencer: &Sequencer, feed_sender: &FeedSender, cx: &mut Context, out: &mut Output) {
-        let (now, election) = (cx.now, cx.settings.config.election);
+        let (now, election_timeout) = (cx.now, cx.settings.config.election);
         let is_reusable = |view: &OutgoingSnapshot| {
-            let has_more = view.parts.front().is_none_or(|part| !part.last);
-            view.requested_chunk == 0 && view.first_sent_at.is_none_or(|at| has_more && now.since(at) < election)
+            let has_more = view.buffered_chunks.front().is_none_or(|view_chunk| !view_chunk.is_last);
+            view.requested_chunk == 0 && view.first_sent_at.is_none_or(|at| has_more && now.since(at) < election_timeout)
         };
-        if self.sending.get(&peer).is_some_and(is_reusable) {
+        if self.outgoing_snapshots.get(&peer).is_some_and(is_reusable) {
             return;
         }
         // Unique across members and process runs.
-        let transfer = cx.rng.next_u64() | 1;
+        let transfer_id = cx.rng.next_u64() | 1;
         let (frontier, feed_start, applied_bytes) = (sequencer.frontier(), feed_sender.end(), feed_sender.applied_bytes());
         let view = OutgoingSnapshot {
-            transfer,
+            transfer_id,
             frontier,
             feed_start,
             applied_bytes,
@@ -175,32 +181,32 @@ impl SnapshotSender {
             requested_chunk: 0,
             next_chunk: 0,
             window: 1,
-            parts: VecDeque::new(),
+            buffered_chunks: VecDeque::new(),
             is_reading: true,
             is_fully_read: false,
         };
-        self.sending.insert(peer, view);
-        out.view_requests.push(ViewRequest::Open(transfer));
+        self.outgoing_snapshots.insert(peer, view);
+        out.view_requests.push(ViewRequest::Open(transfer_id));
     }
 
     /// Sends the buffered chunks that the window allows, and requests the next read.
     fn send_chunks(&mut self, peer: ReplicaId, cx: &Context, out: &mut Output) {
         let now = cx.now;
-        let Some(view) = self.sending.get_mut(&peer) else { return };
-        if !view.is_reading && !view.is_fully_read && (view.parts.len() as u64) < CHUNKS_IN_FLIGHT_MAX {
+        let Some(view) = self.outgoing_snapshots.get_mut(&peer) else { return };
+        if !view.is_reading && !view.is_fully_read && (view.buffered_chunks.len() as u64) < CHUNKS_IN_FLIGHT_MAX {
             view.is_reading = true;
-            out.view_requests.push(ViewRequest::Next(view.transfer));
+            out.view_requests.push(ViewRequest::Next(view.transfer_id));
         }
-        let (transfer, first) = (view.transfer, view.next_chunk);
-        let parts = view.parts.iter().take(view.window as usize).skip((first - view.requested_chunk) as usize);
-        let chunks: Vec<_> = (first..).zip(parts.cloned()).collect();
+        let (transfer_id, first_index) = (view.transfer_id, view.next_chunk);
+        let sendable_chunks = view.buffered_chunks.iter().take(view.window as usize).skip((first_index - view.requested_chunk) as usize);
+        let chunks: Vec<_> = (first_index..).zip(sendable_chunks.cloned()).collect();
         view.next_chunk += chunks.len() as u64;
         if !chunks.is_empty() {
             view.first_sent_at.get_or_insert(now);
         }
-        for (chunk, ViewPart { entries, last }) in chunks {
-            let bytes = EncodedChunk { transfer, chunk, last, entries }.encode(cx.settings.config.group, cx.epoch());
-            out.sends.push(OutgoingMessage { to: peer, urgent: false, bytes });
+        for (chunk_index, ViewChunk { entries, is_last }) in chunks {
+            let bytes = EncodedChunk { transfer_id, chunk_index, is_last, entries }.encode(cx.settings.config.group, cx.epoch());
+            out.sends.push(OutgoingMessage { to: peer, is_urgent: false, bytes });
         }
     }
 }

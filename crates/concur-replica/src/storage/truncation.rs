@@ -10,15 +10,15 @@ use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
 impl Storage {
     /// Recomputes the truncation point, and passes it to the protocol if it has advanced.
     pub(crate) fn advance_floor(&mut self, peers: &Peers, snapshot_sender: &SnapshotSender, replication: &mut Replication, cx: &Context) {
-        if !cx.lifecycle.is_voter() || self.stored.epoch != cx.epoch() {
+        if !cx.lifecycle.is_voter() || self.durable_frontier.epoch != cx.epoch() {
             return;
         }
         let floor = match cx.settings.strategy.traits.order {
             _ if cx.settings.strategy.traits.floor == Floor::AllVoters => self.common_floor(cx.settings.config.others(), peers, cx),
             // The floor is already up to date.
-            Ordering::Total if self.stored == self.floor => None,
-            Ordering::Total => Some(self.stored.clone()),
-            Ordering::Partial if cx.settings.absence_max.is_none() => self.common_floor(self.up_to_date_voters(peers, cx), peers, cx),
+            Ordering::Total if self.durable_frontier == self.floor => None,
+            Ordering::Total => Some(self.durable_frontier.clone()),
+            Ordering::Partial if cx.settings.absence_timeout.is_none() => self.common_floor(self.up_to_date_voters(peers, cx), peers, cx),
             Ordering::Partial => self.common_floor(cx.settings.config.others(), peers, cx),
         };
         let Some(mut floor) = floor else { return };
@@ -38,10 +38,12 @@ impl Storage {
     /// only replica that saw both sides of a partition is lost, each side permanently lacks the instances that the other truncated.
     fn common_floor(&self, others: ReplicaSet, peers: &Peers, cx: &Context) -> Option<Frontier> {
         let config = &cx.settings.config;
-        let mut floor = self.stored.clone();
+        let mut floor = self.durable_frontier.clone();
         for id in others.iter() {
             // A member that has not entered this epoch holds none of its instances.
-            floor.intersect_prefix(peers.get(id)?.stored.as_ref().filter(|stored| stored.epoch >= config.epoch)?);
+            floor.intersect_prefix(
+                peers.get(id)?.durable_frontier.as_ref().filter(|durable_frontier| durable_frontier.epoch >= config.epoch)?,
+            );
         }
         config.quorums.is_quorum(Phase::Accept, others.with(config.me)).then_some(floor)
     }
@@ -49,13 +51,14 @@ impl Storage {
     /// The voters that have been in contact recently and do not lag far.
     fn up_to_date_voters(&self, peers: &Peers, cx: &Context) -> ReplicaSet {
         let config = &cx.settings.config;
-        let own_count = self.stored.count();
-        let keeps_up = |stored: &Frontier| {
-            let peer_count = if stored.epoch < config.epoch { 0 } else { stored.count() };
+        let own_count = self.durable_frontier.count();
+        let is_within_lag_limit = |durable_frontier: &Frontier| {
+            let peer_count = if durable_frontier.epoch < config.epoch { 0 } else { durable_frontier.count() };
             own_count.saturating_sub(peer_count) <= LAG_INSTANCES_MAX
         };
-        let is_up_to_date =
-            |peer: &Peer| cx.now.since(peer.last_contact) <= liveness_timeout(cx) && peer.stored.as_ref().is_none_or(keeps_up);
+        let is_up_to_date = |peer: &Peer| {
+            cx.now.since(peer.last_contact) <= liveness_timeout(cx) && peer.durable_frontier.as_ref().is_none_or(is_within_lag_limit)
+        };
         config.others().iter().filter(|id| peers.get(*id).is_some_and(is_up_to_date)).collect()
     }
 }

@@ -1,52 +1,59 @@
-//! Group time never runs ahead of real time by more than the allowance of a deadline, and keeps up with it.
+//! Tests of group time, the replicated clock: it keeps up with real time, and never runs ahead by more than the tolerance added to
+//! deadlines.
 
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::DEADLINE_ALLOWANCE_MS;
+use concur_core::DEADLINE_TOLERANCE_MS;
 use std::time::Duration;
 
 #[test]
 fn group_time_is_not_counted_twice_after_a_snapshot() {
     for strategy in concur_decision::registry() {
         let name = strategy.traits.name;
-        let absence_max = Some(Duration::from_secs(1));
-        let mut cluster = TestCluster::new(Setup { has_deadlines: true, retained_bytes_max: 256, absence_max, ..Setup::new(*strategy, 3) });
-        let token = cluster.command(1, None, &[1, 1]);
-        cluster.await_ok(token);
-        let (began, initial_ms) = (cluster.now, cluster.replica(1).machine().elapsed_ms);
+        let absence_timeout = Some(Duration::from_secs(1));
+        let mut cluster =
+            TestCluster::new(Setup { has_deadlines: true, retained_bytes_max: 256, absence_timeout, ..Setup::new(*strategy, 3) });
+        let request_id = cluster.submit_command(1, None, &[1, 1]);
+        cluster.await_ok(request_id);
+        let (started_at, initial_ms) = (cluster.now, cluster.replica(1).machine().elapsed_ms);
         for _ in 0..8 {
             // The others continue, and truncate the entries that this member lacks. In a leaderless group, this member proposes the first
             // tick.
             cluster.isolate(0);
             for _ in 0..60 {
-                let token = cluster.command(1, None, &[1, 1]);
-                cluster.await_ok(token);
-                cluster.run(Duration::from_millis(20));
+                let request_id = cluster.submit_command(1, None, &[1, 1]);
+                cluster.await_ok(request_id);
+                cluster.run_for(Duration::from_millis(20));
             }
-            cluster.notes.remove("state installed");
-            cluster.heal();
-            cluster.run_until(&format!("{name}: the member installs a snapshot"), |cluster| cluster.notes.contains("state installed"));
-            cluster.run(Duration::from_millis(20));
+            cluster.trace_notes.remove("state installed");
+            cluster.heal_links();
+            cluster
+                .run_until(&format!("{name}: the member installs a snapshot"), |cluster| cluster.trace_notes.contains("state installed"));
+            cluster.run_for(Duration::from_millis(20));
         }
-        cluster.run(Duration::from_secs(1));
-        let real_ms = cluster.now.since(began).as_millis() as u64;
+        cluster.run_for(Duration::from_secs(1));
+        let real_ms = cluster.now.since(started_at).as_millis() as u64;
         let group_ms = cluster.replica(1).machine().elapsed_ms - initial_ms;
-        assert!(group_ms <= real_ms + DEADLINE_ALLOWANCE_MS, "{name}: group time advanced {group_ms} ms in {real_ms} ms");
+        assert!(group_ms <= real_ms + DEADLINE_TOLERANCE_MS, "{name}: group time advanced {group_ms} ms in {real_ms} ms");
         assert!(group_ms >= real_ms / 2, "{name}: group time advanced {group_ms} ms in {real_ms} ms");
     }
 }
 
 #[test]
-fn deadline_of_whole_seconds_is_reached_within_the_allowance() {
+fn deadline_of_whole_seconds_is_reached_within_the_tolerance() {
     for strategy in concur_decision::registry() {
         let mut cluster = TestCluster::new(Setup { has_deadlines: true, ..Setup::new(*strategy, 3) });
-        cluster.run(Duration::from_secs(2));
+        cluster.run_for(Duration::from_secs(2));
         for (ttl_s, phase_ms) in [1, 2, 3].into_iter().flat_map(|ttl_s| (0..350).step_by(50).map(move |phase_ms| (ttl_s, phase_ms))) {
-            cluster.run(Duration::from_millis(phase_ms));
-            let (began, deadline_ms) = (cluster.now, cluster.replica(1).machine().elapsed_ms + ttl_s * 1000 + DEADLINE_ALLOWANCE_MS);
+            cluster.run_for(Duration::from_millis(phase_ms));
+            let (started_at, deadline_ms) = (cluster.now, cluster.replica(1).machine().elapsed_ms + ttl_s * 1000 + DEADLINE_TOLERANCE_MS);
             cluster.run_until("the deadline is reached", |cluster| cluster.replica(1).machine().elapsed_ms >= deadline_ms);
-            let late = cluster.now.since(began).checked_sub(Duration::from_secs(ttl_s)).expect("a deadline is never early");
+            let delay = cluster.now.since(started_at).checked_sub(Duration::from_secs(ttl_s)).expect("a deadline is never early");
             // The test polls every 10 ms, and a commit takes a few milliseconds.
-            assert!(late.as_millis() as u64 <= DEADLINE_ALLOWANCE_MS + 20, "{}: {ttl_s} s were {late:?} late", strategy.traits.name);
+            assert!(
+                delay.as_millis() as u64 <= DEADLINE_TOLERANCE_MS + 20,
+                "{}: a deadline of {ttl_s} s fired {delay:?} late",
+                strategy.traits.name
+            );
         }
     }
 }
@@ -56,23 +63,23 @@ fn wan_cluster(strategy: concur_core::Strategy, round_trip_ms: u64) -> TestClust
     let one_way_delay = Duration::from_millis(round_trip_ms / 2);
     let mut cluster = TestCluster::new(Setup {
         has_deadlines: true,
-        allowance_ms: Some(DEADLINE_ALLOWANCE_MS),
+        tolerance_ms: Some(DEADLINE_TOLERANCE_MS),
         timeout_factor: 5,
         one_way_delay,
         ..Setup::new(strategy, 3)
     });
-    cluster.fifo_links = true;
-    cluster.run(Duration::from_secs(15));
+    cluster.has_fifo_links = true;
+    cluster.run_for(Duration::from_secs(15));
     cluster
 }
 
 /// How late a deadline that is set now is reached at replica 1. Panics if it is early.
-fn lateness(cluster: &mut TestCluster, ttl_s: u64, meanwhile: impl FnOnce(&mut TestCluster)) -> Duration {
+fn measure_deadline_delay(cluster: &mut TestCluster, ttl_s: u64, inject_fault: impl FnOnce(&mut TestCluster)) -> Duration {
     let machine = cluster.replica(1).machine();
-    let (began, deadline_ms) = (cluster.now, machine.elapsed_ms + ttl_s * 1000 + machine.allowance_ms.unwrap());
-    meanwhile(cluster);
+    let (started_at, deadline_ms) = (cluster.now, machine.elapsed_ms + ttl_s * 1000 + machine.tolerance_ms.unwrap());
+    inject_fault(cluster);
     cluster.run_until("the deadline is reached", |cluster| cluster.replica(1).machine().elapsed_ms >= deadline_ms);
-    cluster.now.since(began).checked_sub(Duration::from_secs(ttl_s)).expect("a deadline is never early")
+    cluster.now.since(started_at).checked_sub(Duration::from_secs(ttl_s)).expect("a deadline is never early")
 }
 
 #[test]
@@ -80,11 +87,11 @@ fn deadline_is_reached_on_time_between_regions() {
     for (strategy, round_trip_ms) in concur_decision::registry().iter().flat_map(|strategy| [(strategy, 200), (strategy, 400)]) {
         let mut cluster = wan_cluster(*strategy, round_trip_ms);
         for phase_ms in [0, 110, 230] {
-            cluster.run(Duration::from_millis(phase_ms));
-            let late = lateness(&mut cluster, 15, |_| {});
+            cluster.run_for(Duration::from_millis(phase_ms));
+            let delay = measure_deadline_delay(&mut cluster, 15, |_| {});
             assert!(
-                late <= Duration::from_millis(500 + 5 * round_trip_ms),
-                "{} at {round_trip_ms} ms: {late:?} late",
+                delay <= Duration::from_millis(500 + 5 * round_trip_ms),
+                "{} with a round trip of {round_trip_ms} ms: the deadline fired {delay:?} late",
                 strategy.traits.name
             );
         }
@@ -92,14 +99,26 @@ fn deadline_is_reached_on_time_between_regions() {
 }
 
 #[test]
-fn group_time_advances_while_a_member_hangs() {
-    for (strategy, hung) in concur_decision::registry().iter().flat_map(|strategy| [(strategy, 0), (strategy, 2)]) {
+fn group_time_advances_while_a_member_is_partitioned() {
+    for (strategy, isolated_index) in concur_decision::registry().iter().flat_map(|strategy| [(strategy, 0), (strategy, 2)]) {
         let mut cluster = wan_cluster(*strategy, 2);
-        let late = lateness(&mut cluster, 10, |cluster| cluster.isolate(hung));
-        assert!(late <= Duration::from_secs(4), "{} without {hung}: {late:?} late", strategy.traits.name);
+        let delay = measure_deadline_delay(&mut cluster, 10, |cluster| cluster.isolate(isolated_index));
+        assert!(
+            delay <= Duration::from_secs(4),
+            "{} with replica {isolated_index} isolated: the deadline fired {delay:?} late",
+            strategy.traits.name
+        );
         if !strategy.traits.has_leader {
-            assert!(cluster.replica(1).unresponsive().contains(concur_core::ReplicaId(hung as u8)), "{}", strategy.traits.name);
-            assert!(cluster.replica(1).is_timekeeper() || cluster.replica(2 - hung).is_timekeeper(), "{}", strategy.traits.name);
+            assert!(
+                cluster.replica(1).unresponsive_members().contains(concur_core::ReplicaId(isolated_index as u8)),
+                "{}",
+                strategy.traits.name
+            );
+            assert!(
+                cluster.replica(1).is_tick_proposer() || cluster.replica(2 - isolated_index).is_tick_proposer(),
+                "{}",
+                strategy.traits.name
+            );
         }
     }
 }

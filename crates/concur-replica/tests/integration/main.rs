@@ -1,6 +1,6 @@
 //! Protocol-independent tests of the replica.
 //!
-//! - [`all_protocols`]: every registered protocol, with three replicas and every kind of fault.
+//! - [`all_protocols`]: every registered protocol, with three replicas and every type of fault.
 //! - [`epochs`]: membership changes, and switches between all strategies.
 //! - [`deferred_send`]: which messages may be deferred.
 //! - [`preferred_leader`]: leadership transfer to preferred voters.

@@ -1,6 +1,6 @@
 //! Preferred leaders: at startup, after a leader failure, and after an operator's override.
 
-use crate::test_cluster::{ELECTION, Setup, TestCluster};
+use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use concur_core::ReplicaId;
 use concur_peers::{Change, OPERATOR_CHANGE_LEVEL, Outcome};
 use std::time::Duration;
@@ -9,27 +9,27 @@ use std::time::Duration;
 const HOLD_DOWN: Duration = Duration::from_millis(2_000);
 
 /// Clusters of every leader-based protocol, with seeds that elect different leaders. The most preferred name matches no member.
-fn clusters(replicas: usize) -> impl Iterator<Item = TestCluster> {
+fn clusters(replica_count: usize) -> impl Iterator<Item = TestCluster> {
     let strategies = concur_decision::registry().iter().filter(|strategy| strategy.traits.has_leader);
     let preferences = || ["elsewhere", "n2", "n3"].map(String::from).to_vec();
     strategies.flat_map(move |&strategy| {
-        (1..=4).map(move |seed| TestCluster::new(Setup { preferred_leaders: preferences(), seed, ..Setup::new(strategy, replicas) }))
+        (1..=4).map(move |seed| TestCluster::new(Setup { preferred_leaders: preferences(), seed, ..Setup::new(strategy, replica_count) }))
     })
 }
 
 /// The leader, if all running replicas agree on one.
-fn leader(cluster: &TestCluster) -> Option<usize> {
-    let mut seen = cluster.nodes.iter().filter_map(|node| node.replica.as_ref()).map(|replica| replica.inspect().leader);
-    let first = seen.next()??;
-    seen.all(|leader| leader == Some(first)).then_some(usize::from(first.0))
+fn agreed_leader(cluster: &TestCluster) -> Option<usize> {
+    let mut reported_leaders = cluster.nodes.iter().filter_map(|node| node.replica.as_ref()).map(|replica| replica.inspect().leader);
+    let first_leader = reported_leaders.next()??;
+    reported_leaders.all(|leader| leader == Some(first_leader)).then_some(usize::from(first_leader.0))
 }
 
 fn wait_for_leader(cluster: &mut TestCluster, index: usize) {
-    cluster.run_until("the expected leader", |cluster| leader(cluster) == Some(index));
+    cluster.run_until("the expected member leads", |cluster| agreed_leader(cluster) == Some(index));
 }
 
 fn transfer_leadership(cluster: &mut TestCluster, index: usize) {
-    let outcome = cluster.change(index, Change::Lead { id: ReplicaId(index as u8) });
+    let outcome = cluster.request_change(index, Change::Lead { id: ReplicaId(index as u8) });
     assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
     wait_for_leader(cluster, index);
 }
@@ -37,22 +37,22 @@ fn transfer_leadership(cluster: &mut TestCluster, index: usize) {
 /// Crashes a replica and returns how long it takes after its restart until it leads again.
 fn time_to_regain_leadership(cluster: &mut TestCluster, index: usize) -> Duration {
     cluster.crash(index);
-    cluster.run_until("another leader", |cluster| leader(cluster).is_some_and(|leader| leader != index));
+    cluster.run_until("another member leads", |cluster| agreed_leader(cluster).is_some_and(|leader| leader != index));
     cluster.start(index);
-    let since = cluster.now;
+    let restarted_at = cluster.now;
     wait_for_leader(cluster, index);
-    cluster.now.since(since)
+    cluster.now.since(restarted_at)
 }
 
 #[test]
 fn preferred_voter_leads_soon_after_startup() {
     for mut cluster in clusters(3) {
-        cluster.run(ELECTION * 6);
-        assert_eq!(leader(&cluster), Some(1), "{}", cluster.setup.strategy.traits.name);
+        cluster.run_for(ELECTION_TIMEOUT * 6);
+        assert_eq!(agreed_leader(&cluster), Some(1), "{}", cluster.setup.strategy.traits.name);
         // Leadership stays there, and the transfer is not an operator change, so the configuration file's addresses still apply.
         let epoch = cluster.replica(1).status().configuration.epoch;
-        cluster.run(HOLD_DOWN * 3);
-        assert_eq!((leader(&cluster), cluster.replica(1).status().configuration.epoch), (Some(1), epoch));
+        cluster.run_for(HOLD_DOWN * 3);
+        assert_eq!((agreed_leader(&cluster), cluster.replica(1).status().configuration.epoch), (Some(1), epoch));
         assert_eq!(cluster.replica(1).status().configuration.asked.0, 0);
     }
 }
@@ -61,10 +61,13 @@ fn preferred_voter_leads_soon_after_startup() {
 fn leadership_returns_after_a_doubling_hold_down() {
     for mut cluster in clusters(3) {
         wait_for_leader(&mut cluster, 1);
-        cluster.run(HOLD_DOWN * 11);
-        for periods in [1, 2, 4] {
+        cluster.run_for(HOLD_DOWN * 11);
+        for period_count in [1, 2, 4] {
             let elapsed = time_to_regain_leadership(&mut cluster, 1);
-            assert!(elapsed >= HOLD_DOWN * periods && elapsed < HOLD_DOWN * periods + ELECTION * 5, "{elapsed:?} for {periods}");
+            assert!(
+                elapsed >= HOLD_DOWN * period_count && elapsed < HOLD_DOWN * period_count + ELECTION_TIMEOUT * 5,
+                "regaining leadership took {elapsed:?}; expected {period_count} hold-down periods"
+            );
         }
     }
 }
@@ -74,19 +77,19 @@ fn operator_chosen_leader_stays_until_it_fails() {
     for mut cluster in clusters(3) {
         wait_for_leader(&mut cluster, 1);
         transfer_leadership(&mut cluster, 0);
-        cluster.run(HOLD_DOWN * 3);
-        assert_eq!(leader(&cluster), Some(0));
+        cluster.run_for(HOLD_DOWN * 3);
+        assert_eq!(agreed_leader(&cluster), Some(0));
         assert_eq!(
             cluster.replica(0).status().pending_leader_transfer.as_deref(),
             Some("n2 is preferred and waits for an operator, who chose the current leader")
         );
         // Another change does not cancel the operator's choice.
-        let moved = Change::Move { id: ReplicaId(2), peer: "elsewhere:1".into(), client: String::new() };
-        assert!(matches!(cluster.change(2, moved), Outcome::Done(_)));
-        cluster.run(HOLD_DOWN * 3);
-        assert_eq!(leader(&cluster), Some(0));
+        let address_change = Change::Move { id: ReplicaId(2), peer: "elsewhere:1".into(), client: String::new() };
+        assert!(matches!(cluster.request_change(2, address_change), Outcome::Done(_)));
+        cluster.run_for(HOLD_DOWN * 3);
+        assert_eq!(agreed_leader(&cluster), Some(0));
         cluster.crash(0);
-        cluster.run_until("another leader", |cluster| leader(cluster).is_some_and(|leader| leader != 0));
+        cluster.run_until("another member leads", |cluster| agreed_leader(cluster).is_some_and(|leader| leader != 0));
         cluster.start(0);
         wait_for_leader(&mut cluster, 1);
     }
@@ -98,13 +101,13 @@ fn leadership_is_not_transferred_while_a_voter_is_down() {
         wait_for_leader(&mut cluster, 1);
         cluster.crash(1);
         cluster.crash(4);
-        cluster.run_until("another leader", |cluster| leader(cluster).is_some_and(|leader| leader != 1));
+        cluster.run_until("another member leads", |cluster| agreed_leader(cluster).is_some_and(|leader| leader != 1));
         cluster.start(1);
-        cluster.run(HOLD_DOWN * 5);
-        let current = leader(&cluster).expect("a quorum is available");
-        assert_ne!(current, 1);
-        let pending = cluster.replica(current).status().pending_leader_transfer;
-        assert_eq!(pending.as_deref(), Some("n2 is preferred and waits for n5, which is unreachable or has not caught up"));
+        cluster.run_for(HOLD_DOWN * 5);
+        let current_leader = agreed_leader(&cluster).expect("a quorum is available");
+        assert_ne!(current_leader, 1);
+        let pending_transfer = cluster.replica(current_leader).status().pending_leader_transfer;
+        assert_eq!(pending_transfer.as_deref(), Some("n2 is preferred and waits for n5, which is unreachable or has not caught up"));
         cluster.start(4);
         wait_for_leader(&mut cluster, 1);
     }
@@ -119,21 +122,21 @@ fn conflicting_preferences_back_off_transfers() {
         cluster.setup.preferred_leaders = vec!["n1".into()];
         cluster.start(1);
         let epoch = |cluster: &TestCluster| cluster.replica(2).status().configuration.epoch.0;
-        let before = epoch(&cluster);
-        cluster.run(HOLD_DOWN * 100);
-        let transfers = epoch(&cluster) - before;
-        assert!((5..=14).contains(&transfers), "leadership was transferred {transfers} times");
+        let initial_epoch = epoch(&cluster);
+        cluster.run_for(HOLD_DOWN * 100);
+        let transfer_count = epoch(&cluster) - initial_epoch;
+        assert!((5..=14).contains(&transfer_count), "leadership was transferred {transfer_count} times");
     }
 }
 
 #[test]
 fn leadership_transfer_requires_its_feature_level() {
     for mut cluster in clusters(3) {
-        let setup = Setup { level: OPERATOR_CHANGE_LEVEL - 1, ..cluster.setup.clone() };
+        let setup = Setup { feature_level: OPERATOR_CHANGE_LEVEL - 1, ..cluster.setup.clone() };
         cluster = TestCluster::new(setup);
-        cluster.run_until("a leader", |cluster| leader(cluster).is_some());
-        let first = leader(&cluster);
-        cluster.run(HOLD_DOWN * 3);
-        assert_eq!(leader(&cluster), first);
+        cluster.run_until("a leader is elected", |cluster| agreed_leader(cluster).is_some());
+        let first_leader = agreed_leader(&cluster);
+        cluster.run_for(HOLD_DOWN * 3);
+        assert_eq!(agreed_leader(&cluster), first_leader);
     }
 }

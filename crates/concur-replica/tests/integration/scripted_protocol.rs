@@ -13,19 +13,19 @@ pub(crate) enum Action {
     /// Decides a no-op at this number.
     Decide(u64),
     /// Requests a snapshot that covers this many instances.
-    Fetch(ReplicaId, u64),
+    FetchSnapshot(ReplicaId, u64),
 }
 
 /// The scripted reactions, and the inputs received so far. After the script ends, the protocol decides every proposal.
 #[derive(Debug, Default)]
 pub(crate) struct Script {
-    pub(crate) submits: VecDeque<Action>,
-    pub(crate) reads: VecDeque<Action>,
-    pub(crate) submitted: Vec<BatchId>,
+    pub(crate) submit_actions: VecDeque<Action>,
+    pub(crate) read_actions: VecDeque<Action>,
+    pub(crate) submitted_ids: Vec<BatchId>,
     pub(crate) read_ids: Vec<ReadId>,
     pub(crate) floors: Vec<Frontier>,
-    pub(crate) installed: Vec<Frontier>,
-    pub(crate) wanted: Vec<u64>,
+    pub(crate) installed_frontiers: Vec<Frontier>,
+    pub(crate) missing_instances: Vec<u64>,
 }
 
 thread_local! {
@@ -33,15 +33,15 @@ thread_local! {
 }
 
 /// Reads or modifies this thread's script.
-pub(crate) fn script<T>(f: impl FnOnce(&mut Script) -> T) -> T {
+pub(crate) fn with_script<T>(f: impl FnOnce(&mut Script) -> T) -> T {
     SCRIPT.with_borrow_mut(f)
 }
 
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct ScriptedProtocol {
     values: Vec<Value>,
-    decided: u64,
-    proposed: BTreeSet<BatchId>,
+    decided_count: u64,
+    proposed_ids: BTreeSet<BatchId>,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -59,11 +59,11 @@ wire_struct!(ProposalRecord { value });
 
 impl ScriptedProtocol {
     fn decide(&mut self, length: u64, cx: &mut Context<Self>) {
-        while self.decided < length {
-            let value = self.values[self.decided as usize].clone();
-            value.id().map(|id| self.proposed.remove(&id));
-            cx.decide(Instance::slot(self.decided), value, ());
-            self.decided += 1;
+        while self.decided_count < length {
+            let value = self.values[self.decided_count as usize].clone();
+            value.id().map(|id| self.proposed_ids.remove(&id));
+            cx.decide(Instance::slot(self.decided_count), value, ());
+            self.decided_count += 1;
         }
     }
 }
@@ -83,7 +83,7 @@ impl Protocol for ScriptedProtocol {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: false,
-        delay: Delay::Turns,
+        delay: CommitPath::Turns,
         delays: "0",
         quorums: "one voter",
         reads: "as the script says",
@@ -94,9 +94,9 @@ impl Protocol for ScriptedProtocol {
 
     fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
         let values: Vec<Value> = boot.records.into_iter().map(|record| record.value).collect();
-        let executed = boot.mark.frontier.below(LaneId(0));
-        assert!(executed <= values.len() as u64, "applied records must be durable");
-        let mut protocol = Self { values, decided: executed, proposed: BTreeSet::new() };
+        let applied_count = boot.mark.frontier.below(LaneId(0));
+        assert!(applied_count <= values.len() as u64, "applied records must be durable");
+        let mut protocol = Self { values, decided_count: applied_count, proposed_ids: BTreeSet::new() };
         protocol.decide(protocol.values.len() as u64, cx);
         Ok(protocol)
     }
@@ -105,16 +105,16 @@ impl Protocol for ScriptedProtocol {
         match input {
             Input::Submit(value) => {
                 let id = value.id().expect("a no-op is never submitted");
-                let action = script(|script| {
-                    script.submitted.push(id);
-                    script.submits.pop_front()
+                let action = with_script(|script| {
+                    script.submitted_ids.push(id);
+                    script.submit_actions.pop_front()
                 });
                 match action {
                     Some(Action::Reject(reason)) => cx.refuse(id, reason),
                     Some(Action::Ignore) => {}
                     Some(Action::Decide(number)) => cx.decide(Instance::slot(number), Value::Noop, ()),
-                    Some(Action::Fetch(from, length)) => cx.fetch(from, Frontier::slots(cx.config.epoch, length)),
-                    None if self.proposed.insert(id) => {
+                    Some(Action::FetchSnapshot(from, length)) => cx.fetch(from, Frontier::slots(cx.config.epoch, length)),
+                    None if self.proposed_ids.insert(id) => {
                         cx.persist(ProposalRecord { value: value.clone() });
                         self.values.push(value);
                         cx.send(ReplicaSet::one(cx.config.me), DurableMessage { length: self.values.len() as u64 });
@@ -124,19 +124,19 @@ impl Protocol for ScriptedProtocol {
             }
             Input::Receive { message, .. } => self.decide(message.length, cx),
             Input::Read { id, .. } => {
-                let action = script(|script| {
+                let action = with_script(|script| {
                     script.read_ids.push(id);
-                    script.reads.pop_front()
+                    script.read_actions.pop_front()
                 });
                 match action {
                     Some(Action::Reject(reason)) => cx.refuse_read(id, reason),
                     Some(_) => {}
-                    None => cx.read_at(id, Frontier::slots(cx.config.epoch, self.decided)),
+                    None => cx.read_at(id, Frontier::slots(cx.config.epoch, self.decided_count)),
                 }
             }
-            Input::Floor(floor) => script(|script| script.floors.push(floor)),
-            Input::Installed(mark) => script(|script| script.installed.push(mark.frontier)),
-            Input::Wanted(instance) => script(|script| script.wanted.push(instance.number)),
+            Input::Floor(floor) => with_script(|script| script.floors.push(floor)),
+            Input::Installed(mark) => with_script(|script| script.installed_frontiers.push(mark.frontier)),
+            Input::Wanted(instance) => with_script(|script| script.missing_instances.push(instance.number)),
             Input::Expired(_) | Input::Peer(..) | Input::Leave => {}
         }
     }

@@ -5,12 +5,12 @@ use concur_peers::{Change, Newcomer, Outcome};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Lets the group settle, and returns the term of all its members.
-fn settled_term(cluster: &mut TestCluster) -> u64 {
-    let token = cluster.command(1, None, &[1, 1]);
-    cluster.await_ok(token);
+/// Waits until all members have applied the same entries and exchanged their terms, and returns their common term.
+fn converged_term(cluster: &mut TestCluster) -> u64 {
+    let request_id = cluster.submit_command(1, None, &[1, 1]);
+    cluster.await_ok(request_id);
     cluster.converge();
-    cluster.run(Duration::from_secs(1));
+    cluster.run_for(Duration::from_secs(1));
     let terms: Vec<u64> = (0..cluster.nodes.len()).map(|index| cluster.replica(index).term()).collect();
     assert!(terms.iter().all(|term| *term == terms[0]), "{}: {terms:?}", cluster.setup.strategy.traits.name);
     terms[0]
@@ -19,25 +19,25 @@ fn settled_term(cluster: &mut TestCluster) -> u64 {
 #[test]
 fn term_is_monotonic_across_elections_learners_switches_and_restarts() {
     let registry = concur_decision::registry();
-    for (strategy, next) in registry.iter().zip(registry.iter().cycle().skip(1)) {
+    for (strategy, next_strategy) in registry.iter().zip(registry.iter().cycle().skip(1)) {
         let mut cluster = TestCluster::new(Setup::new(*strategy, 3));
-        let mut terms = vec![settled_term(&mut cluster)];
+        let mut terms = vec![converged_term(&mut cluster)];
         let newcomer = Newcomer { name: "learner".into(), peer: "learner:1".into(), ..Newcomer::default() };
-        let Outcome::Done(configuration) = cluster.change(0, Change::Add { newcomer, votes: false }) else {
+        let Outcome::Done(configuration) = cluster.request_change(0, Change::Add { newcomer, votes: false }) else {
             panic!("adding the learner was rejected")
         };
-        cluster.join(Arc::new(configuration));
+        cluster.start_joining_node(Arc::new(configuration));
         for index in [0, 2, 0] {
             cluster.isolate(index);
-            cluster.run(Duration::from_secs(1));
-            terms.push(settled_term(&mut cluster));
+            cluster.run_for(Duration::from_secs(1));
+            terms.push(converged_term(&mut cluster));
         }
-        for change in [None, Some(Change::Switch { strategy: next.traits.name.into() })] {
-            change.into_iter().for_each(|change| drop(cluster.change(1, change)));
-            terms.push(settled_term(&mut cluster));
+        for change in [None, Some(Change::Switch { strategy: next_strategy.traits.name.into() })] {
+            change.into_iter().for_each(|change| drop(cluster.request_change(1, change)));
+            terms.push(converged_term(&mut cluster));
             (0..4).for_each(|index| cluster.crash(index));
             (0..4).for_each(|index| cluster.start(index));
-            terms.push(settled_term(&mut cluster));
+            terms.push(converged_term(&mut cluster));
         }
         assert!(terms.is_sorted(), "{}: {terms:?}", strategy.traits.name);
     }

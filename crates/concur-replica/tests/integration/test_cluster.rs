@@ -12,35 +12,35 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const HEARTBEAT: Duration = Duration::from_millis(20);
-pub(crate) const ELECTION: Duration = Duration::from_millis(200);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The settings of a group.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) strategy: Strategy,
-    pub(crate) replicas: usize,
+    pub(crate) replica_count: usize,
     pub(crate) order: Ordering,
     pub(crate) retained_bytes_max: usize,
-    pub(crate) transfer_bytes_max: usize,
+    pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) transfer_retained_bytes_max: u64,
     pub(crate) pending_commands_max: usize,
     pub(crate) batch_commands_max: usize,
     pub(crate) batch_spacing: Duration,
     pub(crate) session_ttl: Duration,
-    pub(crate) absence_max: Option<Duration>,
+    pub(crate) absence_timeout: Option<Duration>,
     pub(crate) caught_up_lag_max: u64,
     pub(crate) preferred_leaders: Vec<String>,
     /// The group's initial feature level.
-    pub(crate) level: u32,
+    pub(crate) feature_level: u32,
     /// The state machine reports its full state instead of incremental changes.
     pub(crate) reports_full_state: bool,
     /// Something in the state machine expires.
     pub(crate) has_deadlines: bool,
-    /// See [`SumMachine::allowance_ms`] and [`SumMachine::slow_steps`]. A slow command advances one step per millisecond.
-    pub(crate) allowance_ms: Option<u64>,
-    pub(crate) slow_steps: usize,
-    /// Multiplies [`HEARTBEAT`] and [`ELECTION`].
+    /// See [`SumMachine::tolerance_ms`] and [`SumMachine::slow_step_count`]. A slow command advances one step per millisecond.
+    pub(crate) tolerance_ms: Option<u64>,
+    pub(crate) slow_step_count: usize,
+    /// Multiplies [`HEARTBEAT_INTERVAL`] and [`ELECTION_TIMEOUT`].
     pub(crate) timeout_factor: u32,
     /// Added to the latency of every message.
     pub(crate) one_way_delay: Duration,
@@ -50,26 +50,26 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn new(strategy: Strategy, replicas: usize) -> Self {
+    pub(crate) fn new(strategy: Strategy, replica_count: usize) -> Self {
         Self {
             strategy,
-            replicas,
+            replica_count,
             order: strategy.traits.order,
             retained_bytes_max: 1 << 20,
-            transfer_bytes_max: 64,
+            snapshot_chunk_bytes: 64,
             transfer_retained_bytes_max: 1 << 20,
             pending_commands_max: 1000,
             batch_commands_max: 8,
             batch_spacing: Duration::from_millis(5),
             session_ttl: Duration::from_secs(600),
-            absence_max: None,
+            absence_timeout: None,
             caught_up_lag_max: 1024,
             preferred_leaders: Vec::new(),
-            level: concur_peers::FEATURE_LEVEL,
+            feature_level: concur_peers::FEATURE_LEVEL,
             reports_full_state: false,
             has_deadlines: false,
-            allowance_ms: None,
-            slow_steps: 0,
+            tolerance_ms: None,
+            slow_step_count: 0,
             timeout_factor: 1,
             one_way_delay: Duration::ZERO,
             ack_before_apply: false,
@@ -81,27 +81,27 @@ impl Setup {
 
 pub(crate) struct Node {
     pub(crate) replica: Option<Replica<SumMachine>>,
-    pub(crate) boot: u64,
+    pub(crate) boot_count: u64,
     /// The log, and how many of its records are durable.
     pub(crate) records: Vec<Bytes>,
-    pub(crate) durable: usize,
+    pub(crate) durable_count: usize,
     pub(crate) last_ticket: Ticket,
-    pub(crate) sync_paused: bool,
+    pub(crate) is_sync_paused: bool,
     /// The engine's stored state, and its queued writes.
     pub(crate) stored_state: BTreeMap<Bytes, Bytes>,
     pub(crate) engine_queue: VecDeque<(bool, WriteBatch)>,
-    pub(crate) engine_paused: bool,
-    /// The view parts that were read but not yet offered.
-    pub(crate) views: VecDeque<Event>,
-    pub(crate) views_paused: bool,
+    pub(crate) is_engine_paused: bool,
+    /// The view chunks that were read but not yet offered.
+    pub(crate) view_events: VecDeque<Event>,
+    pub(crate) are_views_paused: bool,
     /// Requests for views that wait for the end of a slow command.
     view_requests: Vec<ViewRequest>,
-    /// The parts of the snapshot that is being fetched, and the unread entries of each open view.
+    /// The chunks of the snapshot that is being fetched, and the unread entries of each open view.
     pub(crate) incoming_snapshot: SnapshotCollector,
     pub(crate) open_views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
-    /// The incarnation of the disk, and the configuration with which the replica joined, unless it is a founding member.
+    /// The incarnation of the disk, and the configuration with which the replica joined, unless it is an initial member.
     pub(crate) incarnation: u64,
-    pub(crate) joined: Option<Arc<Configuration>>,
+    pub(crate) join_configuration: Option<Arc<Configuration>>,
 }
 
 pub(crate) struct TestCluster {
@@ -110,61 +110,61 @@ pub(crate) struct TestCluster {
     pub(crate) rng: Rng,
     pub(crate) nodes: Vec<Node>,
     packets: BTreeMap<(Time, u64), (ReplicaId, ReplicaId, Bytes)>,
-    sent: u64,
+    sent_count: u64,
     /// The directed links that drop all messages.
     pub(crate) cut_links: BTreeSet<(usize, usize)>,
     /// The rates of message loss and duplication, in parts per million.
     pub(crate) loss_ppm: u32,
     pub(crate) duplicate_ppm: u32,
     /// Links deliver in order, like TCP connections.
-    pub(crate) fifo_links: bool,
-    pub(crate) replies: BTreeMap<Token, Result<Reply, Refused>>,
-    tokens: u64,
-    pub(crate) notes: BTreeSet<&'static str>,
+    pub(crate) has_fifo_links: bool,
+    pub(crate) replies: BTreeMap<RequestId, Result<Reply, Refused>>,
+    request_count: u64,
+    pub(crate) trace_notes: BTreeSet<&'static str>,
     /// The receiver of each deferrable message.
-    pub(crate) deferred_to: Vec<usize>,
+    pub(crate) deferred_receivers: Vec<usize>,
     /// How far the wall clocks were set back.
     pub(crate) wall_clock_setback: Duration,
     /// The sent messages, if a test captures them.
-    pub(crate) captured: Option<Vec<(usize, OutgoingMessage)>>,
+    pub(crate) captured_messages: Option<Vec<(usize, OutgoingMessage)>>,
 }
 
 impl TestCluster {
     pub(crate) fn new(setup: Setup) -> Self {
         let node = || Node {
             replica: None,
-            boot: 0,
+            boot_count: 0,
             records: Vec::new(),
-            durable: 0,
+            durable_count: 0,
             last_ticket: Ticket(0),
-            sync_paused: false,
+            is_sync_paused: false,
             stored_state: BTreeMap::new(),
             engine_queue: VecDeque::new(),
-            engine_paused: false,
-            views: VecDeque::new(),
-            views_paused: false,
+            is_engine_paused: false,
+            view_events: VecDeque::new(),
+            are_views_paused: false,
             view_requests: Vec::new(),
             incoming_snapshot: SnapshotCollector::default(),
             open_views: BTreeMap::new(),
             incarnation: 1,
-            joined: None,
+            join_configuration: None,
         };
         let mut cluster = Self {
             now: Time(1 << 30),
             rng: Rng::new(setup.seed),
-            nodes: (0..setup.replicas).map(|_| node()).collect(),
+            nodes: (0..setup.replica_count).map(|_| node()).collect(),
             packets: BTreeMap::new(),
-            sent: 0,
+            sent_count: 0,
             cut_links: BTreeSet::new(),
             loss_ppm: 0,
             duplicate_ppm: 0,
-            fifo_links: false,
+            has_fifo_links: false,
             replies: BTreeMap::new(),
-            tokens: 0,
-            notes: BTreeSet::new(),
-            deferred_to: Vec::new(),
+            request_count: 0,
+            trace_notes: BTreeSet::new(),
+            deferred_receivers: Vec::new(),
             wall_clock_setback: Duration::ZERO,
-            captured: None,
+            captured_messages: None,
             setup,
         };
         (0..cluster.nodes.len()).for_each(|index| cluster.start(index));
@@ -176,9 +176,9 @@ impl TestCluster {
             group: GroupId(3),
             epoch: Epoch(0),
             me: ReplicaId(index as u8),
-            quorums: (self.setup.strategy.quorums)(ReplicaSet::first(self.setup.replicas)),
-            heartbeat: HEARTBEAT * self.setup.timeout_factor,
-            election: ELECTION * self.setup.timeout_factor,
+            quorums: (self.setup.strategy.quorums)(ReplicaSet::first(self.setup.replica_count)),
+            heartbeat: HEARTBEAT_INTERVAL * self.setup.timeout_factor,
+            election: ELECTION_TIMEOUT * self.setup.timeout_factor,
             window_max: 64,
             message_bytes_max: 1 << 20,
             retained_bytes_max: self.setup.retained_bytes_max,
@@ -187,29 +187,35 @@ impl TestCluster {
 
     fn settings(&self, index: usize) -> Settings {
         let node = &self.nodes[index];
-        let boot = BootCount((node.incarnation << 32) | node.boot);
+        let boot = BootCount((node.incarnation << 32) | node.boot_count);
         let mut settings = Settings::new(Arc::new(self.config(index)), self.setup.strategy, boot);
         settings.order = self.setup.order;
-        settings.transfer_bytes_max = self.setup.transfer_bytes_max;
+        settings.snapshot_chunk_bytes = self.setup.snapshot_chunk_bytes;
         settings.transfer_retained_bytes_max = self.setup.transfer_retained_bytes_max;
         settings.pending_commands_max = self.setup.pending_commands_max;
         settings.batch_commands_max = self.setup.batch_commands_max;
         settings.batch_spacing = self.setup.batch_spacing;
         // Some replicas coalesce small changes, as a node's replicas do.
-        settings.flush_bytes_min = if index % 2 == 1 { 256 } else { 0 };
+        settings.write_batch_bytes_min = if index % 2 == 1 { 256 } else { 0 };
         settings.ack_before_apply = self.setup.ack_before_apply;
         settings.bundle_commands_min = self.setup.bundle_commands_min;
         settings.session_ttl = self.setup.session_ttl;
-        settings.absence_max = self.setup.absence_max;
+        settings.absence_timeout = self.setup.absence_timeout;
         settings.caught_up_lag_max = self.setup.caught_up_lag_max;
         settings.preferred_leaders.clone_from(&self.setup.preferred_leaders);
-        settings.strategies = concur_decision::find;
+        settings.strategy_lookup = concur_decision::find;
         settings.incarnation = node.incarnation << 8 | index as u64;
-        settings.configuration = Arc::new(Configuration { level: self.setup.level, ..(*settings.configuration).clone() });
-        if let Some(joined) = &node.joined {
-            let strategy = concur_decision::find(&joined.strategy).expect("the strategy is registered");
-            let config = Config { epoch: joined.epoch, quorums: joined.quorums(&strategy), ..self.config(index) };
-            settings = Settings { config: Arc::new(config), strategy, configuration: joined.clone(), joined_existing: true, ..settings };
+        settings.configuration = Arc::new(Configuration { level: self.setup.feature_level, ..(*settings.configuration).clone() });
+        if let Some(join_configuration) = &node.join_configuration {
+            let strategy = concur_decision::find(&join_configuration.strategy).expect("the strategy is registered");
+            let config = Config { epoch: join_configuration.epoch, quorums: join_configuration.quorums(&strategy), ..self.config(index) };
+            settings = Settings {
+                config: Arc::new(config),
+                strategy,
+                configuration: join_configuration.clone(),
+                has_joined_existing: true,
+                ..settings
+            };
         }
         settings
     }
@@ -226,42 +232,42 @@ impl TestCluster {
 
     /// Starts a replica from a disk that a test may have damaged.
     pub(crate) fn try_start(&mut self, index: usize) -> Result<(), Corrupt> {
-        self.nodes[index].boot += 1;
+        self.nodes[index].boot_count += 1;
         self.nodes[index].last_ticket = Ticket(0);
         let (settings, now, wall_ms) = (self.settings(index), self.now, self.wall_ms(index));
         let node = &self.nodes[index];
         let state_entries = node.stored_state.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let recovered = RecoveredState { records: node.records.clone(), state_entries };
+        let recovered_state = RecoveredState { records: node.records.clone(), state_entries };
         let mut machine = SumMachine::new(settings.order == Ordering::Total);
         (machine.reports_full_state, machine.has_deadlines) = (self.setup.reports_full_state, self.setup.has_deadlines);
-        (machine.allowance_ms, machine.slow_steps) = (self.setup.allowance_ms, self.setup.slow_steps);
+        (machine.tolerance_ms, machine.slow_step_count) = (self.setup.tolerance_ms, self.setup.slow_step_count);
         let (rng, mut out) = (self.rng.fork(), Output::default());
-        let replica = Replica::start(settings, recovered, machine, now, wall_ms, rng, &mut out)?;
+        let replica = Replica::start(settings, recovered_state, machine, now, wall_ms, rng, &mut out)?;
         self.nodes[index].replica = Some(replica);
-        self.perform(index, out);
-        self.settle(index);
+        self.perform_output(index, out);
+        self.complete_pending_io(index);
         Ok(())
     }
 
     /// Starts a new node without state, which joins with this configuration.
-    pub(crate) fn join(&mut self, configuration: Arc<Configuration>) -> usize {
+    pub(crate) fn start_joining_node(&mut self, configuration: Arc<Configuration>) -> usize {
         let node = Node {
             replica: None,
-            boot: 0,
+            boot_count: 0,
             records: Vec::new(),
-            durable: 0,
+            durable_count: 0,
             last_ticket: Ticket(0),
-            sync_paused: false,
+            is_sync_paused: false,
             stored_state: BTreeMap::new(),
             engine_queue: VecDeque::new(),
-            engine_paused: false,
-            views: VecDeque::new(),
-            views_paused: false,
+            is_engine_paused: false,
+            view_events: VecDeque::new(),
+            are_views_paused: false,
             view_requests: Vec::new(),
             incoming_snapshot: SnapshotCollector::default(),
             open_views: BTreeMap::new(),
             incarnation: 1,
-            joined: Some(configuration),
+            join_configuration: Some(configuration),
         };
         self.nodes.push(node);
         self.start(self.nodes.len() - 1);
@@ -269,17 +275,17 @@ impl TestCluster {
     }
 
     /// Destroys a replica's disk and starts it on a new one.
-    pub(crate) fn lose_disk(&mut self, index: usize, configuration: Arc<Configuration>) {
+    pub(crate) fn replace_disk(&mut self, index: usize, configuration: Arc<Configuration>) {
         let node = &mut self.nodes[index];
-        (node.records, node.durable, node.stored_state, node.engine_queue) = (Vec::new(), 0, BTreeMap::new(), VecDeque::new());
-        (node.replica, node.boot, node.incarnation, node.joined) = (None, 0, node.incarnation + 1, Some(configuration));
+        (node.records, node.durable_count, node.stored_state, node.engine_queue) = (Vec::new(), 0, BTreeMap::new(), VecDeque::new());
+        (node.replica, node.boot_count, node.incarnation, node.join_configuration) = (None, 0, node.incarnation + 1, Some(configuration));
         self.start(index);
     }
 
     /// Requests a change and waits for the result.
-    pub(crate) fn change(&mut self, index: usize, change: Reconfiguration) -> Outcome {
-        let token = self.send_request(index, Request::Change { change, timeout: Duration::from_secs(30) });
-        Outcome::from_bytes(&self.await_ok(token).body).expect("the reply is an outcome")
+    pub(crate) fn request_change(&mut self, index: usize, change: Reconfiguration) -> Outcome {
+        let request_id = self.send_request(index, Request::Change { change, timeout: Duration::from_secs(30) });
+        Outcome::from_bytes(&self.await_ok(request_id).body).expect("the reply is an outcome")
     }
 
     /// Advances time until `condition` holds.
@@ -288,9 +294,9 @@ impl TestCluster {
             if condition(self) {
                 return;
             }
-            self.run(Duration::from_millis(10));
+            self.run_for(Duration::from_millis(10));
         }
-        panic!("timed out waiting for: {description}; notes: {:?}", self.notes);
+        panic!("timed out waiting until {description}; trace notes: {:?}", self.trace_notes);
     }
 
     /// Crashes a replica. A random prefix of its unsynced records and queued engine writes survives.
@@ -298,54 +304,54 @@ impl TestCluster {
         let node = &mut self.nodes[index];
         node.view_requests.clear();
         node.replica = None;
-        let unsynced = (node.records.len() - node.durable) as u64;
-        node.records.truncate(node.durable + self.rng.below(unsynced + 1) as usize);
-        node.durable = node.records.len();
+        let unsynced_count = (node.records.len() - node.durable_count) as u64;
+        node.records.truncate(node.durable_count + self.rng.below(unsynced_count + 1) as usize);
+        node.durable_count = node.records.len();
         for _ in 0..self.rng.below(node.engine_queue.len() as u64 + 1) {
             node.write_next_batch();
         }
         node.engine_queue.clear();
-        (node.sync_paused, node.engine_paused) = (false, false);
+        (node.is_sync_paused, node.is_engine_paused) = (false, false);
     }
 
     pub(crate) fn replica(&self, index: usize) -> &Replica<SumMachine> {
         self.nodes[index].replica.as_ref().expect("the replica is running")
     }
 
-    /// Sends a request to a replica, which need not be running. Returns the token of the reply.
-    pub(crate) fn send_request(&mut self, index: usize, request: Request) -> Token {
-        self.tokens += 1;
-        let token = Token(self.tokens);
+    /// Sends a request to a replica, which need not be running. Returns the request id, which the reply carries.
+    pub(crate) fn send_request(&mut self, index: usize, request: Request) -> RequestId {
+        self.request_count += 1;
+        let request_id = RequestId(self.request_count);
         if self.nodes[index].replica.is_some() {
-            self.offer(index, Event::Request { token, request });
+            self.offer(index, Event::Request { request_id, request });
         }
-        token
+        request_id
     }
 
-    pub(crate) fn command(&mut self, index: usize, session: Option<SessionPosition>, body: &[u8]) -> Token {
+    pub(crate) fn submit_command(&mut self, index: usize, session: Option<SessionPosition>, body: &[u8]) -> RequestId {
         let body = Bytes::copy_from_slice(body);
         self.send_request(index, Request::Command { session, body, timeout: Duration::from_secs(30) })
     }
 
-    pub(crate) fn strong_read(&mut self, index: usize, key: u8) -> Token {
+    pub(crate) fn submit_strong_read(&mut self, index: usize, key: u8) -> RequestId {
         let key = Bytes::copy_from_slice(&[key]);
         let (footprint, query) = (Footprint::read(key.clone()), Some(key));
         self.send_request(index, Request::Read { consistency: Consistency::Strong, footprint, query, timeout: Duration::from_secs(30) })
     }
 
     /// Advances time until the reply arrives; panics on a timeout.
-    pub(crate) fn await_reply(&mut self, token: Token) -> Result<Reply, Refused> {
+    pub(crate) fn await_reply(&mut self, request_id: RequestId) -> Result<Reply, Refused> {
         for _ in 0..3000 {
-            if let Some(reply) = self.replies.get(&token) {
+            if let Some(reply) = self.replies.get(&request_id) {
                 return reply.clone();
             }
-            self.run(Duration::from_millis(10));
+            self.run_for(Duration::from_millis(10));
         }
-        panic!("{token:?} got no reply; notes: {:?}", self.notes);
+        panic!("{request_id:?} got no reply; trace notes: {:?}", self.trace_notes);
     }
 
-    pub(crate) fn await_ok(&mut self, token: Token) -> Reply {
-        self.await_reply(token).unwrap_or_else(|error| panic!("{token:?} was rejected: {error:?}"))
+    pub(crate) fn await_ok(&mut self, request_id: RequestId) -> Reply {
+        self.await_reply(request_id).unwrap_or_else(|error| panic!("{request_id:?} was rejected: {error:?}"))
     }
 
     /// Offers an event to a replica, and steps it.
@@ -358,8 +364,8 @@ impl TestCluster {
     /// Runs one step, and the steps that disk completions trigger.
     pub(crate) fn step(&mut self, index: usize) {
         let out = self.step_once(index);
-        self.perform(index, out);
-        self.settle(index);
+        self.perform_output(index, out);
+        self.complete_pending_io(index);
     }
 
     fn step_once(&mut self, index: usize) -> Output {
@@ -379,18 +385,18 @@ impl TestCluster {
     }
 
     /// Completes the pending disk and engine operations, unless a test has paused them.
-    pub(crate) fn settle(&mut self, index: usize) {
+    pub(crate) fn complete_pending_io(&mut self, index: usize) {
         loop {
             let node = &mut self.nodes[index];
-            if !node.sync_paused && node.durable < node.records.len() {
-                node.durable = node.records.len();
-                let through = node.last_ticket;
-                self.deliver(index, Event::Durable(through));
-            } else if !node.engine_paused && !node.engine_queue.is_empty() {
-                let stored = node.write_next_batch();
-                self.deliver(index, Event::Stored(stored));
-            } else if let Some(read) = (!node.views_paused).then(|| node.views.pop_front()).flatten() {
-                self.deliver(index, read);
+            if !node.is_sync_paused && node.durable_count < node.records.len() {
+                node.durable_count = node.records.len();
+                let last_ticket = node.last_ticket;
+                self.deliver(index, Event::RecordsDurable(last_ticket));
+            } else if !node.is_engine_paused && !node.engine_queue.is_empty() {
+                let durable_frontier = node.write_next_batch();
+                self.deliver(index, Event::StateStored(durable_frontier));
+            } else if let Some(view_event) = (!node.are_views_paused).then(|| node.view_events.pop_front()).flatten() {
+                self.deliver(index, view_event);
             } else {
                 return;
             }
@@ -400,10 +406,10 @@ impl TestCluster {
     fn deliver(&mut self, index: usize, event: Event) {
         self.nodes[index].replica.as_mut().expect("the replica is running").offer(event);
         let out = self.step_once(index);
-        self.perform(index, out);
+        self.perform_output(index, out);
     }
 
-    fn perform(&mut self, index: usize, mut out: Output) {
+    fn perform_output(&mut self, index: usize, mut out: Output) {
         let node = &mut self.nodes[index];
         if out.write_batch.is_none() && node.engine_queue.is_empty() {
             out.write_batch = node.replica.as_mut().and_then(Replica::take_unflushed);
@@ -413,47 +419,48 @@ impl TestCluster {
             node.last_ticket = out.last_ticket;
         }
         node.records.extend(out.records);
-        out.snapshot_parts.into_iter().for_each(|part| node.incoming_snapshot.add(part));
-        node.engine_queue.extend(out.install.map(|install| (true, node.incoming_snapshot.install(install))));
+        out.snapshot_chunks.into_iter().for_each(|chunk| node.incoming_snapshot.add(chunk));
+        node.engine_queue.extend(out.installed_snapshot.map(|install| (true, node.incoming_snapshot.into_write_batch(install))));
         node.engine_queue.extend(out.write_batch.map(|batch| (batch.is_full_state, batch)));
         node.view_requests.extend(out.view_requests);
         let is_applying = node.replica.as_ref().is_some_and(Replica::is_applying);
         for request in if is_applying { Vec::new() } else { std::mem::take(&mut node.view_requests) } {
-            let read = node.read_view(request, self.setup.transfer_bytes_max);
-            node.views.extend(read);
+            let view_event = node.read_view(request, self.setup.snapshot_chunk_bytes);
+            node.view_events.extend(view_event);
         }
-        self.notes.extend(out.notes.iter().map(|(name, _)| *name));
-        for (token, reply) in out.replies {
-            assert!(self.replies.insert(token, reply).is_none(), "{token:?} got two replies");
+        self.trace_notes.extend(out.trace_notes.iter().map(|(name, _)| *name));
+        for (request_id, reply) in out.replies {
+            assert!(self.replies.insert(request_id, reply).is_none(), "{request_id:?} got two replies");
         }
-        self.deferred_to.extend(out.deferrable_sends.iter().map(|at| usize::from(out.sends[*at].to.0)));
+        self.deferred_receivers.extend(out.deferrable_sends.iter().map(|send_index| usize::from(out.sends[*send_index].to.0)));
         for outgoing in out.sends {
             assert_ne!(usize::from(outgoing.to.0), index, "a replica must not send to itself");
-            self.captured.iter_mut().for_each(|captured| captured.push((index, outgoing.clone())));
+            self.captured_messages.iter_mut().for_each(|captured_messages| captured_messages.push((index, outgoing.clone())));
             let is_duplicated = self.rng.chance(self.duplicate_ppm);
             for _ in 0..=usize::from(is_duplicated) {
                 if !self.rng.chance(self.loss_ppm) {
                     let delay = self.setup.one_way_delay
                         + Duration::from_micros(self.rng.between(500, if self.loss_ppm > 0 { 20_000 } else { 1_500 }));
-                    self.sent += 1;
+                    self.sent_count += 1;
                     let packet = (ReplicaId(index as u8), outgoing.to, outgoing.bytes.clone());
-                    let before = self.packets.iter().filter(|(_, (from, to, _))| self.fifo_links && (*from, *to) == (packet.0, packet.1));
-                    let due = before.fold(self.now + delay, |due, ((earlier, _), _)| due.max(*earlier));
-                    self.packets.insert((due, self.sent), packet);
+                    let earlier_packets =
+                        self.packets.iter().filter(|(_, (from, to, _))| self.has_fifo_links && (*from, *to) == (packet.0, packet.1));
+                    let due = earlier_packets.fold(self.now + delay, |due, ((earlier, _), _)| due.max(*earlier));
+                    self.packets.insert((due, self.sent_count), packet);
                 }
             }
         }
     }
 
     /// Advances time.
-    pub(crate) fn run(&mut self, time: Duration) {
-        let end = self.now + time;
+    pub(crate) fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         loop {
             let wake_at =
                 |replica: &Replica<SumMachine>| if replica.is_applying() { self.now + Duration::from_millis(1) } else { replica.wake_at() };
-            let wakes = self.nodes.iter().filter_map(|node| node.replica.as_ref().map(wake_at));
+            let wake_times = self.nodes.iter().filter_map(|node| node.replica.as_ref().map(wake_at));
             let packet = self.packets.first_key_value().map(|(&(due, _), _)| due);
-            let Some(next) = wakes.chain(packet).min().filter(|&next| next <= end) else { break };
+            let Some(next) = wake_times.chain(packet).min().filter(|&next| next <= end) else { break };
             self.now = self.now.max(next);
             while let Some(entry) = self.packets.first_entry().filter(|entry| entry.key().0 <= self.now) {
                 let (from, to, bytes) = entry.remove();
@@ -472,7 +479,7 @@ impl TestCluster {
     }
 
     /// Restores all links.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn heal_links(&mut self) {
         self.cut_links.clear();
     }
 
@@ -484,7 +491,7 @@ impl TestCluster {
 
     /// Whether all running replicas have the same applied frontier and the same state.
     pub(crate) fn replicas_agree(&self) -> bool {
-        let state = |node: &Node| node.replica.as_ref().map(|replica| (replica.status().executed, replica.digest()));
+        let state = |node: &Node| node.replica.as_ref().map(|replica| (replica.status().applied_frontier, replica.digest()));
         let states: Vec<_> = self.nodes.iter().filter_map(state).collect();
         states.windows(2).all(|pair| pair[0] == pair[1])
     }
@@ -496,22 +503,22 @@ impl TestCluster {
             if self.nodes[index].replica.is_none() {
                 self.start(index);
             }
-            (self.nodes[index].sync_paused, self.nodes[index].engine_paused) = (false, false);
-            self.settle(index);
+            (self.nodes[index].is_sync_paused, self.nodes[index].is_engine_paused) = (false, false);
+            self.complete_pending_io(index);
         }
         for _ in 0..300 {
-            self.run(Duration::from_millis(100));
-            let idle = |node: &Node| node.replica.as_ref().is_some_and(|replica| replica.status().unexecuted == 0);
-            if self.replicas_agree() && self.nodes.iter().all(idle) {
+            self.run_for(Duration::from_millis(100));
+            let is_idle = |node: &Node| node.replica.as_ref().is_some_and(|replica| replica.status().unapplied_count == 0);
+            if self.replicas_agree() && self.nodes.iter().all(is_idle) {
                 return;
             }
         }
         let status = |node: &Node| node.replica.as_ref().map(Replica::status);
-        panic!("no agreement: {:#?}", self.nodes.iter().map(status).collect::<Vec<_>>());
+        panic!("the replicas did not converge: {:#?}", self.nodes.iter().map(status).collect::<Vec<_>>());
     }
 
     /// The number of commands on a key that a replica has applied.
-    pub(crate) fn count(&self, index: usize, key: u8) -> u64 {
+    pub(crate) fn applied_count(&self, index: usize, key: u8) -> u64 {
         self.replica(index).machine().sums.get(&key).map_or(0, |&(count, _)| count)
     }
 }
@@ -525,12 +532,12 @@ impl Node {
             self.engine_queue.extend(replica.take_unflushed().map(|batch| (batch.is_full_state, batch)));
             self.open_views.insert(view, replica.snapshot().1.into());
         }
-        let remaining = self.open_views.get_mut(&view)?;
-        let before = remaining.len();
-        let mut entries = remaining.iter().cloned().map(Ok::<_, ()>).peekable();
-        let part = ViewPart::read(&mut entries, bytes_max).ok()?;
-        remaining.drain(..part.entries.len().min(before));
-        Some(Event::View(view, Some(part)))
+        let unread_entries = self.open_views.get_mut(&view)?;
+        let unread_count = unread_entries.len();
+        let mut entries = unread_entries.iter().cloned().map(Ok::<_, ()>).peekable();
+        let chunk = ViewChunk::read(&mut entries, bytes_max).ok()?;
+        unread_entries.drain(..chunk.entries.len().min(unread_count));
+        Some(Event::ViewChunkRead(view, Some(chunk)))
     }
 
     pub(crate) fn write_next_batch(&mut self) -> Frontier {

@@ -3,7 +3,7 @@
 //! The store continues at the next revision, in a new epoch. The lease clock starts when the new cluster first has a leader, and each lease
 //! then has the TTL that remained in the snapshot.
 
-use super::snapshot::PART_BYTES;
+use super::snapshot::INSTALL_CHUNK_BYTES;
 use super::{EtcdSummary, FORCED_EPOCH_GAP, FileError, FileOptions, OfflineError};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId};
@@ -28,29 +28,29 @@ pub(super) fn inspect(path: &Path, file: File, options: FileOptions) -> Result<E
     storage_format::inspect(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
 }
 
-/// Installs a file's store into a group with the given founding members. Remaining lease TTLs count from `logged_ms`.
+/// Installs a file's store into a group with the given initial configuration. Remaining lease TTLs count from `logged_ms`.
 pub(super) fn install(
     engine: &mut RedbEngine,
     group: GroupId,
     path: &Path,
     summary: &EtcdSummary,
-    founding: Configuration,
+    initial_configuration: Configuration,
     logged_ms: u64,
 ) -> Result<Configuration, OfflineError> {
     // Never reuse a term that a client has seen from etcd.
-    let after = Configuration {
+    let new_configuration = Configuration {
         epoch: Epoch(FORCED_EPOCH_GAP),
         asked: Epoch(FORCED_EPOCH_GAP),
         history: Epoch(FORCED_EPOCH_GAP),
         term_base: summary.term.max(FORCED_EPOCH_GAP),
-        ..founding
+        ..initial_configuration
     };
     let failure = |failure| match failure {
         InstallError::File(error) => OfflineError::Etcd { path: path.to_owned(), error },
         InstallError::Engine(error) => error.into(),
     };
-    install_entries(engine, group, path, summary, &after, logged_ms).map_err(failure)?;
-    Ok(after)
+    install_entries(engine, group, path, summary, &new_configuration, logged_ms).map_err(failure)?;
+    Ok(new_configuration)
 }
 
 fn install_entries(
@@ -58,25 +58,25 @@ fn install_entries(
     group: GroupId,
     path: &Path,
     summary: &EtcdSummary,
-    after: &Configuration,
+    new_configuration: &Configuration,
     logged_ms: u64,
 ) -> Result<(), InstallError> {
     engine.begin_install(group)?;
     let file = File::open(path).map_err(FileError::from)?;
-    let (mut part, mut bytes) = (WriteBatch::new(), 0);
+    let (mut chunk, mut bytes) = (WriteBatch::new(), 0);
     storage_format::Importer::new(file, summary)?.emit_entries(logged_ms, |key: Bytes, value: Bytes| -> Result<(), InstallError> {
         bytes += key.len() + value.len();
-        part.push((stored_key(&key), Some(value)));
-        if bytes >= PART_BYTES {
-            engine.install(group, &std::mem::take(&mut part))?;
+        chunk.push((stored_key(&key), Some(value)));
+        if bytes >= INSTALL_CHUNK_BYTES {
+            engine.install(group, &std::mem::take(&mut chunk))?;
             bytes = 0;
         }
         Ok(())
     })?;
-    let head = epoch_start_entries(after);
-    let mark = head.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
-    part.extend(head.into_iter().map(|(key, value)| (key, Some(value))));
-    engine.install(group, &part)?;
+    let replica_entries = epoch_start_entries(new_configuration);
+    let mark = replica_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
+    chunk.extend(replica_entries.into_iter().map(|(key, value)| (key, Some(value))));
+    engine.install(group, &chunk)?;
     Ok(engine.finish_install(group, &mark)?)
 }
 

@@ -13,7 +13,7 @@ use concur_core::{Corrupt, Epoch, GroupId, Ordering};
 use concur_kv::{Revision, RevisionBump, state_summary};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
-use concur_node::{GroupOptions, NodeConfig, NodeError, files};
+use concur_node::{GroupOptions, NodeConfig, NodeError, metadata_files};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Owner};
@@ -24,8 +24,8 @@ use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// The size of one part when a snapshot is installed.
-pub(super) const PART_BYTES: usize = 1 << 20;
+/// The size of one chunk when a snapshot is installed.
+pub(super) const INSTALL_CHUNK_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// A summary of a Concur snapshot.
@@ -43,7 +43,7 @@ pub struct Summary {
     pub order: &'static str,
     /// The store's revision.
     pub revision: i64,
-    /// The logged time at which the snapshot was taken.
+    /// The timestamp of the last command that the snapshot includes, in milliseconds.
     pub logged_ms: u64,
     /// The number of state entries.
     pub entries: u64,
@@ -91,7 +91,7 @@ impl SnapshotInfo {
         }
     }
 
-    /// The logged time at which the snapshot was taken, if the format records it.
+    /// The timestamp of the last command that the snapshot includes, if the format records it.
     pub(super) fn logged_ms(&self) -> Option<u64> {
         match self {
             Self::Concur(summary) => Some(summary.logged_ms),
@@ -124,9 +124,9 @@ pub struct RestoredNamespace {
 ///
 /// Fails if the file cannot be read or is corrupt, or if its revision cannot be raised as `options` requests.
 pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, OfflineError> {
-    let unreadable = |error: std::io::Error| OfflineError::Snapshot { path: path.to_owned(), error: error.into() };
-    let mut file = File::open(path).map_err(unreadable)?;
-    if etcd::is_etcd_snapshot(&mut file).map_err(unreadable)? {
+    let to_read_error = |error: std::io::Error| OfflineError::Snapshot { path: path.to_owned(), error: error.into() };
+    let mut file = File::open(path).map_err(to_read_error)?;
+    if etcd::is_etcd_snapshot(&mut file).map_err(to_read_error)? {
         return etcd::inspect(path, file, options).map(SnapshotInfo::Etcd);
     }
     let mut summary = inspect_snapshot(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
@@ -155,14 +155,15 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
     let mut reader = SnapshotReader::new(&mut stream)?;
     let header = reader.header().clone();
-    let (mut entries, mut bytes, mut hash, mut replica_entries, mut kind) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new(), None);
+    let (mut entry_count, mut bytes, mut hash, mut replica_entries, mut store_summary) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new(), None);
     for entry in reader.by_ref() {
         let (key, value) = entry?;
-        entries += 1;
+        entry_count += 1;
         bytes += (key.len() + value.len()) as u64;
         hash = hash_bytes(hash_bytes(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
-            kind = kind.or(state_summary(&key, &value).map_err(|_| damaged_error("the store's summary cannot be decoded"))?);
+            store_summary =
+                store_summary.or(state_summary(&key, &value).map_err(|_| damaged_error("the store's summary cannot be decoded"))?);
         }
         if is_replica_key(&key) {
             replica_entries.push((key, value));
@@ -171,10 +172,10 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     if stream.read(&mut [0])? > 0 {
         return Err(damaged_error("it has trailing data"));
     }
-    let unreadable = |_: Corrupt| damaged_error("the group's metadata cannot be decoded");
-    let configuration = configuration_of(&replica_entries).map_err(unreadable)?.ok_or_else(|| damaged_error("it has no membership"))?;
-    let (ordering, revision) = kind.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store"))?;
-    let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(unreadable)?);
+    let to_read_error = |_: Corrupt| damaged_error("the group's metadata cannot be decoded");
+    let configuration = configuration_of(&replica_entries).map_err(to_read_error)?.ok_or_else(|| damaged_error("it has no membership"))?;
+    let (ordering, revision) = store_summary.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store"))?;
+    let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(to_read_error)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
     Ok(Summary {
         cluster,
@@ -184,7 +185,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         order,
         revision: revision.0,
         logged_ms,
-        entries,
+        entries: entry_count,
         bytes,
         hash,
         replica_entries,
@@ -192,7 +193,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     })
 }
 
-/// Creates a founding member's data directory from snapshots, at most one per namespace. Namespaces without a snapshot start empty. The
+/// Creates an initial member's data directory from snapshots, at most one per namespace. Namespaces without a snapshot start empty. The
 /// directory may already exist and may be a mount point. It receives its identity only once it is complete.
 ///
 /// # Errors
@@ -214,16 +215,16 @@ pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileO
     }
     let fingerprint = files.iter().fold(options.link_cluster_id(), |id, (_, _, info)| id.rotate_left(7) ^ info.fingerprint());
     let staging = Staging::begin(root)?;
-    let restored = build_directory(options, staging.path(), restored_cluster_id(fingerprint), &files)?;
+    let restored_namespaces = build_directory(options, staging.path(), restored_cluster_id(fingerprint), &files)?;
     staging.finish()?;
-    Ok(restored)
+    Ok(restored_namespaces)
 }
 
 type InspectedFile<'a> = (&'a GroupOptions, &'a PathBuf, SnapshotInfo);
 
 /// Returns each file with its namespace and summary, sorted by group id.
 fn inspect_all<'a>(
-    options: &'a NodeConfig,
+    config: &'a NodeConfig,
     snapshots: &'a [PathBuf],
     file_options: FileOptions,
 ) -> Result<Vec<InspectedFile<'a>>, OfflineError> {
@@ -233,19 +234,19 @@ fn inspect_all<'a>(
         // etcd has a single keyspace, which maps to the namespace that serves the etcd API.
         let id = match &info {
             SnapshotInfo::Concur(summary) => summary.group,
-            SnapshotInfo::Etcd(_) => options.primary_group,
+            SnapshotInfo::Etcd(_) => config.primary_group,
         };
-        let Some(group) = options.groups.iter().find(|group| group.id == id) else {
-            let namespaces = options.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
+        let Some(group) = config.groups.iter().find(|group| group.id == id) else {
+            let namespaces = config.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(OfflineError::NoNamespace { path: path.clone(), group: id.0, namespaces });
         };
-        if let Some((_, first, _)) = found.iter().find(|(other, ..)| other.id == group.id) {
-            return Err(OfflineError::Twice { first: (*first).clone(), second: path.clone() });
+        if let Some((_, first_path, _)) = found.iter().find(|(other, ..)| other.id == group.id) {
+            return Err(OfflineError::Twice { first: (*first_path).clone(), second: path.clone() });
         }
-        let wanted = if group.order == Ordering::Total { "total" } else { "per-key" };
-        if info.order() != wanted {
+        let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
+        if info.order() != configured_order {
             let (namespace, found) = (group.name.clone(), info.order());
-            return Err(OfflineError::OtherOrder { path: path.clone(), namespace, found, wanted });
+            return Err(OfflineError::OtherOrder { path: path.clone(), namespace, found, wanted: configured_order });
         }
         found.push((group, path, info));
     }
@@ -255,12 +256,12 @@ fn inspect_all<'a>(
 
 /// Writes the restored data into `root`.
 fn build_directory(
-    options: &NodeConfig,
+    config: &NodeConfig,
     root: &Path,
     cluster: u64,
     files: &[InspectedFile<'_>],
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    let name = &options.members[usize::from(options.me.0)].name;
+    let name = &config.members[usize::from(config.me.0)].name;
     let wall_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64;
     let node = member_id(cluster, name);
     let owner = Owner { cluster, node, name: name.clone(), incarnation: wall_ms, salt: random(), feature_level: FEATURE_LEVEL };
@@ -269,39 +270,46 @@ fn build_directory(
     engine.pack()?;
     // Leases cannot have been renewed since the snapshots were taken.
     let logged_ms = files.iter().filter_map(|(_, _, info)| info.logged_ms()).max().unwrap_or(0);
-    let mut restored = Vec::new();
-    for group in options.groups.iter().filter(|group| group.quorums.voters.contains(options.me)) {
-        let founding = Configuration { cluster_id: options.mix_in_addresses(cluster), ..options.founding_configuration(group) };
+    let mut restored_namespaces = Vec::new();
+    for group in config.groups.iter().filter(|group| group.quorums.voters.contains(config.me)) {
+        let initial_configuration = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
         let Some((_, path, info)) = files.iter().find(|(file_group, ..)| file_group.id == group.id) else {
-            restored.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: founding });
+            restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: initial_configuration });
             continue;
         };
-        let after = match info {
+        let new_configuration = match info {
             SnapshotInfo::Concur(summary) => {
-                let next = |before: &Configuration| {
-                    let epoch = Epoch(before.epoch.0 + FORCED_EPOCH_GAP);
-                    Configuration { epoch, asked: epoch, history: epoch, term_base: before.term_base + FORCED_EPOCH_GAP, ..founding }
+                let next_configuration = |old_configuration: &Configuration| {
+                    let epoch = Epoch(old_configuration.epoch.0 + FORCED_EPOCH_GAP);
+                    Configuration {
+                        epoch,
+                        asked: epoch,
+                        history: epoch,
+                        term_base: old_configuration.term_base + FORCED_EPOCH_GAP,
+                        ..initial_configuration
+                    }
                 };
-                let corrupt = |error| NodeError::Corrupt { group: group.name.clone(), error };
-                let (after, changed_entries) = rebase_to_epoch(&summary.replica_entries, next).map_err(corrupt)?;
+                let corruption_error = |error| NodeError::Corrupt { group: group.name.clone(), error };
+                let (new_configuration, changed_entries) =
+                    rebase_to_epoch(&summary.replica_entries, next_configuration).map_err(corruption_error)?;
                 let bump = summary.is_bumped.then(|| plan_bump(path, summary.revision)).transpose()?;
-                install(&mut engine, group.id, path, bump.as_ref(), changed_entries)?;
-                after
+                install_snapshot(&mut engine, group.id, path, bump.as_ref(), changed_entries)?;
+                new_configuration
             }
-            SnapshotInfo::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, founding, logged_ms)?,
+            SnapshotInfo::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, initial_configuration, logged_ms)?,
         };
-        restored.push(RestoredNamespace { namespace: group.name.clone(), from: Some(info.clone()), after });
+        restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: Some(info.clone()), after: new_configuration });
     }
     if !files.is_empty() {
-        files::record_last_alive(&dir, logged_ms)?;
+        metadata_files::record_last_alive(&dir, logged_ms)?;
     }
-    Ok(restored)
+    Ok(restored_namespaces)
 }
 
 /// The first pass over a snapshot whose revision is raised.
 fn plan_bump(path: &Path, revision: i64) -> Result<RevisionBump, OfflineError> {
     let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
-    let mut bump = RevisionBump::to(Revision(revision));
+    let mut bump = RevisionBump::new(Revision(revision));
     for entry in SnapshotReader::open(path).map_err(to_error)? {
         let (key, value) = entry.map_err(to_error)?;
         machine_key(&key)
@@ -311,7 +319,7 @@ fn plan_bump(path: &Path, revision: i64) -> Result<RevisionBump, OfflineError> {
     Ok(bump)
 }
 
-fn install(
+fn install_snapshot(
     engine: &mut RedbEngine,
     group: GroupId,
     path: &Path,
@@ -320,7 +328,7 @@ fn install(
 ) -> Result<(), OfflineError> {
     let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
     engine.begin_install(group)?;
-    let (mut part, mut bytes) = (WriteBatch::new(), 0);
+    let (mut chunk, mut bytes) = (WriteBatch::new(), 0);
     for entry in SnapshotReader::open(path).map_err(to_error)? {
         let (key, value) = entry.map_err(to_error)?;
         let value = match (bump, machine_key(&key)) {
@@ -329,15 +337,15 @@ fn install(
         };
         let Some(value) = value else { continue };
         bytes += key.len() + value.len();
-        part.push((key, Some(value)));
-        if bytes >= PART_BYTES {
-            engine.install(group, &std::mem::take(&mut part))?;
+        chunk.push((key, Some(value)));
+        if bytes >= INSTALL_CHUNK_BYTES {
+            engine.install(group, &std::mem::take(&mut chunk))?;
             bytes = 0;
         }
     }
     let mark = changed_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
-    part.extend(changed_entries.into_iter().map(|(key, value)| (key, Some(value))));
-    engine.install(group, &part)?;
+    chunk.extend(changed_entries.into_iter().map(|(key, value)| (key, Some(value))));
+    engine.install(group, &chunk)?;
     Ok(engine.finish_install(group, &mark)?)
 }
 

@@ -4,8 +4,8 @@
 //! there, and another restore may replace the leftovers of the interrupted one.
 
 use concur_node::NodeError;
-use concur_node::files::RESTORE_STAGING_DIR;
 use concur_node::io;
+use concur_node::metadata_files::RESTORE_STAGING_DIR;
 use concur_store::create_private_directory;
 use std::fs;
 use std::io::{ErrorKind, Result as IoResult};
@@ -23,7 +23,7 @@ pub(super) struct Staging {
 impl Staging {
     /// Whether a directory is missing, empty, or holds only an interrupted restore.
     pub(super) fn is_available(root: &Path) -> Result<bool, NodeError> {
-        match entries(root) {
+        match list_entries(root) {
             Ok(entries) => Ok(entries.is_empty() || root.join(RESTORE_STAGING_DIR).is_dir() && !root.join(IDENTITY).exists()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
             Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(false),
@@ -37,7 +37,7 @@ impl Staging {
         let prepare = || {
             create_private_directory(root)?;
             // Remove the subdirectory last, because it marks the other entries as leftovers.
-            let mut leftovers = entries(root)?;
+            let mut leftovers = list_entries(root)?;
             leftovers.sort_by_key(|entry| *entry == path);
             leftovers.iter().try_for_each(|entry| if entry.is_dir() { fs::remove_dir_all(entry) } else { fs::remove_file(entry) })
         };
@@ -51,8 +51,8 @@ impl Staging {
 
     pub(super) fn finish(self) -> Result<(), NodeError> {
         let sync = |directory: &Path| fs::File::open(directory)?.sync_all();
-        let move_up = || {
-            for entry in entries(&self.path)? {
+        let move_into_root = || {
+            for entry in list_entries(&self.path)? {
                 if let Some(name) = entry.file_name().filter(|name| *name != IDENTITY) {
                     fs::rename(&entry, self.root.join(name))?;
                 }
@@ -62,11 +62,11 @@ impl Staging {
             fs::remove_dir(&self.path)?;
             sync(&self.root)
         };
-        move_up().map_err(io(format!("cannot move the restored files into {}", self.root.display())))
+        move_into_root().map_err(io(format!("cannot move the restored files into {}", self.root.display())))
     }
 }
 
-fn entries(directory: &Path) -> IoResult<Vec<PathBuf>> {
-    let all: Vec<PathBuf> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<IoResult<_>>()?;
-    Ok(all.into_iter().filter(|path| !path.ends_with(LOST_AND_FOUND)).collect())
+fn list_entries(directory: &Path) -> IoResult<Vec<PathBuf>> {
+    let paths: Vec<PathBuf> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<IoResult<_>>()?;
+    Ok(paths.into_iter().filter(|path| !path.ends_with(LOST_AND_FOUND)).collect())
 }

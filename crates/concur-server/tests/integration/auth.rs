@@ -24,7 +24,7 @@ async fn start_with_auth(auth: AuthOptions) -> TestNode {
 
 fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().expect("a value"));
+    request.metadata_mut().insert("token", token.parse().expect("the token is valid gRPC metadata"));
     request
 }
 
@@ -42,7 +42,7 @@ fn put(key: &str) -> pb::PutRequest {
 }
 
 fn assert_error(result: Result<impl Sized, Status>, error: EtcdError) {
-    let status = result.err().expect("an error");
+    let status = result.err().expect("the call fails");
     assert_eq!((status.code(), status.message()), (error.code, error.text));
 }
 
@@ -67,44 +67,44 @@ async fn auth_errors_have_etcds_codes_and_texts() {
     assert_error(auth.authenticate(pb::AuthenticateRequest::default()).await, errors::AUTH_NOT_ENABLED);
     assert_error(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_USER_NOT_EXIST);
     assert_error(auth.user_add(user("")).await, errors::USER_EMPTY);
-    auth.user_add(user("root")).await.expect("a user");
+    auth.user_add(user("root")).await.expect("the user is added");
     assert_error(auth.user_add(user("root")).await, errors::USER_EXISTS);
     assert_error(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_ROLE_NOT_EXIST);
     assert_error(auth.user_get(pb::AuthUserGetRequest { name: "nobody".into() }).await, errors::USER_NOT_FOUND);
     assert_error(auth.user_grant_role(grant("root", "r")).await, errors::ROLE_NOT_FOUND);
     assert_error(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() }).await, errors::ROLE_NOT_FOUND);
     assert_error(auth.role_add(role("")).await, errors::ROLE_EMPTY);
-    auth.role_add(role("r")).await.expect("a role");
+    auth.role_add(role("r")).await.expect("the role is added");
     assert_error(auth.role_add(role("r")).await, errors::ROLE_EXISTS);
     assert_error(auth.role_grant_permission(grant_permission("r", None)).await, errors::PERMISSION_NOT_GIVEN);
     assert_error(auth.role_grant_permission(grant_permission("r", permission_on("b", "a", 0))).await, errors::INVALID_AUTH_MANAGEMENT);
     assert_error(auth.role_grant_permission(grant_permission("r", permission_on("a", "b", 9))).await, errors::INVALID_AUTH_MANAGEMENT);
     assert_error(auth.role_revoke_permission(revoke_permission("k")).await, errors::PERMISSION_NOT_GRANTED);
     assert_error(auth.user_revoke_role(revoke("root", "r")).await, errors::ROLE_NOT_GRANTED);
-    auth.user_grant_role(grant("root", "root")).await.expect("a grant");
+    auth.user_grant_role(grant("root", "root")).await.expect("the role is granted");
     let options = Some(authpb::UserAddOptions { no_password: true });
-    auth.user_add(pb::AuthUserAddRequest { options, ..user("card") }).await.expect("a user");
-    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is on");
+    auth.user_add(pb::AuthUserAddRequest { options, ..user("card") }).await.expect("the user is added");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is enabled");
     assert_error(login(&node.channel().await, "root", "wrong").await, errors::AUTH_FAILED);
     assert_error(login(&node.channel().await, "nobody", "secret").await, errors::AUTH_FAILED);
-    let passwordless = login(&node.channel().await, "card", "secret").await.expect_err("a refusal");
+    let passwordless_error = login(&node.channel().await, "card", "secret").await.expect_err("the login is rejected");
     let text = "auth: authentication failed, password was given for no password user";
-    assert_eq!((passwordless.code(), passwordless.message()), (Code::Unknown, text));
-    let root = login(&node.channel().await, "root", "secret").await.expect("a token");
+    assert_eq!((passwordless_error.code(), passwordless_error.message()), (Code::Unknown, text));
+    let root_token = login(&node.channel().await, "root", "secret").await.expect("the login succeeds");
     assert_error(
-        auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "root".into() }, &root)).await,
+        auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "root".into() }, &root_token)).await,
         errors::INVALID_AUTH_MANAGEMENT,
     );
-    assert_error(auth.user_revoke_role(with_token(revoke("root", "root"), &root)).await, errors::INVALID_AUTH_MANAGEMENT);
+    assert_error(auth.user_revoke_role(with_token(revoke("root", "root"), &root_token)).await, errors::INVALID_AUTH_MANAGEMENT);
     let mut kv = KvClient::new(node.channel().await);
     assert_error(kv.range(range()).await, errors::USER_EMPTY);
     assert_error(kv.range(with_token(range(), "abc.1")).await, errors::INVALID_AUTH_TOKEN);
     assert_error(kv.range(with_token(range(), "abc")).await, errors::INVALID_AUTH_TOKEN);
-    auth.user_add(with_token(user("alice"), &root)).await.expect("a user");
-    let alice = login(&node.channel().await, "alice", "secret").await.expect("a token");
-    assert_error(kv.range(with_token(range(), &alice)).await, errors::PERMISSION_DENIED);
-    kv.range(with_token(range(), &root)).await.expect("root reads");
-    let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("a status").into_inner();
+    auth.user_add(with_token(user("alice"), &root_token)).await.expect("the user is added");
+    let alice_token = login(&node.channel().await, "alice", "secret").await.expect("the login succeeds");
+    assert_error(kv.range(with_token(range(), &alice_token)).await, errors::PERMISSION_DENIED);
+    kv.range(with_token(range(), &root_token)).await.expect("root may read");
+    let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert!(status.enabled && status.auth_revision == 6, "{status:?}");
 }
 
@@ -112,16 +112,16 @@ async fn auth_errors_have_etcds_codes_and_texts() {
 async fn users_and_roles_are_listed_as_created() {
     let node = TestNode::start_with(TestOptions { initial_commands: auth_commands(false), ..TestOptions::default() }).await;
     let mut auth = AuthClient::new(node.channel().await);
-    let all = auth.user_list(pb::AuthUserListRequest {}).await.expect("users").into_inner();
-    assert_eq!(all.users, ["guest", "reader", "root", "writer"]);
-    let roles = auth.role_list(pb::AuthRoleListRequest {}).await.expect("roles").into_inner();
+    let user_list = auth.user_list(pb::AuthUserListRequest {}).await.expect("the users are listed").into_inner();
+    assert_eq!(user_list.users, ["guest", "reader", "root", "writer"]);
+    let roles = auth.role_list(pb::AuthRoleListRequest {}).await.expect("the roles are listed").into_inner();
     assert_eq!(roles.roles, ["reads", "root", "writes"]);
-    let reader = auth.user_get(pb::AuthUserGetRequest { name: "reader".into() }).await.expect("a user").into_inner();
-    assert_eq!(reader.roles, ["reads"]);
-    let writes = auth.role_get(pb::AuthRoleGetRequest { role: "writes".into() }).await.expect("a role").into_inner();
-    assert_eq!((writes.perm.len(), writes.perm[0].perm_type, &writes.perm[0].key[..]), (1, 1, &b"k"[..]));
-    let root = auth.role_get(pb::AuthRoleGetRequest { role: "root".into() }).await.expect("a role").into_inner();
-    assert_eq!((root.perm[0].perm_type, &root.perm[0].key[..], &root.perm[0].range_end[..]), (2, &b""[..], &[0][..]));
+    let reader_user = auth.user_get(pb::AuthUserGetRequest { name: "reader".into() }).await.expect("the user exists").into_inner();
+    assert_eq!(reader_user.roles, ["reads"]);
+    let writes_role = auth.role_get(pb::AuthRoleGetRequest { role: "writes".into() }).await.expect("the role exists").into_inner();
+    assert_eq!((writes_role.perm.len(), writes_role.perm[0].perm_type, &writes_role.perm[0].key[..]), (1, 1, &b"k"[..]));
+    let root_role = auth.role_get(pb::AuthRoleGetRequest { role: "root".into() }).await.expect("the role exists").into_inner();
+    assert_eq!((root_role.perm[0].perm_type, &root_role.perm[0].key[..], &root_role.perm[0].range_end[..]), (2, &b""[..], &[0][..]));
 }
 
 #[tokio::test]
@@ -129,29 +129,30 @@ async fn token_is_invalidated_by_user_deletion_password_change_and_expiry() {
     let node = start_with_auth(AuthOptions::default()).await;
     let channel = node.channel().await;
     let (mut kv, mut auth) = (KvClient::new(channel.clone()), AuthClient::new(channel.clone()));
-    let root = login(&channel, "root", "secret").await.expect("a token");
-    let reader = login(&channel, "reader", "secret").await.expect("a token");
-    let (prefix, number) = reader.split_once('.').expect("a prefix and a number");
-    assert!(prefix.len() == 16 && number.parse::<u64>().is_ok(), "{reader}");
-    kv.range(with_token(range(), &reader)).await.expect("a range");
-    let password = |name: &str| pb::AuthUserChangePasswordRequest { name: name.into(), password: "new".into(), ..Default::default() };
-    auth.user_change_password(with_token(password("writer"), &root)).await.expect("a change");
-    kv.range(with_token(range(), &reader)).await.expect("another user's password change keeps the token valid");
-    auth.user_change_password(with_token(password("reader"), &root)).await.expect("a change");
-    assert_error(kv.range(with_token(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
+    let root_token = login(&channel, "root", "secret").await.expect("the login succeeds");
+    let reader_token = login(&channel, "reader", "secret").await.expect("the login succeeds");
+    let (prefix, number) = reader_token.split_once('.').expect("the token is `prefix.number`");
+    assert!(prefix.len() == 16 && number.parse::<u64>().is_ok(), "{reader_token}");
+    kv.range(with_token(range(), &reader_token)).await.expect("the range succeeds");
+    let change_password =
+        |name: &str| pb::AuthUserChangePasswordRequest { name: name.into(), password: "new".into(), ..Default::default() };
+    auth.user_change_password(with_token(change_password("writer"), &root_token)).await.expect("the auth change succeeds");
+    kv.range(with_token(range(), &reader_token)).await.expect("another user's password change keeps the token valid");
+    auth.user_change_password(with_token(change_password("reader"), &root_token)).await.expect("the auth change succeeds");
+    assert_error(kv.range(with_token(range(), &reader_token)).await, errors::INVALID_AUTH_TOKEN);
     assert_error(login(&channel, "reader", "secret").await, errors::AUTH_FAILED);
-    let reader = login(&channel, "reader", "new").await.expect("a token");
-    kv.range(with_token(range(), &reader)).await.expect("a range");
-    auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "reader".into() }, &root)).await.expect("a change");
-    assert_error(kv.range(with_token(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
-    auth.auth_disable(with_token(pb::AuthDisableRequest {}, &root)).await.expect("auth is off");
-    kv.range(with_token(range(), &root)).await.expect("tokens are ignored while auth is disabled");
-    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is on");
-    assert_error(kv.range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
+    let reader_token = login(&channel, "reader", "new").await.expect("the login succeeds");
+    kv.range(with_token(range(), &reader_token)).await.expect("the range succeeds");
+    auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "reader".into() }, &root_token)).await.expect("the auth change succeeds");
+    assert_error(kv.range(with_token(range(), &reader_token)).await, errors::INVALID_AUTH_TOKEN);
+    auth.auth_disable(with_token(pb::AuthDisableRequest {}, &root_token)).await.expect("auth is disabled");
+    kv.range(with_token(range(), &root_token)).await.expect("tokens are ignored while auth is disabled");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is enabled");
+    assert_error(kv.range(with_token(range(), &root_token)).await, errors::INVALID_AUTH_TOKEN);
     let auth = AuthOptions { token_ttl: Duration::ZERO, ..AuthOptions::default() };
     let short_ttl_node = TestNode::start_with(TestOptions { initial_commands: auth_commands(true), auth, ..TestOptions::default() }).await;
-    let root = login(&short_ttl_node.channel().await, "root", "secret").await.expect("a token");
-    assert_error(KvClient::new(short_ttl_node.channel().await).range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
+    let root_token = login(&short_ttl_node.channel().await, "root", "secret").await.expect("the login succeeds");
+    assert_error(KvClient::new(short_ttl_node.channel().await).range(with_token(range(), &root_token)).await, errors::INVALID_AUTH_TOKEN);
 }
 
 #[tokio::test]
@@ -161,60 +162,60 @@ async fn jwt_is_valid_until_users_or_roles_change() {
     let node = start_with_auth(AuthOptions { auth_token, ..AuthOptions::default() }).await;
     let channel = node.channel().await;
     let (mut kv, mut auth) = (KvClient::new(channel.clone()), AuthClient::new(channel.clone()));
-    let reader = login(&channel, "reader", "secret").await.expect("a token");
-    let root = login(&channel, "root", "secret").await.expect("a token");
-    assert_eq!(reader.split('.').count(), 3);
-    kv.range(with_token(range(), &reader)).await.expect("a range");
-    assert_error(kv.put(with_token(put("k"), &reader)).await, errors::PERMISSION_DENIED);
-    assert_error(kv.range(with_token(range(), &format!("{reader}x"))).await, errors::INVALID_AUTH_TOKEN);
-    auth.role_add(with_token(pb::AuthRoleAddRequest { name: "more".into() }, &root)).await.expect("a change");
-    assert_error(kv.range(with_token(range(), &reader)).await, errors::AUTH_OLD_REVISION);
-    assert_error(kv.put(with_token(put("k"), &root)).await, errors::AUTH_OLD_REVISION);
-    let reader = login(&channel, "reader", "secret").await.expect("a token");
-    kv.range(with_token(range(), &reader)).await.expect("a range");
+    let reader_token = login(&channel, "reader", "secret").await.expect("the login succeeds");
+    let root_token = login(&channel, "root", "secret").await.expect("the login succeeds");
+    assert_eq!(reader_token.split('.').count(), 3);
+    kv.range(with_token(range(), &reader_token)).await.expect("the range succeeds");
+    assert_error(kv.put(with_token(put("k"), &reader_token)).await, errors::PERMISSION_DENIED);
+    assert_error(kv.range(with_token(range(), &format!("{reader_token}x"))).await, errors::INVALID_AUTH_TOKEN);
+    auth.role_add(with_token(pb::AuthRoleAddRequest { name: "more".into() }, &root_token)).await.expect("the auth change succeeds");
+    assert_error(kv.range(with_token(range(), &reader_token)).await, errors::AUTH_OLD_REVISION);
+    assert_error(kv.put(with_token(put("k"), &root_token)).await, errors::AUTH_OLD_REVISION);
+    let reader_token = login(&channel, "reader", "secret").await.expect("the login succeeds");
+    kv.range(with_token(range(), &reader_token)).await.expect("the range succeeds");
 }
 
 #[tokio::test]
 async fn certificate_identifies_the_user_without_a_token() {
     let node = start_with_auth(AuthOptions::default()).await;
-    let with_certificate = |name: &str, gateway: bool| {
+    let with_certificate = |name: &str, is_via_gateway: bool| {
         let mut request = Request::new(range());
         request.extensions_mut().insert(ClientName(name.into()));
-        if gateway {
-            request.metadata_mut().insert("grpcgateway-accept", "*/*".parse().expect("a value"));
+        if is_via_gateway {
+            request.metadata_mut().insert("grpcgateway-accept", "*/*".parse().expect("the value is valid gRPC metadata"));
         }
         request
     };
-    node.etcd.range(with_certificate("reader", false)).await.expect("a range");
+    node.etcd.range(with_certificate("reader", false)).await.expect("the range succeeds");
     assert_error(node.etcd.range(with_certificate("writer", false)).await, errors::PERMISSION_DENIED);
     // The check of `etcdctl endpoint health` passes even if the certificate has no name, or one that the store does not know.
     for name in ["", "stranger"] {
         assert_error(node.etcd.range(with_certificate(name, false)).await, errors::PERMISSION_DENIED);
-        let mut alarms = Request::new(pb::AlarmRequest::default());
-        alarms.extensions_mut().insert(ClientName(name.into()));
-        node.etcd.alarm(alarms).await.expect("the alarms");
+        let mut alarm_request = Request::new(pb::AlarmRequest::default());
+        alarm_request.extensions_mut().insert(ClientName(name.into()));
+        node.etcd.alarm(alarm_request).await.expect("the alarms are listed");
     }
     assert_error(node.etcd.range(with_certificate("reader", true)).await, errors::USER_EMPTY);
-    let guest = login(&node.channel().await, "guest", "secret").await.expect("a token");
-    let mut both = with_certificate("reader", false);
-    both.metadata_mut().insert("token", guest.parse().expect("a value"));
-    assert_error(node.etcd.range(both).await, errors::PERMISSION_DENIED);
+    let guest_token = login(&node.channel().await, "guest", "secret").await.expect("the login succeeds");
+    let mut certificate_and_token = with_certificate("reader", false);
+    certificate_and_token.metadata_mut().insert("token", guest_token.parse().expect("the token is valid gRPC metadata"));
+    assert_error(node.etcd.range(certificate_and_token).await, errors::PERMISSION_DENIED);
 }
 
 #[tokio::test]
 async fn keep_alive_renews_the_leases_before_a_denied_one() {
     let node = start_with_auth(AuthOptions::default()).await;
     let channel = node.channel().await;
-    let (mut kv, mut lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
-    let root = login(&channel, "root", "secret").await.expect("a token");
-    let writer = login(&channel, "writer", "secret").await.expect("a token");
+    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
+    let root_token = login(&channel, "root", "secret").await.expect("the login succeeds");
+    let writer_token = login(&channel, "writer", "secret").await.expect("the login succeeds");
     for (id, key) in [(7, "k"), (8, "other")] {
-        lease.lease_grant(with_token(pb::LeaseGrantRequest { ttl: 60, id }, &root)).await.expect("a lease");
-        kv.put(with_token(pb::PutRequest { lease: id, ..put(key) }, &root)).await.expect("a put");
+        leases.lease_grant(with_token(pb::LeaseGrantRequest { ttl: 60, id }, &root_token)).await.expect("the lease is granted");
+        kv.put(with_token(pb::PutRequest { lease: id, ..put(key) }, &root_token)).await.expect("the put succeeds");
     }
     let requests = tokio_stream::iter([7, 8, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut responses = lease.lease_keep_alive(with_token(requests, &writer)).await.expect("a stream").into_inner();
-    let first = responses.message().await.expect("a response").expect("a response");
+    let mut responses = leases.lease_keep_alive(with_token(requests, &writer_token)).await.expect("the stream opens").into_inner();
+    let first = responses.message().await.expect("the stream has no error").expect("a response arrives");
     assert_eq!((first.id, first.ttl), (7, 60));
     assert_error(responses.message().await, errors::PERMISSION_DENIED);
 }

@@ -24,75 +24,75 @@ use pb::watch_request::RequestUnion;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// The callers: auth disabled; no token; a user without permissions; a reader of `k`; a writer of `k`; root.
-const COLUMNS: [&str; 6] = ["off", "nobody", "guest", "reader", "writer", "root"];
+/// The user of each column: auth disabled; no token; a user without permissions; a reader of `k`; a writer of `k`; root.
+const USER_COLUMNS: [&str; 6] = ["off", "nobody", "guest", "reader", "writer", "root"];
 
-/// `ok`: success; `empty`: "user name is empty"; `no`: "permission denied"; `other`: unsupported for all users, or rejected for another
-/// reason.
-const TABLE: &[(&str, [&str; 6])] = &[
-    ("KV/Range", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("KV/RangeStream", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("KV/Put", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("KV/Put with prev_kv", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("KV/DeleteRange", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("KV/Txn", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("KV/Txn that reads", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("KV/Compact", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Watch/Watch", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("Watch/Watch with an open range", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Lease/LeaseGrant", ["ok", "empty", "ok", "ok", "ok", "ok"]),
-    ("Lease/LeaseRevoke", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("Lease/LeaseKeepAlive", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("Lease/LeaseTimeToLive", ["ok", "empty", "ok", "ok", "ok", "ok"]),
-    ("Lease/LeaseTimeToLive with keys", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("Lease/LeaseLeases", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("Cluster/MemberAdd", ["other", "empty", "no", "no", "no", "other"]),
-    ("Cluster/MemberRemove", ["other", "empty", "no", "no", "no", "other"]),
-    ("Cluster/MemberUpdate", ["other", "empty", "no", "no", "no", "other"]),
-    ("Cluster/MemberPromote", ["other", "empty", "no", "no", "no", "other"]),
-    ("Cluster/MemberList", ["ok", "empty", "ok", "ok", "ok", "ok"]),
-    ("Maintenance/Alarm", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Maintenance/Alarm that lists", ["ok", "empty", "ok", "ok", "ok", "ok"]),
-    ("Maintenance/Status", ["ok", "empty", "ok", "ok", "ok", "ok"]),
-    ("Maintenance/Defragment", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Maintenance/Hash", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Maintenance/HashKV", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Maintenance/Snapshot", ["other", "empty", "no", "no", "no", "other"]),
-    ("Maintenance/MoveLeader", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Maintenance/Downgrade", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/AuthEnable", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/AuthDisable", ["ok", "empty", "no", "no", "no", "ok"]),
+/// `ok`: success; `no_user`: "user name is empty"; `denied`: "permission denied"; `other`: unsupported for all users, or rejected for
+/// another reason.
+const PERMISSION_TABLE: &[(&str, [&str; 6])] = &[
+    ("KV/Range", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("KV/RangeStream", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("KV/Put", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("KV/Put with prev_kv", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("KV/DeleteRange", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("KV/Txn", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("KV/Txn that reads", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("KV/Compact", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Watch/Watch", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("Watch/Watch with an open range", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Lease/LeaseGrant", ["ok", "no_user", "ok", "ok", "ok", "ok"]),
+    ("Lease/LeaseRevoke", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("Lease/LeaseKeepAlive", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("Lease/LeaseTimeToLive", ["ok", "no_user", "ok", "ok", "ok", "ok"]),
+    ("Lease/LeaseTimeToLive with keys", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("Lease/LeaseLeases", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("Cluster/MemberAdd", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Cluster/MemberRemove", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Cluster/MemberUpdate", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Cluster/MemberPromote", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Cluster/MemberList", ["ok", "no_user", "ok", "ok", "ok", "ok"]),
+    ("Maintenance/Alarm", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Maintenance/Alarm that lists", ["ok", "no_user", "ok", "ok", "ok", "ok"]),
+    ("Maintenance/Status", ["ok", "no_user", "ok", "ok", "ok", "ok"]),
+    ("Maintenance/Defragment", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Maintenance/Hash", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Maintenance/HashKV", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Maintenance/Snapshot", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Maintenance/MoveLeader", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Maintenance/Downgrade", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/AuthEnable", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/AuthDisable", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
     ("Auth/AuthStatus", ["ok", "ok", "ok", "ok", "ok", "ok"]),
     ("Auth/Authenticate", ["other", "ok", "ok", "ok", "ok", "ok"]),
-    ("Auth/UserAdd", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserGet", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserGet of the reader", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("Auth/UserList", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserDelete", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserChangePassword", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserGrantRole", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/UserRevokeRole", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/RoleAdd", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/RoleGet", ["ok", "empty", "no", "ok", "no", "ok"]),
-    ("Auth/RoleList", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/RoleDelete", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/RoleGrantPermission", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Auth/RoleRevokePermission", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Lock/Lock", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Lock/Unlock", ["ok", "empty", "no", "no", "ok", "ok"]),
-    ("Election/Campaign", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Election/Proclaim", ["other", "empty", "no", "no", "no", "other"]),
-    ("Election/Leader", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Election/Observe", ["ok", "empty", "no", "no", "no", "ok"]),
-    ("Election/Resign", ["ok", "empty", "no", "no", "no", "ok"]),
+    ("Auth/UserAdd", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserGet", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserGet of the reader", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("Auth/UserList", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserDelete", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserChangePassword", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserGrantRole", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/UserRevokeRole", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/RoleAdd", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/RoleGet", ["ok", "no_user", "denied", "ok", "denied", "ok"]),
+    ("Auth/RoleList", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/RoleDelete", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/RoleGrantPermission", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Auth/RoleRevokePermission", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Lock/Lock", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Lock/Unlock", ["ok", "no_user", "denied", "denied", "ok", "ok"]),
+    ("Election/Campaign", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Election/Proclaim", ["other", "no_user", "denied", "denied", "denied", "other"]),
+    ("Election/Leader", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Election/Observe", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
+    ("Election/Resign", ["ok", "no_user", "denied", "denied", "denied", "ok"]),
 ];
 
 /// The calls that etcd's `.proto` files declare.
-fn proto_calls() -> BTreeSet<String> {
+fn declared_rpcs() -> BTreeSet<String> {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../concur-proto/proto/etcd");
     let mut calls = BTreeSet::new();
-    for file in std::fs::read_dir(directory).expect("protocol files") {
-        let text = std::fs::read_to_string(file.expect("a file").path()).expect("a text");
+    for file in std::fs::read_dir(directory).expect("the .proto directory is readable") {
+        let text = std::fs::read_to_string(file.expect("the directory entry is readable").path()).expect("the .proto file is readable");
         let mut service = "";
         for line in text.lines().map(str::trim) {
             if let Some(rest) = line.strip_prefix("service ") {
@@ -108,51 +108,51 @@ fn proto_calls() -> BTreeSet<String> {
 #[test]
 fn table_covers_every_rpc() {
     let call_name = |row: &&(&str, [&str; 6])| row.0.split(' ').next().unwrap_or_default().to_owned();
-    let table: BTreeSet<String> = TABLE.iter().map(|row| call_name(&row)).collect();
-    assert_eq!(table, proto_calls());
+    let table: BTreeSet<String> = PERMISSION_TABLE.iter().map(|row| call_name(&row)).collect();
+    assert_eq!(table, declared_rpcs());
     assert_eq!(table.len(), 49);
 }
 
 #[tokio::test]
 async fn permissions_match_the_table() {
     let mut mismatches = Vec::new();
-    for column in 0..COLUMNS.len() {
-        let node = start(column > 0).await;
-        let token = match COLUMNS[column] {
+    for column in 0..USER_COLUMNS.len() {
+        let node = start_node(column > 0).await;
+        let token = match USER_COLUMNS[column] {
             "off" | "nobody" => None,
             user => Some(authenticate(node.channel().await, user).await),
         };
-        for (call, expected) in TABLE {
+        for (call, expected) in PERMISSION_TABLE {
             // A call that changes users or deletes the key gets a fresh node.
             let needs_fresh_node = ["Auth/", "KV/Delete", "Lease/LeaseRevoke", "Maintenance/Alarm", "Lock/", "Election/"]
                 .iter()
-                .any(|start| call.starts_with(start));
+                .any(|prefix| call.starts_with(prefix));
             let (fresh_node, token) = match (&token, needs_fresh_node) {
                 (token, false) => (None, token.clone()),
-                (None, true) => (Some(start(column > 0).await), None),
+                (None, true) => (Some(start_node(column > 0).await), None),
                 (Some(_), true) => {
-                    let node = start(true).await;
-                    let token = authenticate(node.channel().await, COLUMNS[column]).await;
+                    let node = start_node(true).await;
+                    let token = authenticate(node.channel().await, USER_COLUMNS[column]).await;
                     (Some(node), Some(token))
                 }
             };
             let status = make_call(fresh_node.as_ref().unwrap_or(&node), call, token.as_deref()).await.err();
             let actual = match status.as_ref().map(|status| (status.code(), status.message())) {
                 None => "ok",
-                Some((Code::InvalidArgument, "etcdserver: user name is empty")) => "empty",
-                Some((Code::PermissionDenied, "etcdserver: permission denied")) => "no",
+                Some((Code::InvalidArgument, "etcdserver: user name is empty")) => "no_user",
+                Some((Code::PermissionDenied, "etcdserver: permission denied")) => "denied",
                 // etcd serves locks and elections through an internal client, which drops the code.
-                Some((Code::Unknown, "etcdserver: user name is empty")) if uses_wait_queue(call) => "empty",
-                Some((Code::Unknown, "etcdserver: permission denied")) if uses_wait_queue(call) => "no",
+                Some((Code::Unknown, "etcdserver: user name is empty")) if uses_wait_queue(call) => "no_user",
+                Some((Code::Unknown, "etcdserver: permission denied")) if uses_wait_queue(call) => "denied",
                 Some((Code::Unknown, "election: not leader")) => "other",
                 // The test node has no state on disk.
                 Some((Code::Unavailable, _)) if *call == "Maintenance/Snapshot" => "other",
-                // Its membership is fixed.
+                // The test node's membership is fixed.
                 Some((Code::Unimplemented | Code::FailedPrecondition, _)) => "other",
-                Some(_) => "neither",
+                Some(_) => "unexpected",
             };
             if actual != expected[column] {
-                mismatches.push(format!("{call}, {}: expected {}, saw {actual}: {status:?}", COLUMNS[column], expected[column]));
+                mismatches.push(format!("{call}, {}: expected {}, saw {actual}: {status:?}", USER_COLUMNS[column], expected[column]));
             }
         }
     }
@@ -163,27 +163,27 @@ fn uses_wait_queue(call: &str) -> bool {
     call.starts_with("Lock/") || call.starts_with("Election/")
 }
 
-/// A node with users, a key `k` on lease 7, a lease 8 without keys, and a leader of `led`.
-async fn start(enabled: bool) -> TestNode {
+/// Starts a node with users, a key `k` on lease 7, a lease 8 without keys, and an election `led` that has a leader.
+async fn start_node(is_auth_enabled: bool) -> TestNode {
     let mut initial_commands = vec![
         Command::LeaseGrant { id: LeaseId(7), ttl_s: 600 },
         Command::LeaseGrant { id: LeaseId(8), ttl_s: 600 },
         Command::Put(Put { key: "k".into(), value: "v".into(), lease: LeaseId(7), ..Put::default() }),
         Command::Put(Put { key: "led/8".into(), value: "v".into(), ..Put::default() }),
     ];
-    initial_commands.extend(auth_commands(enabled));
+    initial_commands.extend(auth_commands(is_auth_enabled));
     TestNode::start_with(TestOptions { initial_commands, ..TestOptions::default() }).await
 }
 
 async fn authenticate(channel: Channel, name: &str) -> String {
     let request = pb::AuthenticateRequest { name: name.into(), password: "secret".into() };
-    AuthClient::new(channel).authenticate(request).await.expect("a token").into_inner().token
+    AuthClient::new(channel).authenticate(request).await.expect("the login succeeds").into_inner().token
 }
 
 /// Makes a call. For a stream, the first response decides the outcome.
 async fn make_call(node: &TestNode, call: &str, token: Option<&str>) -> Result<(), Status> {
     let channel = node.channel().await;
-    match call.split_once('/').expect("a service").0 {
+    match call.split_once('/').expect("the call is `Service/Method`").0 {
         "KV" => call_kv(KvClient::new(channel), call, token).await,
         "Watch" => call_watch(WatchClient::new(channel), call, token).await,
         "Lease" => call_lease(LeaseClient::new(channel), call, token).await,
@@ -197,7 +197,7 @@ async fn make_call(node: &TestNode, call: &str, token: Option<&str>) -> Result<(
 fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().expect("a value"));
+        request.metadata_mut().insert("token", token.parse().expect("the token is valid gRPC metadata"));
     }
     request
 }
@@ -214,7 +214,7 @@ async fn call_kv(mut client: KvClient<Channel>, call: &str, token: Option<&str>)
     let put = pb::PutRequest { key: test_key(), ignore_lease: true, ..Default::default() };
     let range = pb::RangeRequest { key: test_key(), ..Default::default() };
     let op = |request| pb::RequestOp { request: Some(request) };
-    let nested = |request| op(Op::RequestTxn(pb::TxnRequest { success: vec![op(request)], ..Default::default() }));
+    let nested_txn = |request| op(Op::RequestTxn(pb::TxnRequest { success: vec![op(request)], ..Default::default() }));
     match call {
         "KV/Range" => client.range(with_token(range, token)).await.map(drop),
         "KV/RangeStream" => first_message(client.range_stream(with_token(range, token)).await?.into_inner()).await,
@@ -224,11 +224,11 @@ async fn call_kv(mut client: KvClient<Channel>, call: &str, token: Option<&str>)
             client.delete_range(with_token(pb::DeleteRangeRequest { key: test_key(), ..Default::default() }, token)).await.map(drop)
         }
         "KV/Txn" => {
-            let txn = pb::TxnRequest { failure: vec![nested(Op::RequestPut(put))], ..Default::default() };
+            let txn = pb::TxnRequest { failure: vec![nested_txn(Op::RequestPut(put))], ..Default::default() };
             client.txn(with_token(txn, token)).await.map(drop)
         }
         "KV/Txn that reads" => {
-            let txn = pb::TxnRequest { success: vec![nested(Op::RequestRange(range))], ..Default::default() };
+            let txn = pb::TxnRequest { success: vec![nested_txn(Op::RequestRange(range))], ..Default::default() };
             client.txn(with_token(txn, token)).await.map(drop)
         }
         "KV/Compact" => client.compact(with_token(pb::CompactionRequest { revision: 2, physical: false }, token)).await.map(drop),
@@ -241,17 +241,17 @@ async fn call_watch(mut client: WatchClient<Channel>, call: &str, token: Option<
     let create = pb::WatchCreateRequest { key: test_key(), range_end, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut stream = client.watch(with_token(tokio_stream::iter([request]), token)).await?.into_inner();
-    let response = stream.message().await?.expect("a response");
+    let response = stream.message().await?.expect("a response arrives");
     assert!(response.created);
     if !response.canceled {
         return Ok(());
     }
     assert_eq!(response.watch_id, -1);
     let rejection = response.cancel_reason.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
-    Err(match rejection.expect("a status") {
+    Err(match rejection.expect("the cancel reason is a gRPC status") {
         ("InvalidArgument", text) => Status::invalid_argument(text),
         ("PermissionDenied", text) => Status::permission_denied(text),
-        fresh_node => panic!("{fresh_node:?}"),
+        unexpected => panic!("{unexpected:?}"),
     })
 }
 

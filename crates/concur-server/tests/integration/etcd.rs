@@ -3,7 +3,7 @@
 use crate::common::{IDENTITY, TestNode, TestOptions};
 use bytes::Bytes;
 use concur_etcd_api::EtcdLimits;
-use concur_kv_service::watch::HubLimits;
+use concur_kv_service::watch::WatchLimits;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -33,8 +33,8 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-fn error_of(result: Result<impl Sized, Status>) -> (Code, String) {
-    let status = result.err().expect("an error");
+fn error_code_and_text(result: Result<impl Sized, Status>) -> (Code, String) {
+    let status = result.err().expect("the call fails");
     (status.code(), status.message().to_owned())
 }
 
@@ -42,22 +42,26 @@ fn error_of(result: Result<impl Sized, Status>) -> (Code, String) {
 async fn writes_increment_the_revision_and_are_readable() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
-    let first = kv.put(put("a", "1")).await.expect("a put").into_inner();
-    let header = first.header.expect("a header");
+    let first_response = kv.put(put("a", "1")).await.expect("the put succeeds").into_inner();
+    let header = first_response.header.expect("the response has a header");
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (IDENTITY.cluster, IDENTITY.member, 2, 1));
-    let second = kv.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("a put").into_inner();
-    assert_eq!(&second.prev_kv.expect("the previous value").value[..], b"1");
-    kv.put(put("b", "3")).await.expect("a put");
-    let all = kv.range(range("a", "\0")).await.expect("a range").into_inner();
-    let summary: Vec<_> = all.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..], kv.version, kv.mod_revision)).collect();
+    let second_response = kv.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("the put succeeds").into_inner();
+    assert_eq!(&second_response.prev_kv.expect("the response has the previous value").value[..], b"1");
+    kv.put(put("b", "3")).await.expect("the put succeeds");
+    let full_range = kv.range(range("a", "\0")).await.expect("the range succeeds").into_inner();
+    let summary: Vec<_> = full_range.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..], kv.version, kv.mod_revision)).collect();
     assert_eq!(summary, [(&b"a"[..], &b"2"[..], 2, 3), (&b"b"[..], &b"3"[..], 1, 4)]);
-    let before = kv.range(pb::RangeRequest { revision: 2, ..range("a", "") }).await.expect("a range").into_inner();
-    assert_eq!((before.header.expect("a header").revision, &before.kvs[0].value[..]), (4, &b"1"[..]));
-    let deleted = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("c"), prev_kv: true }).await;
-    let deleted = deleted.expect("a delete").into_inner();
-    assert_eq!((deleted.deleted, deleted.prev_kvs.len(), deleted.header.expect("a header").revision), (2, 2, 5));
-    let nothing = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() }).await.expect("a delete").into_inner();
-    assert_eq!((nothing.deleted, nothing.header.expect("a header").revision), (0, 5));
+    let past_range = kv.range(pb::RangeRequest { revision: 2, ..range("a", "") }).await.expect("the range succeeds").into_inner();
+    assert_eq!((past_range.header.expect("the response has a header").revision, &past_range.kvs[0].value[..]), (4, &b"1"[..]));
+    let delete_response = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("c"), prev_kv: true }).await;
+    let delete_response = delete_response.expect("the delete succeeds").into_inner();
+    assert_eq!(
+        (delete_response.deleted, delete_response.prev_kvs.len(), delete_response.header.expect("the response has a header").revision),
+        (2, 2, 5)
+    );
+    let noop_delete_response =
+        kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() }).await.expect("the delete succeeds").into_inner();
+    assert_eq!((noop_delete_response.deleted, noop_delete_response.header.expect("the response has a header").revision), (0, 5));
 }
 
 #[tokio::test]
@@ -75,166 +79,203 @@ async fn txn_takes_the_branch_that_its_compares_choose() {
         success: vec![op(Op::RequestPut(put("a", "1"))), op(Op::RequestRange(range("a", "")))],
         failure: vec![op(Op::RequestRange(pb::RangeRequest { serializable: true, ..range("a", "") }))],
     };
-    let first = kv.txn(txn.clone()).await.expect("a transaction").into_inner();
-    assert!(first.succeeded);
-    assert_eq!(first.header.expect("a header").revision, 2);
-    let Some(pb::response_op::Response::ResponseRange(read)) = &first.responses[1].response else { panic!("{first:?}") };
+    let first_response = kv.txn(txn.clone()).await.expect("the transaction succeeds").into_inner();
+    assert!(first_response.succeeded);
+    assert_eq!(first_response.header.expect("the response has a header").revision, 2);
+    let Some(pb::response_op::Response::ResponseRange(read)) = &first_response.responses[1].response else { panic!("{first_response:?}") };
     assert_eq!(&read.kvs[0].value[..], b"1", "an operation sees those before it");
-    let second = kv.txn(txn).await.expect("a transaction").into_inner();
-    assert!(!second.succeeded);
-    assert_eq!((second.header.expect("a header").revision, second.responses.len()), (2, 1));
+    let second_response = kv.txn(txn).await.expect("the transaction succeeds").into_inner();
+    assert!(!second_response.succeeded);
+    assert_eq!((second_response.header.expect("the response has a header").revision, second_response.responses.len()), (2, 1));
 }
 
 #[tokio::test]
 async fn txn_operation_limit_is_configurable() {
-    let etcd = EtcdLimits { txn_ops_max: 1024, ..EtcdLimits::default() };
-    let node = TestNode::start_with(TestOptions { etcd, ..TestOptions::default() }).await;
+    let etcd_limits = EtcdLimits { txn_ops_max: 1024, ..EtcdLimits::default() };
+    let node = TestNode::start_with(TestOptions { etcd_limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let puts = |count: usize| (0..count).map(|n| op(Op::RequestPut(put(&format!("{n:04}"), "v")))).collect::<Vec<_>>();
     let txn = |success: Vec<pb::RequestOp>| pb::TxnRequest { success, ..Default::default() };
-    let response = kv.txn(txn(puts(500))).await.expect("a transaction").into_inner();
-    assert_eq!((response.responses.len(), response.header.expect("a header").revision), (500, 2));
-    assert!(response.responses.iter().all(|one| matches!(one.response, Some(pb::response_op::Response::ResponsePut(_)))));
+    let response = kv.txn(txn(puts(500))).await.expect("the transaction succeeds").into_inner();
+    assert_eq!((response.responses.len(), response.header.expect("the response has a header").revision), (500, 2));
+    assert!(response.responses.iter().all(|op_response| matches!(op_response.response, Some(pb::response_op::Response::ResponsePut(_)))));
     let reads = (0..300).map(|n| op(Op::RequestRange(range(&format!("{n:04}"), "")))).collect();
-    assert_eq!(kv.txn(txn(reads)).await.expect("a transaction").into_inner().responses.len(), 300);
+    assert_eq!(kv.txn(txn(reads)).await.expect("the transaction succeeds").into_inner().responses.len(), 300);
     let duplicates = [puts(200), puts(1)].concat();
     let message = "etcdserver: duplicate key given in txn request".to_owned();
-    assert_eq!(error_of(kv.txn(txn(duplicates)).await), (Code::InvalidArgument, message));
+    assert_eq!(error_code_and_text(kv.txn(txn(duplicates)).await), (Code::InvalidArgument, message));
     let message = "etcdserver: too many operations in txn request".to_owned();
-    assert_eq!(error_of(kv.txn(txn(puts(1025))).await), (Code::InvalidArgument, message));
+    assert_eq!(error_code_and_text(kv.txn(txn(puts(1025))).await), (Code::InvalidArgument, message));
 }
 
 #[tokio::test]
 async fn compare_treats_unknown_enum_values_as_etcd_does() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
-    kv.put(put("there", "1")).await.expect("a put");
-    let mut succeeds = async |key: &str, target: i32, result: i32| {
+    kv.put(put("there", "1")).await.expect("the put succeeds");
+    let mut compare_succeeds = async |key: &str, target: i32, result: i32| {
         let compare = pb::Compare { key: bytes(key), target, result, ..Default::default() };
-        kv.txn(pb::TxnRequest { compare: vec![compare], ..Default::default() }).await.expect("a transaction").into_inner().succeeded
+        kv.txn(pb::TxnRequest { compare: vec![compare], ..Default::default() })
+            .await
+            .expect("the transaction succeeds")
+            .into_inner()
+            .succeeded
     };
     let value = CompareTarget::Value as i32;
     for (result, expected) in [(0, true), (1, false), (2, false), (3, false), (9, true)] {
-        assert_eq!((succeeds("there", 9, result).await, succeeds("none", -1, result).await), (expected, expected), "result {result}");
+        assert_eq!(
+            (compare_succeeds("there", 9, result).await, compare_succeeds("none", -1, result).await),
+            (expected, expected),
+            "result {result}"
+        );
     }
-    assert_eq!((succeeds("there", value, 9).await, succeeds("none", value, 9).await, succeeds("none", 0, -1).await), (true, false, true));
+    assert_eq!(
+        (compare_succeeds("there", value, 9).await, compare_succeeds("none", value, 9).await, compare_succeeds("none", 0, -1).await),
+        (true, false, true)
+    );
 }
 
 #[tokio::test]
 async fn request_with_two_errors_gets_the_one_that_etcd_finds_first() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
-    let nothing = pb::RequestOp { request: None };
-    let unsorted = op(Op::RequestRange(pb::RangeRequest { sort_order: 9, ..range("", "") }));
+    let empty_op = pb::RequestOp { request: None };
+    let invalid_sort = op(Op::RequestRange(pb::RangeRequest { sort_order: 9, ..range("", "") }));
     let txn = |success: Vec<pb::RequestOp>| pb::TxnRequest { success, ..Default::default() };
-    let invalid = Code::InvalidArgument;
-    assert_eq!(error_of(kv.txn(txn(vec![nothing.clone(); 129])).await), (invalid, "etcdserver: too many operations in txn request".into()));
-    assert_eq!(error_of(kv.txn(txn(vec![nothing.clone()])).await), (invalid, "etcdserver: key not found".into()));
-    assert_eq!(error_of(kv.txn(txn(vec![unsorted, nothing.clone()])).await), (invalid, "etcdserver: key is not provided".into()));
-    let unkeyed = pb::TxnRequest { compare: vec![pb::Compare::default()], success: vec![nothing], ..Default::default() };
-    assert_eq!(error_of(kv.txn(unkeyed).await), (invalid, "etcdserver: key is not provided".into()));
-    let unsorted = pb::RangeRequest { sort_target: 9, ..range("a", "") };
-    assert_eq!(error_of(kv.range(unsorted.clone()).await), (invalid, "etcdserver: invalid sort option".into()));
-    assert_eq!(error_of(kv.range_stream(unsorted).await), (invalid, "etcdserver: invalid sort option".into()));
-    let sorted = pb::RangeRequest { sort_order: 2, min_mod_revision: 1, ..range("a", "") };
-    assert_eq!(error_of(kv.range_stream(sorted).await), (Code::Unimplemented, "RangeStream does not support custom sort orders".into()));
-    let filtered = pb::RangeRequest { min_mod_revision: 1, ..range("a", "") };
-    assert_eq!(error_of(kv.range_stream(filtered).await), (Code::Unimplemented, "RangeStream does not support revision filters".into()));
+    let invalid_argument = Code::InvalidArgument;
+    assert_eq!(
+        error_code_and_text(kv.txn(txn(vec![empty_op.clone(); 129])).await),
+        (invalid_argument, "etcdserver: too many operations in txn request".into())
+    );
+    assert_eq!(error_code_and_text(kv.txn(txn(vec![empty_op.clone()])).await), (invalid_argument, "etcdserver: key not found".into()));
+    assert_eq!(
+        error_code_and_text(kv.txn(txn(vec![invalid_sort, empty_op.clone()])).await),
+        (invalid_argument, "etcdserver: key is not provided".into())
+    );
+    let keyless_compare = pb::TxnRequest { compare: vec![pb::Compare::default()], success: vec![empty_op], ..Default::default() };
+    assert_eq!(error_code_and_text(kv.txn(keyless_compare).await), (invalid_argument, "etcdserver: key is not provided".into()));
+    let invalid_sort = pb::RangeRequest { sort_target: 9, ..range("a", "") };
+    assert_eq!(error_code_and_text(kv.range(invalid_sort.clone()).await), (invalid_argument, "etcdserver: invalid sort option".into()));
+    assert_eq!(error_code_and_text(kv.range_stream(invalid_sort).await), (invalid_argument, "etcdserver: invalid sort option".into()));
+    let sorted_range = pb::RangeRequest { sort_order: 2, min_mod_revision: 1, ..range("a", "") };
+    assert_eq!(
+        error_code_and_text(kv.range_stream(sorted_range).await),
+        (Code::Unimplemented, "RangeStream does not support custom sort orders".into())
+    );
+    let filtered_range = pb::RangeRequest { min_mod_revision: 1, ..range("a", "") };
+    assert_eq!(
+        error_code_and_text(kv.range_stream(filtered_range).await),
+        (Code::Unimplemented, "RangeStream does not support revision filters".into())
+    );
 }
 
 #[tokio::test]
 async fn errors_have_etcds_codes_and_texts() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
-    let mut lease = LeaseClient::new(node.channel().await);
+    let mut leases = LeaseClient::new(node.channel().await);
     for n in 0..4 {
-        kv.put(put("k", &n.to_string())).await.expect("a put");
+        kv.put(put("k", &n.to_string())).await.expect("the put succeeds");
     }
-    kv.compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("a compaction");
-    let doubled = vec![op(Op::RequestPut(put("x", ""))), op(Op::RequestPut(put("x", "")))];
-    let many = (0..129).map(|n| op(Op::RequestPut(put(&n.to_string(), "")))).collect();
+    kv.compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("the compaction succeeds");
+    let duplicate_puts = vec![op(Op::RequestPut(put("x", ""))), op(Op::RequestPut(put("x", "")))];
+    let too_many_puts = (0..129).map(|n| op(Op::RequestPut(put(&n.to_string(), "")))).collect();
     let txn = |success| pb::TxnRequest { success, ..Default::default() };
-    let invalid = |text: &str| (Code::InvalidArgument, format!("etcdserver: {text}"));
-    assert_eq!(error_of(kv.range(range("", "")).await), invalid("key is not provided"));
-    assert_eq!(error_of(kv.put(put("", "")).await), invalid("key is not provided"));
-    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_value: true, ..put("none", "") }).await), invalid("key not found"));
-    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_value: true, ..put("k", "v") }).await), invalid("value is provided"));
-    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_lease: true, lease: 1, ..put("k", "v") }).await), invalid("lease is provided"));
-    assert_eq!(error_of(kv.txn(txn(doubled)).await), invalid("duplicate key given in txn request"));
-    assert_eq!(error_of(kv.txn(txn(many)).await), invalid("too many operations in txn request"));
-    assert_eq!(error_of(kv.txn(txn(vec![pb::RequestOp::default()])).await), invalid("key not found"));
-    assert_eq!(error_of(kv.put(put("k", &"v".repeat(3 << 19))).await), invalid("request is too large"));
+    let invalid_argument = |text: &str| (Code::InvalidArgument, format!("etcdserver: {text}"));
+    assert_eq!(error_code_and_text(kv.range(range("", "")).await), invalid_argument("key is not provided"));
+    assert_eq!(error_code_and_text(kv.put(put("", "")).await), invalid_argument("key is not provided"));
+    assert_eq!(
+        error_code_and_text(kv.put(pb::PutRequest { ignore_value: true, ..put("none", "") }).await),
+        invalid_argument("key not found")
+    );
+    assert_eq!(
+        error_code_and_text(kv.put(pb::PutRequest { ignore_value: true, ..put("k", "v") }).await),
+        invalid_argument("value is provided")
+    );
+    assert_eq!(
+        error_code_and_text(kv.put(pb::PutRequest { ignore_lease: true, lease: 1, ..put("k", "v") }).await),
+        invalid_argument("lease is provided")
+    );
+    assert_eq!(error_code_and_text(kv.txn(txn(duplicate_puts)).await), invalid_argument("duplicate key given in txn request"));
+    assert_eq!(error_code_and_text(kv.txn(txn(too_many_puts)).await), invalid_argument("too many operations in txn request"));
+    assert_eq!(error_code_and_text(kv.txn(txn(vec![pb::RequestOp::default()])).await), invalid_argument("key not found"));
+    assert_eq!(error_code_and_text(kv.put(put("k", &"v".repeat(3 << 19))).await), invalid_argument("request is too large"));
     let out_of_range = |text: &str| (Code::OutOfRange, format!("etcdserver: {text}"));
-    let compacted = out_of_range("mvcc: required revision has been compacted");
-    assert_eq!(error_of(kv.range(pb::RangeRequest { revision: 3, ..range("k", "") }).await), compacted);
-    assert_eq!(error_of(kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await), compacted);
-    let future = out_of_range("mvcc: required revision is a future revision");
-    assert_eq!(error_of(kv.range(pb::RangeRequest { revision: 99, ..range("k", "") }).await), future);
-    let no_lease = (Code::NotFound, "etcdserver: requested lease not found".to_owned());
-    assert_eq!(error_of(kv.put(pb::PutRequest { lease: 77, ..put("k", "v") }).await), no_lease);
-    assert_eq!(error_of(lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await), no_lease);
-    lease.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await.expect("a lease");
-    let exists = (Code::FailedPrecondition, "etcdserver: lease already exists".to_owned());
-    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await), exists);
-    let too_long = out_of_range("too large lease TTL");
-    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await), too_long);
+    let compacted_error = out_of_range("mvcc: required revision has been compacted");
+    assert_eq!(error_code_and_text(kv.range(pb::RangeRequest { revision: 3, ..range("k", "") }).await), compacted_error);
+    assert_eq!(error_code_and_text(kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await), compacted_error);
+    let future_revision_error = out_of_range("mvcc: required revision is a future revision");
+    assert_eq!(error_code_and_text(kv.range(pb::RangeRequest { revision: 99, ..range("k", "") }).await), future_revision_error);
+    let lease_not_found_error = (Code::NotFound, "etcdserver: requested lease not found".to_owned());
+    assert_eq!(error_code_and_text(kv.put(pb::PutRequest { lease: 77, ..put("k", "v") }).await), lease_not_found_error);
+    assert_eq!(error_code_and_text(leases.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await), lease_not_found_error);
+    leases.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await.expect("the lease is granted");
+    let lease_exists_error = (Code::FailedPrecondition, "etcdserver: lease already exists".to_owned());
+    assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await), lease_exists_error);
+    let ttl_too_large_error = out_of_range("too large lease TTL");
+    assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await), ttl_too_large_error);
 }
 
 #[tokio::test]
 async fn lease_is_renewed_and_revocation_deletes_its_keys() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
-    let mut lease = LeaseClient::new(node.channel().await);
-    let granted = lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("a lease").into_inner();
-    assert!(granted.id > 0);
-    assert_eq!(granted.ttl, 60);
-    let minimum = lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("a lease").into_inner();
-    assert_eq!(minimum.ttl, EtcdLimits::default().lease_ttl_s_min);
-    kv.put(pb::PutRequest { lease: granted.id, ..put("held", "v") }).await.expect("a put");
-    let requests = tokio_stream::iter([granted.id, 12345].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut responses = lease.lease_keep_alive(requests).await.expect("a stream").into_inner();
+    let mut leases = LeaseClient::new(node.channel().await);
+    let granted_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("the lease is granted").into_inner();
+    assert!(granted_lease.id > 0);
+    assert_eq!(granted_lease.ttl, 60);
+    let minimum_ttl_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("the lease is granted").into_inner();
+    assert_eq!(minimum_ttl_lease.ttl, EtcdLimits::default().lease_ttl_min_s);
+    kv.put(pb::PutRequest { lease: granted_lease.id, ..put("held", "v") }).await.expect("the put succeeds");
+    let requests = tokio_stream::iter([granted_lease.id, 12345].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let mut responses = leases.lease_keep_alive(requests).await.expect("the stream opens").into_inner();
     let mut ttls = Vec::new();
-    while let Some(response) = responses.message().await.expect("a response") {
+    while let Some(response) = responses.message().await.expect("a response arrives") {
         ttls.push((response.id, response.ttl));
     }
-    assert_eq!(ttls, [(granted.id, 60), (12345, 0)], "an unknown lease has no time to live");
-    let info = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted.id, keys: true }).await.expect("a lease").into_inner();
+    assert_eq!(ttls, [(granted_lease.id, 60), (12345, 0)], "an unknown lease has no time to live");
+    let info = leases
+        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted_lease.id, keys: true })
+        .await
+        .expect("the TTL request succeeds")
+        .into_inner();
     assert!((58..=60).contains(&info.ttl), "{info:?}");
     assert_eq!((info.granted_ttl, &info.keys[0][..]), (60, &b"held"[..]));
-    let unknown = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 4, keys: false }).await.expect("a response").into_inner();
-    assert_eq!(unknown.ttl, -1);
-    let all = lease.lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases").into_inner();
-    assert_eq!(all.leases.len(), 2);
-    lease.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await.expect("the lease ends");
-    assert_eq!(kv.range(range("held", "")).await.expect("a range").into_inner().count, 0);
+    let unknown_lease =
+        leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 4, keys: false }).await.expect("a response arrives").into_inner();
+    assert_eq!(unknown_lease.ttl, -1);
+    let lease_list = leases.lease_leases(pb::LeaseLeasesRequest {}).await.expect("the leases are listed").into_inner();
+    assert_eq!(lease_list.leases.len(), 2);
+    leases.lease_revoke(pb::LeaseRevokeRequest { id: granted_lease.id }).await.expect("the lease is revoked");
+    assert_eq!(kv.range(range("held", "")).await.expect("the range succeeds").into_inner().count, 0);
 }
 
 #[tokio::test]
 async fn streamed_range_equals_the_plain_range() {
     let limits = EtcdLimits { range_chunk_bytes: 4 << 10, ..EtcdLimits::default() };
-    let node = TestNode::start_with(TestOptions { etcd: limits, ..TestOptions::default() }).await;
+    let node = TestNode::start_with(TestOptions { etcd_limits: limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..500 {
-        kv.put(put(&format!("k{n:04}"), &"v".repeat(n % 200))).await.expect("a put");
+        kv.put(put(&format!("k{n:04}"), &"v".repeat(n % 200))).await.expect("the put succeeds");
     }
     for limit in [0, 1, 100, 499, 500, 501] {
         let request = pb::RangeRequest { limit, ..range("k", "l") };
-        let whole = kv.range(request.clone()).await.expect("a range").into_inner();
-        let mut chunks = kv.range_stream(request).await.expect("a stream").into_inner();
-        let (mut kvs, mut last, mut count) = (Vec::new(), None, 0);
+        let plain_response = kv.range(request.clone()).await.expect("the range succeeds").into_inner();
+        let mut chunks = kv.range_stream(request).await.expect("the stream opens").into_inner();
+        let (mut kvs, mut last_chunk_summary, mut chunk_count) = (Vec::new(), None, 0);
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.expect("a chunk").range_response.expect("a response");
-            assert!(last.is_none(), "nothing follows the header");
-            count += 1;
+            let chunk = chunk.expect("the chunk arrives without an error").range_response.expect("the chunk has a range response");
+            assert!(last_chunk_summary.is_none(), "nothing follows the header");
+            chunk_count += 1;
             kvs.extend(chunk.kvs);
-            last = chunk.header.map(|header| (header.revision, chunk.more, chunk.count));
+            last_chunk_summary = chunk.header.map(|header| (header.revision, chunk.more, chunk.count));
         }
-        assert!(count > 1 || limit == 1, "{limit}");
-        assert_eq!(kvs, whole.kvs, "{limit}");
-        assert_eq!(last, Some((501, whole.more, whole.count)), "{limit}");
+        assert!(chunk_count > 1 || limit == 1, "{limit}");
+        assert_eq!(kvs, plain_response.kvs, "{limit}");
+        assert_eq!(last_chunk_summary, Some((501, plain_response.more, plain_response.count)), "{limit}");
     }
-    let sorted = pb::RangeRequest { sort_order: 2, ..range("k", "l") };
-    assert_eq!(error_of(kv.range_stream(sorted).await).0, Code::Unimplemented);
+    let sorted_range = pb::RangeRequest { sort_order: 2, ..range("k", "l") };
+    assert_eq!(error_code_and_text(kv.range_stream(sorted_range).await).0, Code::Unimplemented);
 }
 
 #[tokio::test]
@@ -243,13 +284,13 @@ async fn require_leader_calls_are_rejected_without_a_leader() {
     let mut kv = KvClient::new(node.channel().await);
     let mut health = HealthClient::new(node.channel().await);
     let check = HealthCheckRequest { service: String::new() };
-    assert_eq!(health.check(check.clone()).await.expect("health").into_inner().status, 1);
+    assert_eq!(health.check(check.clone()).await.expect("the health check succeeds").into_inner().status, 1);
     node.serving_state.set_leader(0, 2);
     let mut request = Request::new(range("a", ""));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-    assert_eq!(error_of(kv.range(request).await), (Code::Unavailable, "etcdserver: no leader".to_owned()));
-    kv.range(pb::RangeRequest { serializable: true, ..range("a", "") }).await.expect("a range");
-    assert_eq!(health.check(check).await.expect("health").into_inner().status, 2);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("the value is valid gRPC metadata"));
+    assert_eq!(error_code_and_text(kv.range(request).await), (Code::Unavailable, "etcdserver: no leader".to_owned()));
+    kv.range(pb::RangeRequest { serializable: true, ..range("a", "") }).await.expect("the range succeeds");
+    assert_eq!(health.check(check).await.expect("the health check succeeds").into_inner().status, 2);
 }
 
 #[tokio::test]
@@ -260,7 +301,7 @@ async fn calls_wait_while_a_node_starts() {
     let mut health = HealthClient::new(node.channel().await);
     let mut kv = KvClient::new(node.channel().await);
     let mut request = Request::new(range("a", ""));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
+    request.metadata_mut().insert("hasleader", "true".parse().expect("the value is valid gRPC metadata"));
     let finish_startup = async {
         // After this round trip, the other calls have arrived.
         crate::common::http_get(&node, "/livez").await;
@@ -271,29 +312,29 @@ async fn calls_wait_while_a_node_starts() {
     let ((code, page), health, range, ()) =
         tokio::join!(crate::common::http_get(&node, "/health"), check, kv.range(request), finish_startup);
     assert_eq!((code, page.contains("true")), (200, true), "{page}");
-    assert_eq!(health.expect("health").into_inner().status, 1);
-    range.expect("a range");
+    assert_eq!(health.expect("the health check succeeds").into_inner().status, 1);
+    range.expect("the range succeeds");
 }
 
 #[tokio::test]
 async fn keep_alives_that_require_a_leader_end_without_one() {
-    for (leaderless_ms, ends) in [(600_000, false), (1, true)] {
-        let hub = HubLimits { leaderless_time_max: Duration::from_millis(leaderless_ms), ..HubLimits::default() };
-        let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
+    for (leaderless_ms, should_end) in [(600_000, false), (1, true)] {
+        let watch_limits = WatchLimits { leaderless_timeout: Duration::from_millis(leaderless_ms), ..WatchLimits::default() };
+        let node = TestNode::start_with(TestOptions { watch_limits, ..TestOptions::default() }).await;
         let mut leases = LeaseClient::new(node.channel().await);
-        leases.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("a lease");
+        leases.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("the lease is granted");
         node.serving_state.set_leader(0, 2);
         let (requests, stream) = tokio::sync::mpsc::channel(1);
         let mut request = Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
-        request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-        let mut responses = leases.lease_keep_alive(request).await.expect("a stream").into_inner();
-        if !ends {
+        request.metadata_mut().insert("hasleader", "true".parse().expect("the value is valid gRPC metadata"));
+        let mut responses = leases.lease_keep_alive(request).await.expect("the stream opens").into_inner();
+        if !should_end {
             requests.send(pb::LeaseKeepAliveRequest { id: 7 }).await.expect("the stream is open");
-            assert_eq!(responses.message().await.expect("no end").expect("a response").ttl, 60);
+            assert_eq!(responses.message().await.expect("the stream stays open").expect("a response arrives").ttl, 60);
             continue;
         }
-        let ended = responses.message().await.expect_err("the stream ends even while idle");
-        assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
+        let end_status = responses.message().await.expect_err("the stream ends even while idle");
+        assert_eq!((end_status.code(), end_status.message()), (Code::Unavailable, "etcdserver: no leader"));
     }
 }
 
@@ -302,67 +343,70 @@ async fn members_status_alarms_and_hashes_are_reported() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
-    kv.put(put("a", "1")).await.expect("a put");
+    kv.put(put("a", "1")).await.expect("the put succeeds");
     let members = ClusterClient::new(node.channel().await).member_list(pb::MemberListRequest { linearizable: true }).await;
-    let members = members.expect("members").into_inner();
-    assert_eq!((members.members[0].id, members.header.expect("a header").revision), (IDENTITY.member, 0));
-    let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
+    let members = members.expect("the members are listed").into_inner();
+    assert_eq!((members.members[0].id, members.header.expect("the response has a header").revision), (IDENTITY.member, 0));
+    let status = maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert_eq!((status.leader, status.raft_term, status.version.as_str()), (IDENTITY.member, 1, "3.7.0"));
     assert_eq!(status.db_size_quota, 2 << 30);
-    let hash = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("a hash").into_inner();
+    let hash = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("the hash is computed").into_inner();
     assert_eq!(hash.hash_revision, 2);
     let alarm = |action, alarm| pb::AlarmRequest { action, member_id: 5, alarm };
-    let armed = maintenance.alarm(alarm(1, 1)).await.expect("an alarm").into_inner();
-    assert_eq!((armed.alarms.len(), armed.alarms[0].member_id, armed.alarms[0].alarm), (1, 5, 1));
-    let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-    assert_eq!(error_of(kv.put(put("b", "1")).await), full);
+    let arm_response = maintenance.alarm(alarm(1, 1)).await.expect("the alarm is armed").into_inner();
+    assert_eq!((arm_response.alarms.len(), arm_response.alarms[0].member_id, arm_response.alarms[0].alarm), (1, 5, 1));
+    let no_space_error = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
+    assert_eq!(error_code_and_text(kv.put(put("b", "1")).await), no_space_error);
     maintenance.alarm(alarm(2, 1)).await.expect("the alarm is disarmed");
-    kv.put(put("b", "1")).await.expect("a put");
-    assert!(maintenance.alarm(alarm(0, 0)).await.expect("a list").into_inner().alarms.is_empty());
+    kv.put(put("b", "1")).await.expect("the put succeeds");
+    assert!(maintenance.alarm(alarm(0, 0)).await.expect("the alarms are listed").into_inner().alarms.is_empty());
 }
 
 /// The store arms the alarm itself, with member id 0. Operations that free space still work, and disarming allows writes again.
 #[tokio::test]
 async fn full_store_rejects_writes_until_disarmed() {
-    let store = concur_kv::Config { quota_bytes: 4000, ..Default::default() };
-    let node = TestNode::start_with(TestOptions { store, ..TestOptions::default() }).await;
+    let store_config = concur_kv::Config { quota_bytes: 4000, ..Default::default() };
+    let node = TestNode::start_with(TestOptions { store_config, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
-    let large = || put("k", &"v".repeat(500));
-    let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-    let mut written = 0;
+    let large_put = || put("k", &"v".repeat(500));
+    let no_space_error = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
+    let mut write_count = 0;
     let rejection = loop {
-        match kv.put(large()).await {
-            Ok(_) => written += 1,
+        match kv.put(large_put()).await {
+            Ok(_) => write_count += 1,
             Err(status) => break (status.code(), status.message().to_owned()),
         }
     };
-    assert_eq!(rejection, full);
-    assert!((5..8).contains(&written), "{written}");
+    assert_eq!(rejection, no_space_error);
+    assert!((5..8).contains(&write_count), "{write_count}");
     let alarm = |action, member_id, alarm| pb::AlarmRequest { action, member_id, alarm };
-    let listed = maintenance.alarm(alarm(0, 0, 0)).await.expect("a list").into_inner();
-    assert_eq!((listed.alarms.len(), listed.alarms[0].member_id, listed.alarms[0].alarm), (1, 0, 1));
-    let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
+    let alarm_list = maintenance.alarm(alarm(0, 0, 0)).await.expect("the alarms are listed").into_inner();
+    assert_eq!((alarm_list.alarms.len(), alarm_list.alarms[0].member_id, alarm_list.alarms[0].alarm), (1, 0, 1));
+    let status = maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert!(status.errors.iter().any(|error| error.contains("alarm:NOSPACE")), "{:?}", status.errors);
     // Even small writes fail: a lease grant, or a transaction with a put. Transactions that only read or delete succeed.
-    let mut lease = LeaseClient::new(node.channel().await);
-    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await), full);
+    let mut leases = LeaseClient::new(node.channel().await);
+    assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await), no_space_error);
     let txn = |request| pb::TxnRequest { success: vec![op(request)], ..Default::default() };
-    assert_eq!(error_of(kv.txn(txn(Op::RequestPut(put("k", "")))).await), full);
-    kv.txn(txn(Op::RequestRange(range("k", "")))).await.expect("a read");
-    kv.txn(txn(Op::RequestDeleteRange(pb::DeleteRangeRequest { key: bytes("none"), ..Default::default() }))).await.expect("a delete");
-    kv.delete_range(pb::DeleteRangeRequest { key: bytes("k"), ..Default::default() }).await.expect("a delete");
-    let revision = kv.range(range("k", "")).await.expect("a range").into_inner().header.expect("a header").revision;
-    kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    assert_eq!(error_of(kv.put(put("k", "1")).await), full, "the alarm stays armed until it is disarmed");
+    assert_eq!(error_code_and_text(kv.txn(txn(Op::RequestPut(put("k", "")))).await), no_space_error);
+    kv.txn(txn(Op::RequestRange(range("k", "")))).await.expect("the read succeeds");
+    kv.txn(txn(Op::RequestDeleteRange(pb::DeleteRangeRequest { key: bytes("none"), ..Default::default() })))
+        .await
+        .expect("the delete succeeds");
+    kv.delete_range(pb::DeleteRangeRequest { key: bytes("k"), ..Default::default() }).await.expect("the delete succeeds");
+    let revision =
+        kv.range(range("k", "")).await.expect("the range succeeds").into_inner().header.expect("the response has a header").revision;
+    kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("the compaction succeeds");
+    assert_eq!(error_code_and_text(kv.put(put("k", "1")).await), no_space_error, "the alarm stays armed until it is disarmed");
     // Another member's alarm, or the type `NONE`, lists nothing and changes nothing.
-    for other in [alarm(2, 5, 1), alarm(2, 0, 0), alarm(1, 0, 0), alarm(2, 0, 2)] {
-        assert!(maintenance.alarm(other).await.expect("no alarm").into_inner().alarms.is_empty());
+    for ignored_request in [alarm(2, 5, 1), alarm(2, 0, 0), alarm(1, 0, 0), alarm(2, 0, 2)] {
+        assert!(maintenance.alarm(ignored_request).await.expect("the alarm request succeeds").into_inner().alarms.is_empty());
     }
-    assert_eq!(maintenance.alarm(alarm(0, 0, 1)).await.expect("a list").into_inner().alarms.len(), 1);
-    let disarmed = maintenance.alarm(alarm(2, 0, 1)).await.expect("it was armed").into_inner();
-    assert_eq!((disarmed.alarms.len(), disarmed.alarms[0].member_id), (1, 0));
-    kv.put(put("k", "1")).await.expect("a put");
+    assert_eq!(maintenance.alarm(alarm(0, 0, 1)).await.expect("the alarms are listed").into_inner().alarms.len(), 1);
+    let disarm_response = maintenance.alarm(alarm(2, 0, 1)).await.expect("the alarm is disarmed").into_inner();
+    assert_eq!((disarm_response.alarms.len(), disarm_response.alarms[0].member_id), (1, 0));
+    kv.put(put("k", "1")).await.expect("the put succeeds");
 }
 
 #[tokio::test]
@@ -371,22 +415,25 @@ async fn downgrade_is_validated_as_in_etcd() {
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let (validate, enable, cancel) = (0, 1, 2);
     let request = |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
-    let format = (Code::InvalidArgument, "etcdserver: wrong downgrade target version format".to_owned());
-    let target = (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned());
+    let format_error = (Code::InvalidArgument, "etcdserver: wrong downgrade target version format".to_owned());
+    let target_error = (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned());
     for action in [validate, enable] {
         for version in ["", "3", "x.y", "3.6.0.1", "v3.6"] {
-            assert_eq!(error_of(maintenance.downgrade(request(action, version)).await), format, "{version:?}");
+            assert_eq!(error_code_and_text(maintenance.downgrade(request(action, version)).await), format_error, "{version:?}");
         }
         for version in ["3.7", "3.5.0", "3.8.1", "2.6"] {
-            assert_eq!(error_of(maintenance.downgrade(request(action, version)).await), target, "{version:?}");
+            assert_eq!(error_code_and_text(maintenance.downgrade(request(action, version)).await), target_error, "{version:?}");
         }
     }
     for version in ["3.6", "3.6.0", "3.6.9"] {
-        let response = maintenance.downgrade(request(validate, version)).await.expect("a valid target").into_inner();
-        assert_eq!((response.version.as_str(), response.header.expect("a header").revision), ("3.7", 1));
+        let response = maintenance.downgrade(request(validate, version)).await.expect("the downgrade target is valid").into_inner();
+        assert_eq!((response.version.as_str(), response.header.expect("the response has a header").revision), ("3.7", 1));
     }
-    assert_eq!(error_of(maintenance.downgrade(request(enable, "3.6")).await).0, Code::FailedPrecondition);
-    assert_eq!(maintenance.downgrade(request(cancel, "")).await.expect("nothing to cancel").into_inner().version, "3.7");
-    let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!(error_code_and_text(maintenance.downgrade(request(enable, "3.6")).await).0, Code::FailedPrecondition);
+    assert_eq!(
+        maintenance.downgrade(request(cancel, "")).await.expect("cancelling succeeds without a downgrade in progress").into_inner().version,
+        "3.7"
+    );
+    let status = maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert_eq!(status.downgrade_info, Some(pb::DowngradeInfo::default()));
 }

@@ -7,14 +7,14 @@ use tokio::net::TcpStream;
 
 /// Sends a request, and returns the status, the headers and the body, including any chunk markers.
 async fn http_request(node: &TestNode, method: &str, path: &str, headers: &str, body: &str) -> (u16, String, String) {
-    let mut stream = TcpStream::connect(node.address).await.expect("a connection");
+    let mut stream = TcpStream::connect(node.address).await.expect("the client connects");
     let length = body.len();
     let request = format!("{method} {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.expect("the request is sent");
     let mut response = String::new();
-    stream.read_to_string(&mut response).await.expect("a response");
-    let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status line");
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
+    stream.read_to_string(&mut response).await.expect("a response arrives");
+    let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status line");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a blank line ends the headers");
     (status, head.to_ascii_lowercase(), body.to_owned())
 }
 
@@ -42,8 +42,8 @@ async fn store_is_readable_and_writable_as_json() {
         (&txn_response["succeeded"], &txn_response["responses"][1]["response_range"]["kvs"][0]["value"]),
         (&json!(true), &json!("YmF6"))
     );
-    let (_, deleted) = post_json(&node, "/v3/kv/deleterange", json!({ "key": "Zm9v", "prev_kv": true })).await;
-    assert_eq!((&deleted["deleted"], &deleted["prev_kvs"][0]["value"]), (&json!("1"), &json!("YmF6")));
+    let (_, delete_response) = post_json(&node, "/v3/kv/deleterange", json!({ "key": "Zm9v", "prev_kv": true })).await;
+    assert_eq!((&delete_response["deleted"], &delete_response["prev_kvs"][0]["value"]), (&json!("1"), &json!("YmF6")));
     let (_, status) = post_json(&node, "/v3/maintenance/status", json!({})).await;
     assert_eq!(status["version"], json!("3.7.0"));
     let (_, members) = post_json(&node, "/v3/cluster/member/list", json!({})).await;
@@ -53,18 +53,18 @@ async fn store_is_readable_and_writable_as_json() {
 #[tokio::test]
 async fn errors_have_http_statuses_and_texts() {
     let node = TestNode::start().await;
-    let empty = "etcdserver: key is not provided";
+    let empty_key_message = "etcdserver: key is not provided";
     let error = post_json(&node, "/v3/kv/range", json!({})).await;
-    assert_eq!(error, (400, json!({ "error": empty, "code": 3, "message": empty })));
-    let (status, future) = post_json(&node, "/v3/kv/range", json!({ "key": "Zm9v", "revision": "99" })).await;
-    assert_eq!((status, &future["code"]), (400, &json!(11)));
+    assert_eq!(error, (400, json!({ "error": empty_key_message, "code": 3, "message": empty_key_message })));
+    let (status, future_revision_error) = post_json(&node, "/v3/kv/range", json!({ "key": "Zm9v", "revision": "99" })).await;
+    assert_eq!((status, &future_revision_error["code"]), (400, &json!(11)));
     assert_eq!(post_json(&node, "/v3/lease/revoke", json!({ "ID": 5 })).await.0, 404);
     assert_eq!(post_json(&node, "/v3/kv/range", json!({ "key": "*" })).await.0, 400);
     assert_eq!(post_json(&node, "/v3/nothing", json!({})).await.0, 404);
     assert_eq!(post_json(&node, "/v3beta/lease/revoke", json!({ "ID": 5 })).await.0, 404);
     assert_eq!(http_request(&node, "GET", "/v3/kv/range", "", "").await.0, 501);
-    let large = format!("{{\"key\":\"{}\"}}", "A".repeat(5 << 20));
-    let (status, ..) = http_request(&node, "POST", "/v3/kv/range", "", &large).await;
+    let large_body = format!("{{\"key\":\"{}\"}}", "A".repeat(5 << 20));
+    let (status, ..) = http_request(&node, "POST", "/v3/kv/range", "", &large_body).await;
     assert_eq!(status, 400);
 }
 
@@ -72,36 +72,37 @@ async fn errors_have_http_statuses_and_texts() {
 async fn read_json_lines(stream: &mut TcpStream, count: usize) -> Vec<Value> {
     let (mut text, mut buffer) = (String::new(), [0; 4096]);
     loop {
-        let found: Vec<Value> =
+        let messages: Vec<Value> =
             text.lines().filter(|line| line.starts_with('{')).filter_map(|line| serde_json::from_str(line).ok()).collect();
-        if found.len() >= count {
-            return found;
+        if messages.len() >= count {
+            return messages;
         }
-        let read = stream.read(&mut buffer).await.expect("more of the stream");
-        assert!(read > 0, "the stream ended: {text}");
-        text.push_str(std::str::from_utf8(&buffer[..read]).expect("text"));
+        let read_bytes = stream.read(&mut buffer).await.expect("the socket is readable");
+        assert!(read_bytes > 0, "the stream ended: {text}");
+        text.push_str(std::str::from_utf8(&buffer[..read_bytes]).expect("the bytes are valid UTF-8"));
     }
 }
 
 #[tokio::test]
 async fn streams_send_one_message_per_line() {
     let node = TestNode::start().await;
-    let mut watching = TcpStream::connect(node.address).await.expect("a connection");
+    let mut watch_stream = TcpStream::connect(node.address).await.expect("the client connects");
     let body = json!({ "create_request": { "key": "dw==" } }).to_string();
     let request = format!("POST /v3/watch HTTP/1.1\r\nHost: node\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    watching.write_all(request.as_bytes()).await.expect("the request is sent");
-    assert_eq!(read_json_lines(&mut watching, 1).await[0]["result"]["created"], json!(true));
+    watch_stream.write_all(request.as_bytes()).await.expect("the request is sent");
+    assert_eq!(read_json_lines(&mut watch_stream, 1).await[0]["result"]["created"], json!(true));
     post_json(&node, "/v3/kv/put", json!({ "key": "dw==", "value": "MQ==" })).await;
     post_json(&node, "/v3/kv/deleterange", json!({ "key": "dw==" })).await;
-    let events: Vec<Value> = read_json_lines(&mut watching, 2).await;
+    let events: Vec<Value> = read_json_lines(&mut watch_stream, 2).await;
     assert_eq!(events[0]["result"]["events"][0]["kv"]["value"], json!("MQ=="));
     assert_eq!(events[1]["result"]["events"][0]["type"], json!("DELETE"));
 
-    let (_, granted) = post_json(&node, "/v3/lease/grant", json!({ "TTL": 60 })).await;
-    let id = granted["ID"].as_str().expect("an id").to_owned();
+    let (_, grant_response) = post_json(&node, "/v3/lease/grant", json!({ "TTL": 60 })).await;
+    let id = grant_response["ID"].as_str().expect("the lease id is a string").to_owned();
     let (status, _, body) = http_request(&node, "POST", "/v3/lease/keepalive", "", &json!({ "ID": id }).to_string()).await;
-    let renewed: Value = body.lines().find(|line| line.starts_with('{')).and_then(|line| serde_json::from_str(line).ok()).expect("a line");
-    assert_eq!((status, &renewed["result"]["ID"], &renewed["result"]["TTL"]), (200, &json!(id), &json!("60")));
+    let renewal: Value =
+        body.lines().find(|line| line.starts_with('{')).and_then(|line| serde_json::from_str(line).ok()).expect("the body has a JSON line");
+    assert_eq!((status, &renewal["result"]["ID"], &renewal["result"]["TTL"]), (200, &json!(id), &json!("60")));
     let (status, _, body) = http_request(&node, "POST", "/v3/lease/keepalive", "", "]").await;
     assert!(status == 400 && body.contains("\"grpc_code\":3"), "{status} {body}");
 }
@@ -113,34 +114,34 @@ async fn services_are_listed_by_reflection() {
     use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
     let node = TestNode::start().await;
     let mut client = tonic::client::Grpc::new(node.channel().await);
-    client.ready().await.expect("a connection");
+    client.ready().await.expect("the client connects");
     let request = ServerReflectionRequest { host: String::new(), message_request: Some(MessageRequest::ListServices(String::new())) };
     let codec = tonic_prost::ProstCodec::<ServerReflectionRequest, ServerReflectionResponse>::default();
     let path = http::uri::PathAndQuery::from_static("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo");
     let request_stream = tonic::Request::new(tokio_stream::iter([request]));
-    let mut responses = client.streaming(request_stream, path, codec).await.expect("a stream").into_inner();
-    let response = responses.message().await.expect("a response").expect("one").message_response;
+    let mut responses = client.streaming(request_stream, path, codec).await.expect("the stream opens").into_inner();
+    let response = responses.message().await.expect("the stream has no error").expect("the stream has a response").message_response;
     let Some(MessageResponse::ListServicesResponse(list)) = response else { panic!("{response:?}") };
     for service in ["etcdserverpb.KV", "etcdserverpb.Watch", "grpc.health.v1.Health"] {
-        assert!(list.service.iter().any(|known| known.name == service), "{service} is not in {list:?}");
+        assert!(list.service.iter().any(|listed_service| listed_service.name == service), "{service} is not in {list:?}");
     }
 }
 
 #[tokio::test]
 async fn stream_is_counted_as_handled_when_it_ends() {
     let node = TestNode::start().await;
-    let mut watching = TcpStream::connect(node.address).await.expect("a connection");
+    let mut watch_stream = TcpStream::connect(node.address).await.expect("the client connects");
     let body = json!({ "create_request": { "key": "dw==" } }).to_string();
     let request = format!("POST /v3/watch HTTP/1.1\r\nHost: node\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    watching.write_all(request.as_bytes()).await.expect("the request is sent");
-    read_json_lines(&mut watching, 1).await;
-    let ended = r#"grpc_server_handled_total{grpc_type="bidi_stream",grpc_service="etcdserverpb.Watch",grpc_method="Watch",grpc_code="Canceled"} 1"#;
-    let started = r#"grpc_server_started_total{grpc_type="bidi_stream",grpc_service="etcdserverpb.Watch",grpc_method="Watch"} 1"#;
-    let page = crate::common::http_get(&node, "/metrics").await.1;
-    assert!(page.contains(started) && !page.contains(ended), "{page}");
-    drop(watching);
+    watch_stream.write_all(request.as_bytes()).await.expect("the request is sent");
+    read_json_lines(&mut watch_stream, 1).await;
+    let handled_metric = r#"grpc_server_handled_total{grpc_type="bidi_stream",grpc_service="etcdserverpb.Watch",grpc_method="Watch",grpc_code="Canceled"} 1"#;
+    let started_metric = r#"grpc_server_started_total{grpc_type="bidi_stream",grpc_service="etcdserverpb.Watch",grpc_method="Watch"} 1"#;
+    let metrics_page = crate::common::http_get(&node, "/metrics").await.1;
+    assert!(metrics_page.contains(started_metric) && !metrics_page.contains(handled_metric), "{metrics_page}");
+    drop(watch_stream);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !crate::common::http_get(&node, "/metrics").await.1.contains(ended) {
+    while !crate::common::http_get(&node, "/metrics").await.1.contains(handled_metric) {
         assert!(std::time::Instant::now() < deadline, "the stream's end is not counted");
         tokio::task::yield_now().await;
     }

@@ -1,4 +1,4 @@
-//! Nodes that host groups of several kinds, and start and stop them while they run.
+//! Tests nodes that host groups of several kinds, and that start and stop groups at run time.
 
 use bytes::Bytes;
 use concur::{DecisionMaking, Member, Namespace, System};
@@ -40,7 +40,7 @@ impl StateMachine for Counter {
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        self.0 = entries.last().map_or(0, |(_, value)| decode(&value));
+        self.0 = entries.last().map_or(0, |(_, value)| decode_count(&value));
         Ok(())
     }
 
@@ -49,7 +49,7 @@ impl StateMachine for Counter {
     }
 }
 
-fn decode(count: &[u8]) -> u64 {
+fn decode_count(count: &[u8]) -> u64 {
     u64::from_le_bytes(count.try_into().unwrap())
 }
 
@@ -57,13 +57,13 @@ fn decode(count: &[u8]) -> u64 {
 struct TestNode {
     groups: Groups,
     control: NodeControl,
-    stop: watch::Sender<bool>,
+    stop_sender: watch::Sender<bool>,
     thread: Option<JoinHandle<Result<(), NodeError>>>,
 }
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        self.stop.send_replace(true);
+        self.stop_sender.send_replace(true);
         let result = self.thread.take().unwrap().join();
         assert!(std::thread::panicking() || matches!(result, Ok(Ok(()))), "{result:?}");
     }
@@ -89,7 +89,7 @@ impl TestCluster {
     }
 
     fn restart(&mut self) {
-        self.nodes.iter().for_each(|node| node.stop.send_modify(|stop| *stop = true));
+        self.nodes.iter().for_each(|node| node.stop_sender.send_modify(|stop| *stop = true));
         self.nodes.clear();
         self.nodes = self.system.members.iter().map(|member| self.start_node(member)).collect();
     }
@@ -102,18 +102,18 @@ impl TestCluster {
         let bind = |address: &String| Listeners::bind([address.as_str()], None).unwrap();
         let (transport, frontend) =
             (PeerTransport::Streams(bind(&member.peer)), ClientFrontend::new(&options, bind(&member.client)).unwrap());
-        let ((stop, stopped), (sender, opened)) = (watch::channel(false), std::sync::mpsc::channel());
+        let ((stop_sender, stop_receiver), (sender, receiver)) = (watch::channel(false), std::sync::mpsc::channel());
         let thread = std::thread::spawn(move || {
             let node = Node::open(config, kinds, transport).unwrap().with_frontend(frontend);
             sender.send((node.groups().clone(), node.control())).unwrap();
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(node.run(stopped))
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(node.run(stop_receiver))
         });
-        let (groups, control) = opened.recv().unwrap();
-        TestNode { groups, control, stop, thread: Some(thread) }
+        let (groups, control) = receiver.recv().unwrap();
+        TestNode { groups, control, stop_sender, thread: Some(thread) }
     }
 
-    /// A group of all members that the nodes' configuration does not have.
-    fn group(&self, name: &str, kind: &str, strategy: &str) -> GroupOptions {
+    /// Options for a group that spans all members and is not in the nodes' configuration.
+    fn group_options(&self, name: &str, kind: &str, strategy: &str) -> GroupOptions {
         let decision_making = DecisionMaking(concur::find(strategy).unwrap());
         let template = System { decision_making, ..self.system.clone() }.node_options("n1").unwrap().groups.remove(0);
         GroupOptions { id: group_id(name), name: name.into(), kind: kind.into(), ..template }
@@ -123,31 +123,31 @@ impl TestCluster {
         join_all(self.nodes.iter().map(|node| node.control.start_group(group.clone())))
             .await
             .into_iter()
-            .for_each(|started| drop(started.unwrap()));
+            .for_each(|start_result| drop(start_result.unwrap()));
     }
 
     async fn stop_group(&self, name: &str) {
         join_all(self.nodes.iter().map(|node| node.control.stop_group(name))).await.into_iter().for_each(Result::unwrap);
     }
 
-    fn options(&self, namespace: &str) -> Options {
+    fn client_options(&self, namespace: &str) -> Options {
         let endpoints = self.system.members.iter().map(|member| member.client.clone());
         Options { namespace: namespace.into(), timeout: TIMEOUT, retries_max: u32::MAX, ..Options::new(endpoints) }
     }
 
     fn store(&self, namespace: &str) -> Store {
-        Store::open(self.options(namespace)).unwrap()
+        Store::open(self.client_options(namespace)).unwrap()
     }
 
     async fn increment(&self, namespace: &str) -> u64 {
-        decode(&Client::open(self.options(namespace)).unwrap().execute(Bytes::new()).await.unwrap().value)
+        decode_count(&Client::open(self.client_options(namespace)).unwrap().execute(Bytes::new()).await.unwrap().value)
     }
 
-    async fn value(&self, namespace: &str, key: &'static str) -> Bytes {
+    async fn get_value(&self, namespace: &str, key: &'static str) -> Bytes {
         self.store(namespace).get(key, Level::Strong).await.unwrap().value.unwrap().value
     }
 
-    fn await_page(&self, node: usize, path: &str, text: &str) {
+    fn wait_for_http_text(&self, node: usize, path: &str, text: &str) {
         let get = || http::get(&self.system.members[node].client, path);
         wait_for(|| format!("{text:?} in {}", get()), || get().contains(text).then_some(()));
     }
@@ -156,38 +156,38 @@ impl TestCluster {
 async fn third_group_starts_and_stops_beside_a_store_and_a_custom_machine(threads_max: usize) {
     let mut cluster = TestCluster::start(3, threads_max);
     let (store, counter, is_done) =
-        (cluster.store("default"), Client::open(cluster.options("counter")).unwrap(), Arc::new(AtomicBool::new(false)));
-    let (progress, mut writes) = watch::channel(0);
+        (cluster.store("default"), Client::open(cluster.client_options("counter")).unwrap(), Arc::new(AtomicBool::new(false)));
+    let (progress, mut write_progress) = watch::channel(0);
     let clients = async {
         let mut count = 0;
         while !is_done.load(Ordering::Relaxed) {
             count += 1;
             store.put("count", format!("{count}")).await.unwrap();
-            assert_eq!(decode(&counter.execute(Bytes::new()).await.unwrap().value), count);
+            assert_eq!(decode_count(&counter.execute(Bytes::new()).await.unwrap().value), count);
             progress.send_replace(count);
         }
         count
     };
-    let third = cluster.group("third", "store", "multipaxos");
+    let third_group = cluster.group_options("third", "store", "multipaxos");
     let operator = async {
         for round in ["first", "second"] {
-            writes.changed().await.unwrap();
-            cluster.start_group(&third).await;
+            write_progress.changed().await.unwrap();
+            cluster.start_group(&third_group).await;
             let put = cluster.store("third").put(round, "written").await.unwrap();
             assert_eq!(put.value.revision.0, if round == "first" { 2 } else { 3 });
             let entry = cluster.nodes[0].groups.get("third").unwrap();
             cluster.stop_group("third").await;
             assert!(cluster.nodes[0].groups.get("third").is_none());
             assert_eq!(entry.any_handle().status().await, Err(Refused::Stopping));
-            writes.mark_unchanged();
+            write_progress.mark_unchanged();
         }
-        writes.changed().await.unwrap();
+        write_progress.changed().await.unwrap();
         is_done.store(true, Ordering::Relaxed);
     };
     let (count, ()) = tokio::join!(clients, operator);
 
     cluster.restart();
-    assert_eq!((cluster.value("default", "count").await, cluster.increment("counter").await), (format!("{count}").into(), count + 1));
+    assert_eq!((cluster.get_value("default", "count").await, cluster.increment("counter").await), (format!("{count}").into(), count + 1));
     let names: Vec<_> = cluster.nodes[0].groups.all().iter().map(|group| group.name.clone()).collect();
     assert_eq!(names, ["counter", "default"]);
     assert!(
@@ -196,8 +196,8 @@ async fn third_group_starts_and_stops_beside_a_store_and_a_custom_machine(thread
             .get("counter")
             .is_some_and(|group| group.handle::<Counter>().is_some() && group.handle::<concur::Kv>().is_none())
     );
-    cluster.start_group(&third).await;
-    assert_eq!([cluster.value("third", "first").await, cluster.value("third", "second").await], ["written", "written"]);
+    cluster.start_group(&third_group).await;
+    assert_eq!([cluster.get_value("third", "first").await, cluster.get_value("third", "second").await], ["written", "written"]);
 }
 
 #[tokio::test]
@@ -211,17 +211,20 @@ async fn groups_start_and_stop_on_several_threads() {
 }
 
 #[tokio::test]
-async fn group_restarts_on_each_member_in_turn_without_losing_writes() {
+async fn rolling_group_restart_loses_no_writes() {
     let cluster = TestCluster::start(3, 1);
     for strategy in concur::registry().iter().map(|strategy| strategy.traits.name) {
-        let (group, mut count) = (cluster.group(strategy, "counter", strategy), 0);
+        let (group, mut count) = (cluster.group_options(strategy, "counter", strategy), 0);
         cluster.start_group(&group).await;
         for node in &cluster.nodes {
             assert_eq!(cluster.increment(strategy).await, count + 1, "{strategy}");
             node.control.stop_group(strategy).await.unwrap();
-            let running = cluster.system.members.iter().zip(&cluster.nodes).filter(|(_, node)| node.groups.get(strategy).is_some());
-            let options = Options { endpoints: running.map(|(member, _)| member.client.clone()).collect(), ..cluster.options(strategy) };
-            assert_eq!(decode(&Client::open(options).unwrap().execute(Bytes::new()).await.unwrap().value), count + 2, "{strategy}");
+            let running_members = cluster.system.members.iter().zip(&cluster.nodes).filter(|(_, node)| node.groups.get(strategy).is_some());
+            let options = Options {
+                endpoints: running_members.map(|(member, _)| member.client.clone()).collect(),
+                ..cluster.client_options(strategy)
+            };
+            assert_eq!(decode_count(&Client::open(options).unwrap().execute(Bytes::new()).await.unwrap().value), count + 2, "{strategy}");
             node.control.start_group(group.clone()).await.unwrap();
             count += 2;
         }
@@ -230,45 +233,48 @@ async fn group_restarts_on_each_member_in_turn_without_losing_writes() {
 }
 
 #[tokio::test]
-async fn stopped_group_keeps_its_records_without_holding_back_the_log() {
+async fn stopped_group_keeps_its_records_without_blocking_log_truncation() {
     let mut cluster = TestCluster::start(1, 1);
-    let third = cluster.group("third", "counter", "raft");
-    cluster.start_group(&third).await;
+    let third_group = cluster.group_options("third", "counter", "raft");
+    cluster.start_group(&third_group).await;
     assert_eq!(cluster.increment("third").await, 1);
     cluster.stop_group("third").await;
-    // In the second round, the records come from the log instead of from the stop.
+    // In the second round, the stopped group's records are recovered from the log at restart, instead of being retained when the group
+    // stops.
     for _ in 0..2 {
         let (store, log) = (cluster.store("default"), cluster.dir.file("data/n1/log"));
-        let segments = || std::fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().file_name()).min().unwrap();
-        let (oldest, deadline) = (segments(), std::time::Instant::now() + TIMEOUT);
-        while segments() == oldest {
-            assert!(std::time::Instant::now() < deadline, "the segment {oldest:?} was not recycled");
+        let oldest_segment_name = || std::fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().file_name()).min().unwrap();
+        let (initial_segment, deadline) = (oldest_segment_name(), std::time::Instant::now() + TIMEOUT);
+        while oldest_segment_name() == initial_segment {
+            assert!(std::time::Instant::now() < deadline, "the segment {initial_segment:?} was not recycled");
             store.put("key", vec![0; 128 << 10]).await.unwrap();
         }
         cluster.restart();
     }
-    cluster.start_group(&third).await;
+    cluster.start_group(&third_group).await;
     assert_eq!(cluster.increment("third").await, 2);
 }
 
 #[tokio::test]
 async fn invalid_starts_and_stops_are_rejected_and_change_nothing() {
     let mut cluster = TestCluster::start(1, 1);
-    let third = cluster.group("third", "counter", "raft");
-    cluster.start_group(&third).await;
+    let third_group = cluster.group_options("third", "counter", "raft");
+    cluster.start_group(&third_group).await;
     assert_eq!(cluster.increment("third").await, 1);
     let control = cluster.nodes[0].control.clone();
-    for duplicate in
-        [third.clone(), GroupOptions { name: "other".into(), ..third.clone() }, GroupOptions { id: group_id("other"), ..third.clone() }]
-    {
+    for duplicate in [
+        third_group.clone(),
+        GroupOptions { name: "other".into(), ..third_group.clone() },
+        GroupOptions { id: group_id("other"), ..third_group.clone() },
+    ] {
         assert!(matches!(control.start_group(duplicate).await, Err(GroupError::AlreadyRunning(_))));
     }
-    assert!(matches!(control.stop_group("default").await, Err(GroupError::Primary(_))));
+    assert!(matches!(control.stop_group("default").await, Err(GroupError::IsPrimaryGroup(_))));
     assert!(matches!(control.stop_group("other").await, Err(GroupError::NotRunning(_))));
-    let mut foreign = cluster.group("other", "store", "raft");
-    foreign.quorums.voters = ReplicaSet::first(2).without(ReplicaId(0));
-    assert!(matches!(control.start_group(foreign).await, Err(GroupError::NotAMember(_))));
-    let error = control.start_group(cluster.group("other", "queue", "raft")).await.unwrap_err().to_string();
+    let mut group_without_this_node = cluster.group_options("other", "store", "raft");
+    group_without_this_node.quorums.voters = ReplicaSet::first(2).without(ReplicaId(0));
+    assert!(matches!(control.start_group(group_without_this_node).await, Err(GroupError::NotAMember(_))));
+    let error = control.start_group(cluster.group_options("other", "queue", "raft")).await.unwrap_err().to_string();
     assert!(error.contains(r#"its kind `queue` is not one of ["store", "counter"]"#), "{error}");
 
     cluster.restart();
@@ -277,27 +283,27 @@ async fn invalid_starts_and_stops_are_rejected_and_change_nothing() {
     let changes =
         [("third", "store", "raft"), ("third", "counter", "paxos"), ("counter", "store", "raft"), ("counter", "counter", "paxos")];
     for (name, kind, strategy) in changes {
-        let started = cluster.nodes[0].control.start_group(cluster.group(name, kind, strategy)).await;
-        assert!(matches!(started, Err(GroupError::Node(NodeError::OtherSystem { .. }))), "{name} {kind} {strategy}: {started:?}");
+        let start_result = cluster.nodes[0].control.start_group(cluster.group_options(name, kind, strategy)).await;
+        assert!(matches!(start_result, Err(GroupError::Node(NodeError::OtherSystem { .. }))), "{name} {kind} {strategy}: {start_result:?}");
     }
-    cluster.start_group(&third).await;
+    cluster.start_group(&third_group).await;
     assert_eq!(cluster.increment("third").await, 2);
 }
 
 #[tokio::test]
 async fn metrics_and_health_cover_every_running_group() {
     let cluster = TestCluster::start(3, 1);
-    let third = cluster.group("third", "store", "raft");
-    cluster.nodes[0].control.start_group(third.clone()).await.unwrap();
-    cluster.await_page(0, "/readyz?namespace=counter&verbose", "[+]counter ok");
-    cluster.await_page(0, "/health?namespace=third", "no leader is known in namespace third");
-    cluster.await_page(0, "/health", r#""health":"true""#);
-    cluster.await_page(1, "/health?namespace=third", " 404 ");
+    let third_group = cluster.group_options("third", "store", "raft");
+    cluster.nodes[0].control.start_group(third_group.clone()).await.unwrap();
+    cluster.wait_for_http_text(0, "/readyz?namespace=counter&verbose", "[+]counter ok");
+    cluster.wait_for_http_text(0, "/health?namespace=third", "no leader is known in namespace third");
+    cluster.wait_for_http_text(0, "/health", r#""health":"true""#);
+    cluster.wait_for_http_text(1, "/health?namespace=third", " 404 ");
 
-    cluster.nodes[1].control.start_group(third).await.unwrap();
-    cluster.await_page(0, "/health?namespace=third", r#""health":"true""#);
-    cluster.await_page(0, "/metrics", r#"concur_has_leader{namespace="counter",strategy="raft",region=""} 1"#);
-    cluster.await_page(0, "/metrics", r#"concur_revision{namespace="third",strategy="raft",region=""} 1"#);
+    cluster.nodes[1].control.start_group(third_group).await.unwrap();
+    cluster.wait_for_http_text(0, "/health?namespace=third", r#""health":"true""#);
+    cluster.wait_for_http_text(0, "/metrics", r#"concur_has_leader{namespace="counter",strategy="raft",region=""} 1"#);
+    cluster.wait_for_http_text(0, "/metrics", r#"concur_revision{namespace="third",strategy="raft",region=""} 1"#);
     cluster.nodes[0].control.stop_group("third").await.unwrap();
     assert!(!http::get(&cluster.system.members[0].client, "/metrics").contains("third"));
 }
@@ -305,9 +311,9 @@ async fn metrics_and_health_cover_every_running_group() {
 #[tokio::test]
 async fn custom_state_machine_has_metrics_and_health_endpoints() {
     let members = vec![Member::new("n1", free_address(), free_address())];
-    let per_key =
+    let per_key_namespace =
         Namespace { decision_making: concur::find("epaxos").map(DecisionMaking), order: concur::Order::PerKey, ..Namespace::new("keys") };
-    let system = System { members, namespaces: vec![per_key], quorum_size: 1, ..System::default() };
+    let system = System { members, namespaces: vec![per_key_namespace], quorum_size: 1, ..System::default() };
     let cluster = system.concur_with(|_| Counter::default()).await.unwrap();
     cluster.ready().await.unwrap();
     let get = |path| http::get(&system.members[0].client, path);

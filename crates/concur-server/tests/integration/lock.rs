@@ -16,33 +16,33 @@ use tonic::{Code, Request, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn grant(node: &TestNode, id: i64) -> i64 {
+async fn grant_lease(node: &TestNode, id: i64) -> i64 {
     let grant = pb::LeaseGrantRequest { id, ttl: 600 };
-    LeaseClient::new(node.channel().await).lease_grant(grant).await.expect("a lease").into_inner().id
+    LeaseClient::new(node.channel().await).lease_grant(grant).await.expect("the lease is granted").into_inner().id
 }
 
-async fn keys(node: &TestNode, prefix: &str) -> Vec<String> {
+async fn list_keys(node: &TestNode, prefix: &str) -> Vec<String> {
     let key = Bytes::copy_from_slice(prefix.as_bytes());
     let range = pb::RangeRequest { key, range_end: vec![0].into(), ..Default::default() };
-    let found = KvClient::new(node.channel().await).range(range).await.expect("a range").into_inner();
-    found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+    let response = KvClient::new(node.channel().await).range(range).await.expect("the range succeeds").into_inner();
+    response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
 }
 
 async fn wait_for_key_count(node: &TestNode, prefix: &str, count: usize) {
-    let all = async {
-        while keys(node, prefix).await.len() != count {
+    let poll_key_count = async {
+        while list_keys(node, prefix).await.len() != count {
             tokio::task::yield_now().await;
         }
     };
-    timeout(TIMEOUT, all).await.expect("the expected number of keys in time");
+    timeout(TIMEOUT, poll_key_count).await.expect("the key count is reached in time");
 }
 
-fn lock(name: &'static str, lease: i64) -> LockRequest {
+fn lock_request(name: &'static str, lease: i64) -> LockRequest {
     LockRequest { name: Bytes::from_static(name.as_bytes()), lease }
 }
 
-fn error_of(result: Result<impl Sized, Status>) -> (Code, String) {
-    let status = result.err().expect("an error");
+fn error_code_and_text(result: Result<impl Sized, Status>) -> (Code, String) {
+    let status = result.err().expect("the call fails");
     (status.code(), status.message().to_owned())
 }
 
@@ -50,36 +50,45 @@ fn error_of(result: Result<impl Sized, Status>) -> (Code, String) {
 async fn lock_passes_to_the_next_waiter_on_release() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
-    grant(&node, 0x1f).await;
-    grant(&node, -2).await;
-    let held = locks.lock(lock("m", 0x1f)).await.expect("a lock").into_inner();
-    assert_eq!(&held.key[..], b"m/1f");
-    assert_eq!(held.header.expect("a header").revision, 2);
-    let again = locks.lock(lock("m", 0x1f)).await.expect("the same lease already holds the lock").into_inner();
-    assert_eq!(again.key, held.key);
-    let mut other = locks.clone();
-    let next = tokio::spawn(async move { other.lock(lock("m", -2)).await });
+    grant_lease(&node, 0x1f).await;
+    grant_lease(&node, -2).await;
+    let held_lock = locks.lock(lock_request("m", 0x1f)).await.expect("the lock is acquired").into_inner();
+    assert_eq!(&held_lock.key[..], b"m/1f");
+    assert_eq!(held_lock.header.expect("the response has a header").revision, 2);
+    let reacquired_lock = locks.lock(lock_request("m", 0x1f)).await.expect("the same lease already holds the lock").into_inner();
+    assert_eq!(reacquired_lock.key, held_lock.key);
+    let mut other_client = locks.clone();
+    let waiter = tokio::spawn(async move { other_client.lock(lock_request("m", -2)).await });
     wait_for_key_count(&node, "m/", 2).await;
-    assert!(!next.is_finished());
-    locks.unlock(UnlockRequest { key: held.key }).await.expect("an unlock");
-    let next = timeout(TIMEOUT, next).await.expect("in time").expect("no panic").expect("a lock").into_inner();
-    assert_eq!(&next.key[..], b"m/-2");
+    assert!(!waiter.is_finished());
+    locks.unlock(UnlockRequest { key: held_lock.key }).await.expect("the lock is released");
+    let waiter = timeout(TIMEOUT, waiter)
+        .await
+        .expect("the call completes in time")
+        .expect("the task does not panic")
+        .expect("the lock is acquired")
+        .into_inner();
+    assert_eq!(&waiter.key[..], b"m/-2");
 }
 
 #[tokio::test]
 async fn lock_ends_with_its_lease_and_gets_one_by_default() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
-    let held = locks.lock(lock("m", 0)).await.expect("a lock").into_inner();
-    let range = pb::RangeRequest { key: held.key, ..Default::default() };
-    let lease = KvClient::new(node.channel().await).range(range).await.expect("a range").into_inner().kvs[0].lease;
+    let held_lock = locks.lock(lock_request("m", 0)).await.expect("the lock is acquired").into_inner();
+    let range = pb::RangeRequest { key: held_lock.key, ..Default::default() };
+    let lease = KvClient::new(node.channel().await).range(range).await.expect("the range succeeds").into_inner().kvs[0].lease;
     assert!(lease > 0);
-    let mut other = locks.clone();
-    let waiter = grant(&node, 5).await;
-    let next = tokio::spawn(async move { other.lock(lock("m", waiter)).await });
+    let mut other_client = locks.clone();
+    let waiter_lease = grant_lease(&node, 5).await;
+    let waiter_task = tokio::spawn(async move { other_client.lock(lock_request("m", waiter_lease)).await });
     wait_for_key_count(&node, "m/", 2).await;
-    LeaseClient::new(node.channel().await).lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.expect("a revocation");
-    timeout(TIMEOUT, next).await.expect("in time").expect("no panic").expect("a lock");
+    LeaseClient::new(node.channel().await).lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.expect("the lease is revoked");
+    timeout(TIMEOUT, waiter_task)
+        .await
+        .expect("the call completes in time")
+        .expect("the task does not panic")
+        .expect("the lock is acquired");
 }
 
 #[tokio::test]
@@ -87,37 +96,37 @@ async fn cancelled_waiter_leaves_the_queue() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
     for id in [1, 2, 3] {
-        grant(&node, id).await;
+        grant_lease(&node, id).await;
     }
-    let held = locks.lock(lock("m", 1)).await.expect("a lock").into_inner();
+    let held_lock = locks.lock(lock_request("m", 1)).await.expect("the lock is acquired").into_inner();
     // One waiter cancels, and one times out.
-    let mut other = locks.clone();
-    let cancelled = tokio::spawn(async move { other.lock(lock("m", 2)).await });
+    let mut other_client = locks.clone();
+    let cancelled_waiter = tokio::spawn(async move { other_client.lock(lock_request("m", 2)).await });
     wait_for_key_count(&node, "m/", 2).await;
-    cancelled.abort();
+    cancelled_waiter.abort();
     wait_for_key_count(&node, "m/", 1).await;
-    let mut with_timeout = Request::new(lock("m", 3));
-    with_timeout.metadata_mut().insert("grpc-timeout", "100m".parse().expect("a timeout"));
-    locks.lock(with_timeout).await.expect_err("the client or the server times the call out");
+    let mut request_with_timeout = Request::new(lock_request("m", 3));
+    request_with_timeout.metadata_mut().insert("grpc-timeout", "100m".parse().expect("the timeout is valid gRPC metadata"));
+    locks.lock(request_with_timeout).await.expect_err("the client or the server times the call out");
     wait_for_key_count(&node, "m/", 1).await;
-    locks.unlock(UnlockRequest { key: held.key }).await.expect("an unlock");
-    locks.lock(lock("m", 3)).await.expect("the queue is empty");
+    locks.unlock(UnlockRequest { key: held_lock.key }).await.expect("the lock is released");
+    locks.lock(lock_request("m", 3)).await.expect("the queue is empty");
 }
 
 #[tokio::test]
 async fn waiter_whose_key_is_gone_does_not_get_the_lock() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
-    grant(&node, 1).await;
-    grant(&node, 2).await;
-    let held = locks.lock(lock("m", 1)).await.expect("a lock").into_inner();
-    let mut other = locks.clone();
-    let next = tokio::spawn(async move { other.lock(lock("m", 2)).await });
+    grant_lease(&node, 1).await;
+    grant_lease(&node, 2).await;
+    let held_lock = locks.lock(lock_request("m", 1)).await.expect("the lock is acquired").into_inner();
+    let mut other_client = locks.clone();
+    let waiter = tokio::spawn(async move { other_client.lock(lock_request("m", 2)).await });
     wait_for_key_count(&node, "m/", 2).await;
-    LeaseClient::new(node.channel().await).lease_revoke(pb::LeaseRevokeRequest { id: 2 }).await.expect("a revocation");
-    locks.unlock(UnlockRequest { key: held.key }).await.expect("an unlock");
-    let next = timeout(TIMEOUT, next).await.expect("in time").expect("no panic");
-    assert_eq!(error_of(next), (Code::Unknown, "mutex: session is expired".into()));
+    LeaseClient::new(node.channel().await).lease_revoke(pb::LeaseRevokeRequest { id: 2 }).await.expect("the lease is revoked");
+    locks.unlock(UnlockRequest { key: held_lock.key }).await.expect("the lock is released");
+    let waiter = timeout(TIMEOUT, waiter).await.expect("the call completes in time").expect("the task does not panic");
+    assert_eq!(error_code_and_text(waiter), (Code::Unknown, "mutex: session is expired".into()));
 }
 
 #[tokio::test]
@@ -126,19 +135,25 @@ async fn errors_match_those_of_etcds_client() {
     let mut locks = LockClient::new(node.channel().await);
     let mut elections = ElectionClient::new(node.channel().await);
     let name = Bytes::from_static(b"e");
-    assert_eq!(error_of(locks.lock(lock("m", 77)).await), (Code::Unknown, "etcdserver: requested lease not found".into()));
-    assert_eq!(error_of(locks.unlock(UnlockRequest::default()).await), (Code::Unknown, "etcdserver: key is not provided".into()));
+    assert_eq!(
+        error_code_and_text(locks.lock(lock_request("m", 77)).await),
+        (Code::Unknown, "etcdserver: requested lease not found".into())
+    );
+    assert_eq!(
+        error_code_and_text(locks.unlock(UnlockRequest::default()).await),
+        (Code::Unknown, "etcdserver: key is not provided".into())
+    );
     let leader = epb::LeaderRequest { name: name.clone() };
-    assert_eq!(error_of(elections.leader(leader).await), (Code::Unknown, "election: no leader".into()));
+    assert_eq!(error_code_and_text(elections.leader(leader).await), (Code::Unknown, "election: no leader".into()));
     let missing_leader = (Code::Unknown, r#""leader" field must be provided"#.to_owned());
-    assert_eq!(error_of(elections.resign(epb::ResignRequest::default()).await), missing_leader);
-    assert_eq!(error_of(elections.proclaim(epb::ProclaimRequest::default()).await), missing_leader);
+    assert_eq!(error_code_and_text(elections.resign(epb::ResignRequest::default()).await), missing_leader);
+    assert_eq!(error_code_and_text(elections.proclaim(epb::ProclaimRequest::default()).await), missing_leader);
     let stale_key = epb::LeaderKey { name: name.clone(), key: Bytes::from_static(b"e/1"), rev: 7, lease: 1 };
     let proclaim = epb::ProclaimRequest { leader: Some(stale_key.clone()), value: name.clone() };
-    assert_eq!(error_of(elections.proclaim(proclaim).await), (Code::Unknown, "election: not leader".into()));
+    assert_eq!(error_code_and_text(elections.proclaim(proclaim).await), (Code::Unknown, "election: not leader".into()));
     elections.resign(epb::ResignRequest { leader: Some(stale_key) }).await.expect("resigning without leading is a no-op");
     let campaign = epb::CampaignRequest { name, lease: 77, value: Bytes::new() };
-    assert_eq!(error_of(elections.campaign(campaign).await), (Code::Unknown, "etcdserver: requested lease not found".into()));
+    assert_eq!(error_code_and_text(elections.campaign(campaign).await), (Code::Unknown, "etcdserver: requested lease not found".into()));
 }
 
 #[tokio::test]
@@ -146,32 +161,43 @@ async fn election_has_one_leader_at_a_time_and_observers_see_each() {
     let node = TestNode::start().await;
     let mut elections = ElectionClient::new(node.channel().await);
     let name = Bytes::from_static(b"e");
-    grant(&node, 1).await;
-    grant(&node, 2).await;
-    let mut observed = elections.observe(epb::LeaderRequest { name: name.clone() }).await.expect("a stream").into_inner();
+    grant_lease(&node, 1).await;
+    grant_lease(&node, 2).await;
+    let mut observations = elections.observe(epb::LeaderRequest { name: name.clone() }).await.expect("the stream opens").into_inner();
     let campaign = |lease, value: &'static str| epb::CampaignRequest { name: name.clone(), lease, value: value.into() };
-    let won = elections.campaign(campaign(1, "one")).await.expect("the campaign wins").into_inner().leader.expect("a leader");
-    assert_eq!((&won.key[..], won.lease), (&b"e/1"[..], 1));
-    let mut next = async || {
-        let next = timeout(TIMEOUT, observed.message()).await.expect("in time").expect("no error").expect("no end");
-        (next.header.expect("a header").revision, String::from_utf8_lossy(&next.kv.expect("a key").value).into_owned())
+    let leader_key =
+        elections.campaign(campaign(1, "one")).await.expect("the campaign wins").into_inner().leader.expect("the election has a leader");
+    assert_eq!((&leader_key.key[..], leader_key.lease), (&b"e/1"[..], 1));
+    let mut next_observation = async || {
+        let next_observation = timeout(TIMEOUT, observations.message())
+            .await
+            .expect("a response arrives in time")
+            .expect("the stream has no error")
+            .expect("the stream stays open");
+        (
+            next_observation.header.expect("the response has a header").revision,
+            String::from_utf8_lossy(&next_observation.kv.expect("the response has a key-value pair").value).into_owned(),
+        )
     };
-    assert_eq!(next().await, (won.rev, "one".into()));
+    assert_eq!(next_observation().await, (leader_key.rev, "one".into()));
     elections.campaign(campaign(1, "uno")).await.expect("the leader updates its value");
-    assert_eq!(next().await.1, "uno");
-    let mut other = elections.clone();
-    let second = campaign(2, "two");
-    let waiter = tokio::spawn(async move { other.campaign(second).await });
+    assert_eq!(next_observation().await.1, "uno");
+    let mut other_client = elections.clone();
+    let second_campaign = campaign(2, "two");
+    let waiter = tokio::spawn(async move { other_client.campaign(second_campaign).await });
     wait_for_key_count(&node, "e/", 2).await;
     // A change of the cluster's leader does not affect waiters.
     node.serving_state.set_leader(0, 2);
     node.serving_state.set_leader(crate::common::IDENTITY.member, 3);
-    elections.proclaim(epb::ProclaimRequest { leader: Some(won.clone()), value: "eins".into() }).await.expect("the leader proclaims");
-    assert_eq!(next().await.1, "eins");
+    elections
+        .proclaim(epb::ProclaimRequest { leader: Some(leader_key.clone()), value: "eins".into() })
+        .await
+        .expect("the leader proclaims");
+    assert_eq!(next_observation().await.1, "eins");
     assert!(!waiter.is_finished());
-    elections.resign(epb::ResignRequest { leader: Some(won) }).await.expect("the leader resigns");
-    timeout(TIMEOUT, waiter).await.expect("in time").expect("no panic").expect("the next candidate wins");
-    assert_eq!(next().await.1, "two");
-    let leader = elections.leader(epb::LeaderRequest { name: name.clone() }).await.expect("a leader").into_inner();
-    assert_eq!(&leader.kv.expect("a key").value[..], b"two");
+    elections.resign(epb::ResignRequest { leader: Some(leader_key) }).await.expect("the leader resigns");
+    timeout(TIMEOUT, waiter).await.expect("the call completes in time").expect("the task does not panic").expect("the next candidate wins");
+    assert_eq!(next_observation().await.1, "two");
+    let leader = elections.leader(epb::LeaderRequest { name: name.clone() }).await.expect("the election has a leader").into_inner();
+    assert_eq!(&leader.kv.expect("the response has a key-value pair").value[..], b"two");
 }

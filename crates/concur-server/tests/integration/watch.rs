@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{TestNode, TestOptions};
 use bytes::Bytes;
-use concur_kv_service::watch::HubLimits;
+use concur_kv_service::watch::WatchLimits;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
@@ -22,31 +22,31 @@ struct WatchSession {
 impl WatchSession {
     async fn open(channel: Channel) -> Self {
         let (requests, stream) = mpsc::channel(16);
-        let responses = WatchClient::new(channel).watch(ReceiverStream::new(stream)).await.expect("a stream").into_inner();
+        let responses = WatchClient::new(channel).watch(ReceiverStream::new(stream)).await.expect("the stream opens").into_inner();
         Self { requests, responses }
     }
 
-    async fn send(&self, union: RequestUnion) {
-        self.requests.send(pb::WatchRequest { request_union: Some(union) }).await.expect("the stream is open");
+    async fn send(&self, request_union: RequestUnion) {
+        self.requests.send(pb::WatchRequest { request_union: Some(request_union) }).await.expect("the stream is open");
     }
 
     async fn create(&mut self, create: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(create)).await;
-        let created = self.next().await;
-        assert!(created.created && created.events.is_empty(), "{created:?}");
-        created
+        let create_response = self.next_response().await;
+        assert!(create_response.created && create_response.events.is_empty(), "{create_response:?}");
+        create_response
     }
 
-    async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(Duration::from_secs(20), self.responses.message());
-        next.await.expect("a response in time").expect("no error").expect("no end")
+    async fn next_response(&mut self) -> pb::WatchResponse {
+        let response = tokio::time::timeout(Duration::from_secs(20), self.responses.message());
+        response.await.expect("a response arrives in time").expect("the stream has no error").expect("the stream stays open")
     }
 
     /// Reads `count` events, as (type, key, value, revision).
-    async fn events(&mut self, count: usize) -> Vec<(i32, String, String, i64)> {
+    async fn next_events(&mut self, count: usize) -> Vec<(i32, String, String, i64)> {
         let mut events = Vec::new();
         while events.len() < count {
-            events.extend(self.next().await.events.into_iter().map(event_summary));
+            events.extend(self.next_response().await.events.into_iter().map(event_summary));
         }
         assert_eq!(events.len(), count);
         events
@@ -54,8 +54,8 @@ impl WatchSession {
 }
 
 fn event_summary(event: concur_proto::mvccpb::Event) -> (i32, String, String, i64) {
-    let kv = event.kv.expect("a key");
-    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");
+    let kv = event.kv.expect("the event has a key-value pair");
+    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("the bytes are valid UTF-8");
     (event.r#type, text(&kv.key), text(&kv.value), kv.mod_revision)
 }
 
@@ -69,11 +69,11 @@ fn watch_request(key: &str, end: &str) -> pb::WatchCreateRequest {
 
 async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> i64 {
     let put = pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() };
-    kv.put(put).await.expect("a put").into_inner().header.expect("a header").revision
+    kv.put(put).await.expect("the put succeeds").into_inner().header.expect("the response has a header").revision
 }
 
 async fn delete(kv: &mut KvClient<Channel>, key: &str) {
-    kv.delete_range(pb::DeleteRangeRequest { key: bytes(key), ..Default::default() }).await.expect("a delete");
+    kv.delete_range(pb::DeleteRangeRequest { key: bytes(key), ..Default::default() }).await.expect("the delete succeeds");
 }
 
 fn event(kind: i32, key: &str, value: &str, revision: i64) -> (i32, String, String, i64) {
@@ -92,12 +92,12 @@ async fn events_after_creation_arrive_in_order() {
     put(&mut kv, "b", "2").await;
     put(&mut kv, "ab", "3").await;
     delete(&mut kv, "a").await;
-    let events = watches.events(3).await;
+    let events = watches.next_events(3).await;
     assert_eq!(events, [event(0, "a", "1", 3), event(0, "ab", "3", 5), event(1, "a", "", 6)]);
 }
 
 #[tokio::test]
-async fn watch_from_the_past_gets_history_then_new_events() {
+async fn watch_from_a_past_revision_gets_history_then_new_events() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..10 {
@@ -105,10 +105,10 @@ async fn watch_from_the_past_gets_history_then_new_events() {
     }
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.create(pb::WatchCreateRequest { start_revision: 5, ..watch_request("k", "") }).await;
-    let events = watches.events(7).await;
+    let events = watches.next_events(7).await;
     assert_eq!(events.iter().map(|event| event.3).collect::<Vec<_>>(), (5..=11).collect::<Vec<_>>());
     put(&mut kv, "k", "x").await;
-    assert_eq!(watches.events(1).await, [event(0, "k", "x", 12)]);
+    assert_eq!(watches.next_events(1).await, [event(0, "k", "x", 12)]);
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn future_watch_gets_no_earlier_events() {
     for n in 2..6 {
         assert_eq!(put(&mut kv, "k", &n.to_string()).await, n);
     }
-    assert_eq!(watches.events(2).await, [event(0, "k", "4", 4), event(0, "k", "5", 5)]);
+    assert_eq!(watches.next_events(2).await, [event(0, "k", "4", 4), event(0, "k", "5", 5)]);
 }
 
 #[tokio::test]
@@ -131,17 +131,17 @@ async fn compacted_start_cancels_with_the_compact_revision() {
         put(&mut kv, "k", &n.to_string()).await;
     }
     delete(&mut kv, "k").await;
-    kv.compact(pb::CompactionRequest { revision: 12, physical: true }).await.expect("a compaction");
+    kv.compact(pb::CompactionRequest { revision: 12, physical: true }).await.expect("the compaction succeeds");
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.create(pb::WatchCreateRequest { start_revision: 5, ..watch_request("k", "") }).await;
-    let cancelled = watches.next().await;
-    assert!(cancelled.canceled && !cancelled.created);
-    assert_eq!((cancelled.compact_revision, cancelled.watch_id, cancelled.cancel_reason.as_str()), (12, 0, ""));
+    let cancel_response = watches.next_response().await;
+    assert!(cancel_response.canceled && !cancel_response.created);
+    assert_eq!((cancel_response.compact_revision, cancel_response.watch_id, cancel_response.cancel_reason.as_str()), (12, 0, ""));
     watches.create(pb::WatchCreateRequest { start_revision: 12, ..watch_request("k", "") }).await;
-    assert_eq!(watches.events(1).await, [event(1, "k", "", 12)], "a delete at the compacted revision is seen");
-    let rejected = watches.create(pb::WatchCreateRequest { start_revision: -1, ..watch_request("k", "") }).await;
-    assert_eq!((rejected.watch_id, rejected.canceled), (-1, true));
-    assert_eq!(rejected.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(watches.next_events(1).await, [event(1, "k", "", 12)], "a delete at the compacted revision is seen");
+    let rejection = watches.create(pb::WatchCreateRequest { start_revision: -1, ..watch_request("k", "") }).await;
+    assert_eq!((rejection.watch_id, rejection.canceled), (-1, true));
+    assert_eq!(rejection.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
@@ -154,14 +154,14 @@ async fn watch_ids_are_assigned_as_in_etcd() {
     assert_eq!(watches.create(watch_request("c", "")).await.watch_id, 2);
     let duplicate = watches.create(pb::WatchCreateRequest { watch_id: 1, ..watch_request("a", "") }).await;
     assert_eq!((duplicate.watch_id, duplicate.canceled), (-1, true));
-    let empty = watches.create(watch_request("b", "a")).await;
-    assert_eq!((empty.watch_id, empty.canceled), (-1, true));
+    let empty_range_response = watches.create(watch_request("b", "a")).await;
+    assert_eq!((empty_range_response.watch_id, empty_range_response.canceled), (-1, true));
     watches.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 })).await;
-    let cancelled = watches.next().await;
-    assert_eq!((cancelled.watch_id, cancelled.canceled), (1, true));
+    let cancel_response = watches.next_response().await;
+    assert_eq!((cancel_response.watch_id, cancel_response.canceled), (1, true));
     put(&mut kv, "a", "unheard").await;
     put(&mut kv, "b", "heard").await;
-    assert_eq!(watches.events(1).await, [event(0, "b", "heard", 3)]);
+    assert_eq!(watches.next_events(1).await, [event(0, "b", "heard", 3)]);
 }
 
 #[tokio::test]
@@ -174,37 +174,37 @@ async fn filters_and_prev_kv_are_applied() {
     put(&mut kv, "k", "1").await;
     put(&mut kv, "k", "2").await;
     delete(&mut kv, "k").await;
-    let mut received = [Vec::new(), Vec::new()];
-    while received[0].is_empty() || received[1].len() < 2 {
-        let response = watches.next().await;
-        received[response.watch_id as usize].extend(response.events);
+    let mut events_by_watch = [Vec::new(), Vec::new()];
+    while events_by_watch[0].is_empty() || events_by_watch[1].len() < 2 {
+        let response = watches.next_response().await;
+        events_by_watch[response.watch_id as usize].extend(response.events);
     }
-    let previous = |event: &concur_proto::mvccpb::Event| event.prev_kv.as_ref().map(|kv| kv.value.clone());
-    assert_eq!(received[0].iter().map(previous).collect::<Vec<_>>(), [Some(bytes("2"))]);
-    assert_eq!(received[1].iter().map(previous).collect::<Vec<_>>(), [None, Some(bytes("1"))]);
-    assert!(received[1].iter().all(|event| event.r#type == 0));
+    let previous_value = |event: &concur_proto::mvccpb::Event| event.prev_kv.as_ref().map(|kv| kv.value.clone());
+    assert_eq!(events_by_watch[0].iter().map(previous_value).collect::<Vec<_>>(), [Some(bytes("2"))]);
+    assert_eq!(events_by_watch[1].iter().map(previous_value).collect::<Vec<_>>(), [None, Some(bytes("1"))]);
+    assert!(events_by_watch[1].iter().all(|event| event.r#type == 0));
 }
 
 #[tokio::test]
 async fn large_revision_is_fragmented_only_on_request() {
-    let hub = HubLimits { fragment_bytes: 1000, ..HubLimits::default() };
-    let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
+    let watch_limits = WatchLimits { fragment_bytes: 1000, ..WatchLimits::default() };
+    let node = TestNode::start_with(TestOptions { watch_limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.create(watch_request("", "\0")).await;
     watches.create(pb::WatchCreateRequest { fragment: true, ..watch_request("", "\0") }).await;
     let puts = (0..20).map(|n| pb::PutRequest { key: bytes(&format!("k{n}")), value: bytes(&"v".repeat(100)), ..Default::default() });
     let success = puts.map(|put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }).collect();
-    kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a transaction");
-    let whole = watches.next().await;
-    assert_eq!((whole.watch_id, whole.events.len(), whole.fragment), (0, 20, false));
-    let mut parts = Vec::new();
-    while parts.iter().map(|part: &pb::WatchResponse| part.events.len()).sum::<usize>() < 20 {
-        parts.push(watches.next().await);
+    kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("the transaction succeeds");
+    let unfragmented_response = watches.next_response().await;
+    assert_eq!((unfragmented_response.watch_id, unfragmented_response.events.len(), unfragmented_response.fragment), (0, 20, false));
+    let mut fragments = Vec::new();
+    while fragments.iter().map(|fragment: &pb::WatchResponse| fragment.events.len()).sum::<usize>() < 20 {
+        fragments.push(watches.next_response().await);
     }
-    assert!(parts.len() > 1);
-    let (last, rest) = parts.split_last().expect("parts");
-    assert!(!last.fragment && rest.iter().all(|part| part.fragment));
+    assert!(fragments.len() > 1);
+    let (last_fragment, earlier_fragments) = fragments.split_last().expect("there is at least one fragment");
+    assert!(!last_fragment.fragment && earlier_fragments.iter().all(|fragment| fragment.fragment));
 }
 
 #[tokio::test]
@@ -217,26 +217,26 @@ async fn progress_is_sent_once_and_never_before_the_events() {
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.send(RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: 2, ..watch_request("k", "") })).await;
     watches.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    assert!(watches.next().await.created);
-    assert_eq!(watches.events(100).await.len(), 100);
-    let progress = watches.next().await;
-    assert_eq!((progress.watch_id, progress.header.expect("a header").revision, progress.events.len()), (-1, 101, 0));
+    assert!(watches.next_response().await.created);
+    assert_eq!(watches.next_events(100).await.len(), 100);
+    let progress = watches.next_response().await;
+    assert_eq!((progress.watch_id, progress.header.expect("the response has a header").revision, progress.events.len()), (-1, 101, 0));
     put(&mut kv, "k", "x").await;
-    assert_eq!(watches.next().await.events.len(), 1);
+    assert_eq!(watches.next_response().await.events.len(), 1);
 }
 
 #[tokio::test]
 async fn idle_watch_gets_requested_progress_notifications() {
-    let hub = HubLimits { notify_interval: Duration::from_millis(100), ..HubLimits::default() };
-    let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
+    let watch_limits = WatchLimits { notify_interval: Duration::from_millis(100), ..WatchLimits::default() };
+    let node = TestNode::start_with(TestOptions { watch_limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.create(pb::WatchCreateRequest { progress_notify: true, ..watch_request("k", "") }).await;
     put(&mut kv, "other", "").await;
     loop {
-        let notified = watches.next().await;
-        assert!(notified.events.is_empty() && notified.watch_id == 0);
-        if notified.header.expect("a header").revision == 2 {
+        let notification = watches.next_response().await;
+        assert!(notification.events.is_empty() && notification.watch_id == 0);
+        if notification.header.expect("the response has a header").revision == 2 {
             return;
         }
     }
@@ -256,25 +256,27 @@ async fn thousands_of_watchers_on_one_stream_each_get_an_event_once() {
         put(&mut kv, &format!("k{n}"), "v").await;
     }
     watches.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    let mut notified = std::collections::BTreeSet::new();
+    let mut notified_ids = std::collections::BTreeSet::new();
     loop {
-        let response = watches.next().await;
+        let response = watches.next_response().await;
         if response.watch_id == -1 {
-            assert_eq!(response.header.expect("a header").revision, 1 + KEYS);
+            assert_eq!(response.header.expect("the response has a header").revision, 1 + KEYS);
             break;
         }
         let [event] = &response.events[..] else { panic!("one event each: {response:?}") };
-        assert_eq!(event.kv.as_ref().expect("a key").key, format!("k{}", response.watch_id % KEYS));
-        assert!(notified.insert(response.watch_id), "watcher {} was notified twice", response.watch_id);
+        assert_eq!(event.kv.as_ref().expect("the event has a key-value pair").key, format!("k{}", response.watch_id % KEYS));
+        assert!(notified_ids.insert(response.watch_id), "watcher {} was notified twice", response.watch_id);
     }
-    assert_eq!(notified.len() as i64, WATCHERS, "progress came before the events");
+    assert_eq!(notified_ids.len() as i64, WATCHERS, "progress came before the events");
 }
 
 #[tokio::test]
 async fn progress_waits_for_the_events_of_a_lagging_watcher() {
-    let node =
-        TestNode::start_with(TestOptions { hub: HubLimits { slice_changes_max: 8, ..HubLimits::default() }, ..TestOptions::default() })
-            .await;
+    let node = TestNode::start_with(TestOptions {
+        watch_limits: WatchLimits { slice_changes_max: 8, ..WatchLimits::default() },
+        ..TestOptions::default()
+    })
+    .await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..300 {
         put(&mut kv, "k", &n.to_string()).await;
@@ -283,14 +285,15 @@ async fn progress_waits_for_the_events_of_a_lagging_watcher() {
     watches.send(RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: 2, ..watch_request("k", "") })).await;
     watches.send(RequestUnion::CreateRequest(watch_request("other", ""))).await;
     watches.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    let mut last = 0;
+    let mut last_revision = 0;
     loop {
-        let response = watches.next().await;
+        let response = watches.next_response().await;
         if response.watch_id == -1 {
-            assert_eq!((last, response.header.expect("a header").revision), (301, 301));
+            assert_eq!((last_revision, response.header.expect("the response has a header").revision), (301, 301));
             return;
         }
-        last = response.events.last().map_or(last, |event| event.kv.as_ref().expect("a key").mod_revision);
+        last_revision =
+            response.events.last().map_or(last_revision, |event| event.kv.as_ref().expect("the event has a key-value pair").mod_revision);
     }
 }
 
@@ -308,22 +311,23 @@ async fn pending_progress_does_not_overtake_a_new_watchers_history() {
     watches.create(watch_request("other", "")).await;
     assert_eq!(put(&mut kv, "x", "").await, 5);
     watches.send(RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: 2, ..watch_request("k", "") })).await;
-    let (mut created, mut progress, mut last) = (false, false, 0);
-    while !progress || last < 4 {
-        let response = watches.next().await;
-        created |= response.created;
-        progress |= response.watch_id == -1;
+    let (mut is_created, mut has_progress, mut last_revision) = (false, false, 0);
+    while !has_progress || last_revision < 4 {
+        let response = watches.next_response().await;
+        is_created |= response.created;
+        has_progress |= response.watch_id == -1;
         assert!(
-            !(created && response.watch_id == -1 && last < 4),
+            !(is_created && response.watch_id == -1 && last_revision < 4),
             "progress up to {:?} came before the event of revision 2",
             response.header
         );
-        last = response.events.last().map_or(last, |event| event.kv.as_ref().expect("a key").mod_revision);
+        last_revision =
+            response.events.last().map_or(last_revision, |event| event.kv.as_ref().expect("the event has a key-value pair").mod_revision);
     }
 }
 
 #[tokio::test]
-async fn a_slow_reader_misses_nothing() {
+async fn slow_reader_misses_no_events() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut watches = WatchSession::open(node.channel().await).await;
@@ -333,45 +337,45 @@ async fn a_slow_reader_misses_nothing() {
     for _ in 0..120 {
         put(&mut kv, "k", &value).await;
     }
-    let (_, page) = crate::common::http_get(&node, "/metrics").await;
-    assert!(page.contains("etcd_debugging_mvcc_slow_watcher_total 1\n"), "the watcher lags");
-    let revisions: Vec<i64> = watches.events(120).await.into_iter().map(|event| event.3).collect();
+    let (_, metrics_page) = crate::common::http_get(&node, "/metrics").await;
+    assert!(metrics_page.contains("etcd_debugging_mvcc_slow_watcher_total 1\n"), "the watcher lags");
+    let revisions: Vec<i64> = watches.next_events(120).await.into_iter().map(|event| event.3).collect();
     assert_eq!(revisions, (2..122).collect::<Vec<_>>());
     put(&mut kv, "k", "last").await;
-    assert_eq!(watches.events(1).await, [event(0, "k", "last", 122)]);
-    let (_, page) = crate::common::http_get(&node, "/metrics").await;
-    assert!(page.contains("etcd_debugging_mvcc_slow_watcher_total 0\n"), "the watcher has caught up");
+    assert_eq!(watches.next_events(1).await, [event(0, "k", "last", 122)]);
+    let (_, metrics_page) = crate::common::http_get(&node, "/metrics").await;
+    assert!(metrics_page.contains("etcd_debugging_mvcc_slow_watcher_total 0\n"), "the watcher has caught up");
 }
 
 #[tokio::test]
-async fn a_stream_that_needs_a_leader_ends_without_one() {
-    let hub = HubLimits { leaderless_time_max: Duration::from_millis(10), ..HubLimits::default() };
-    let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
+async fn require_leader_stream_ends_without_a_leader() {
+    let watch_limits = WatchLimits { leaderless_timeout: Duration::from_millis(10), ..WatchLimits::default() };
+    let node = TestNode::start_with(TestOptions { watch_limits, ..TestOptions::default() }).await;
     let (requests, stream) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(stream));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-    let mut responses = WatchClient::new(node.channel().await).watch(request).await.expect("a stream").into_inner();
+    request.metadata_mut().insert("hasleader", "true".parse().expect("the value is valid gRPC metadata"));
+    let mut responses = WatchClient::new(node.channel().await).watch(request).await.expect("the stream opens").into_inner();
     node.serving_state.set_leader(0, 1);
-    let ended: Status = responses.message().await.expect_err("the stream ends");
-    assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
+    let end_status: Status = responses.message().await.expect_err("the stream ends");
+    assert_eq!((end_status.code(), end_status.message()), (Code::Unavailable, "etcdserver: no leader"));
     drop(requests);
 }
 
 #[tokio::test]
-async fn oversized_step_is_served_from_the_history() {
-    let hub = HubLimits { step_revisions_max: 0, slice_changes_max: 2, ..HubLimits::default() };
-    let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
+async fn large_revision_jump_is_served_from_the_history() {
+    let watch_limits = WatchLimits { step_revisions_max: 0, slice_changes_max: 2, ..WatchLimits::default() };
+    let node = TestNode::start_with(TestOptions { watch_limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let mut watches = WatchSession::open(node.channel().await).await;
     watches.create(watch_request("k", "l")).await;
     watches.create(pb::WatchCreateRequest { start_revision: 9, ..watch_request("k", "l") }).await;
-    let mut received = [Vec::new(), Vec::new()];
+    let mut events_by_watch = [Vec::new(), Vec::new()];
     for n in 2..12 {
         put(&mut kv, &format!("k{n}"), "").await;
     }
-    while received.iter().map(Vec::len).sum::<usize>() < 13 {
-        let response = watches.next().await;
-        received[response.watch_id as usize].extend(response.events.into_iter().map(|event| event_summary(event).3));
+    while events_by_watch.iter().map(Vec::len).sum::<usize>() < 13 {
+        let response = watches.next_response().await;
+        events_by_watch[response.watch_id as usize].extend(response.events.into_iter().map(|event| event_summary(event).3));
     }
-    assert_eq!(received, [(2..12).collect::<Vec<_>>(), (9..12).collect::<Vec<_>>()]);
+    assert_eq!(events_by_watch, [(2..12).collect::<Vec<_>>(), (9..12).collect::<Vec<_>>()]);
 }

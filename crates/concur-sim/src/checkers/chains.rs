@@ -17,17 +17,17 @@ pub(crate) struct Chain {
     pub(crate) hash: u64,
 }
 
-/// One command that was applied.
+/// The record of an applied command.
 #[derive(Debug, Clone)]
 pub(crate) struct ApplyRecord {
-    /// The chains that it extended, in their state after the command.
+    /// The chains that the command extended, in their state after it.
     pub(crate) chains: Vec<(ChainId, Chain)>,
     pub(crate) body: Bytes,
     pub(crate) reply: Bytes,
     pub(crate) time_ms: u64,
 }
 
-/// One query that was answered, and each chain's length at that time.
+/// The record of a served query, with each chain's length at that time.
 #[derive(Debug, Clone)]
 pub(crate) struct QueryRecord {
     pub(crate) query: Bytes,
@@ -37,6 +37,6 @@ pub(crate) struct QueryRecord {
 /// The records since the last call of `take_records`.
 #[derive(Debug, Default)]
 pub(crate) struct MachineRecords {
-    pub(crate) applied: Vec<ApplyRecord>,
+    pub(crate) applied_commands: Vec<ApplyRecord>,
     pub(crate) queries: Vec<QueryRecord>,
 }

@@ -15,14 +15,14 @@ pub(crate) struct Decisions {
     first_decisions: BTreeMap<(Epoch, Instance), Decision>,
     /// Every decided reconfiguration entry, applied or not, with the configuration that it carries.
     reconfigs: BTreeMap<(Epoch, BatchId), Bytes>,
-    /// The highest logged timestamp of any batch.
-    logged_ms: u64,
+    /// The highest log timestamp of any batch: the proposer's wall clock when it made the batch.
+    latest_logged_ms: u64,
 }
 
 impl Decisions {
     /// Records a replica's decision and checks it against earlier ones.
-    pub(crate) fn add(&mut self, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
-        let (epoch, Instance { lane, number }) = (decision.epoch, decision.run.first);
+    pub(crate) fn record(&mut self, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
+        let (epoch, Instance { lane, number }) = (decision.epoch, decision.instances.first);
         if let Value::Seal(reconfig) = &decision.value
             && *self.reconfigs.entry((epoch, reconfig.id)).or_insert_with(|| reconfig.body.clone()) != reconfig.body
         {
@@ -32,13 +32,13 @@ impl Decisions {
             ));
         }
         if let Value::Batch(batch) = &decision.value {
-            self.logged_ms = self.logged_ms.max(batch.logged_ms);
+            self.latest_logged_ms = self.latest_logged_ms.max(batch.logged_ms);
         }
-        for number in number..number + decision.run.count {
+        for number in number..number + decision.instances.count {
             let instance = Instance { lane, number };
-            let first = self.first_decisions.entry((epoch, instance)).or_insert_with(|| decision.clone());
-            if first.value.id() != decision.value.id() || first.order != decision.order {
-                let (a, b) = (describe_decision(first), describe_decision(decision));
+            let first_decision = self.first_decisions.entry((epoch, instance)).or_insert_with(|| decision.clone());
+            if first_decision.value.id() != decision.value.id() || first_decision.order != decision.order {
+                let (a, b) = (describe_decision(first_decision), describe_decision(decision));
                 let message = format!("{instance} of epoch {} was decided as {a}, but {replica} decided {b}", epoch.0);
                 return Err(Violation::new("agreement", message));
             }
@@ -46,36 +46,36 @@ impl Decisions {
         Ok(())
     }
 
-    /// The highest logged timestamp.
-    pub(crate) fn logged_ms(&self) -> u64 {
-        self.logged_ms
+    /// The highest log timestamp of any batch.
+    pub(crate) fn latest_logged_ms(&self) -> u64 {
+        self.latest_logged_ms
     }
 
-    /// The configuration that a decided reconfiguration entry of this epoch carries.
-    pub(crate) fn reconfig(&self, epoch: Epoch, id: BatchId) -> Option<&Bytes> {
+    /// The encoded configuration that a decided reconfiguration entry of this epoch carries.
+    pub(crate) fn reconfig_body(&self, epoch: Epoch, id: BatchId) -> Option<&Bytes> {
         self.reconfigs.get(&(epoch, id))
     }
 
     /// In a partial order, checks that every two conflicting commands are ordered.
-    pub(crate) fn check_ordered(&self) -> Result<(), Violation> {
-        let all: Vec<OrderedDecision<'_>> = self
+    pub(crate) fn check_conflicts_ordered(&self) -> Result<(), Violation> {
+        let decisions: Vec<OrderedDecision<'_>> = self
             .first_decisions
             .iter()
             .filter(|(_, decision)| !decision.value.is_noop())
             .filter_map(|(&(epoch, instance), decision)| Some((epoch, instance, decision, decision.dependencies.as_deref()?)))
             .collect();
-        all.chunk_by(|a, b| a.0 == b.0).try_for_each(check_epoch)
+        decisions.chunk_by(|a, b| a.0 == b.0).try_for_each(check_epoch)
     }
 }
 
 /// A decision with its dependencies.
 type OrderedDecision<'a> = (Epoch, Instance, &'a Decision, &'a [u64]);
 
-fn check_epoch(all: &[OrderedDecision<'_>]) -> Result<(), Violation> {
-    let depends_on = |deps: &[u64], other: Instance| deps.get(usize::from(other.lane.0)).is_some_and(|&below| other.number < below);
-    for (index, &(epoch, a, first, deps_a)) in all.iter().enumerate() {
-        for &(_, b, second, deps_b) in &all[index + 1..] {
-            if !depends_on(deps_b, a) && !depends_on(deps_a, b) && first.value.interferes(&second.value) {
+fn check_epoch(decisions: &[OrderedDecision<'_>]) -> Result<(), Violation> {
+    let depends_on = |deps: &[u64], other: Instance| deps.get(usize::from(other.lane.0)).is_some_and(|&bound| other.number < bound);
+    for (index, &(epoch, a, decision_a, deps_a)) in decisions.iter().enumerate() {
+        for &(_, b, decision_b, deps_b) in &decisions[index + 1..] {
+            if !depends_on(deps_b, a) && !depends_on(deps_a, b) && decision_a.value.interferes(&decision_b.value) {
                 let message =
                     format!("{a} and {b} of epoch {} conflict, but neither depends on the other: {deps_a:?}, {deps_b:?}", epoch.0);
                 return Err(Violation::new("unordered", message));

@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The first byte of a chain's key in the stored state; the second is its id.
-const PREFIX: u8 = b'w';
+const CHAIN_KEY_PREFIX: u8 = b'w';
 
-/// A kind's state machine with its chains and records.
+/// A [`Kind`]'s state machine with its chains and records.
 pub(crate) struct InstrumentedMachine {
     inner: Box<dyn Machine>,
     /// The key of each chain under per-key ordering; `None` under a total order.
     chain_keys: Option<Vec<Bytes>>,
     chains: BTreeMap<ChainId, Chain>,
-    dirty: Vec<ChainId>,
+    dirty_chains: Vec<ChainId>,
     /// Whether to report the full state instead of the changes, like a state machine that keeps the default `changes`.
     reports_full_state: bool,
     records: RefCell<MachineRecords>,
@@ -30,17 +30,17 @@ impl InstrumentedMachine {
     pub(crate) fn new(kind: &dyn Kind, spec: &Group, reports_full_state: bool) -> Self {
         let chain_keys = (spec.ordering == Ordering::PerKey).then(|| (0..=spec.keys).map(|number| kind.key(number)).collect());
         let inner = kind.machine(spec);
-        Self { inner, chain_keys, chains: BTreeMap::new(), dirty: Vec::new(), reports_full_state, records: RefCell::default() }
+        Self { inner, chain_keys, chains: BTreeMap::new(), dirty_chains: Vec::new(), reports_full_state, records: RefCell::default() }
     }
 
-    /// Moves the records since the last call to `into`.
-    pub(crate) fn take_records(&self, into: &mut MachineRecords) {
+    /// Moves the records since the last call to `destination`.
+    pub(crate) fn take_records(&self, destination: &mut MachineRecords) {
         let mut records = self.records.borrow_mut();
-        into.applied.append(&mut records.applied);
-        into.queries.append(&mut records.queries);
+        destination.applied_commands.append(&mut records.applied_commands);
+        destination.queries.append(&mut records.queries);
     }
 
-    /// The kind's state machine.
+    /// The wrapped state machine.
     pub(crate) fn inner(&self) -> &dyn Machine {
         self.inner.as_ref()
     }
@@ -57,9 +57,9 @@ impl InstrumentedMachine {
             Footprint::Everything => true,
             Footprint::Spans { writes, .. } => writes.iter().any(|span| span.contains(key)),
         };
-        let touched: Vec<ChainId> = (0..).zip(keys).filter(|(_, key)| is_written(key)).map(|(id, _)| id).collect();
-        assert!(!touched.is_empty(), "a command must write a key that `Kind::key` names, but its footprint is {footprint:?}");
-        touched
+        let chain_ids: Vec<ChainId> = (0..).zip(keys).filter(|(_, key)| is_written(key)).map(|(id, _)| id).collect();
+        assert!(!chain_ids.is_empty(), "a command must write a key that `Kind::key` names, but its footprint is {footprint:?}");
+        chain_ids
     }
 
     fn extend_chain(&mut self, id: ChainId, body: &[u8], reply: &[u8]) -> Chain {
@@ -67,15 +67,15 @@ impl InstrumentedMachine {
         chain.count += 1;
         chain.hash = mix(mix(mix_u64(chain.hash, chain.count), body), reply);
         let chain = *chain;
-        if !self.dirty.contains(&id) {
-            self.dirty.push(id);
+        if !self.dirty_chains.contains(&id) {
+            self.dirty_chains.push(id);
         }
         chain
     }
 
     fn load_chains(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.chains.clear();
-        self.dirty.clear();
+        self.dirty_chains.clear();
         for (key, value) in entries {
             let (count, hash) = Wire::from_bytes(&value)?;
             self.chains.insert(key[1], Chain { count, hash });
@@ -85,7 +85,7 @@ impl InstrumentedMachine {
 
     fn chain_entry(&self, id: ChainId) -> (Bytes, Bytes) {
         let chain = self.chains.get(&id).copied().unwrap_or_default();
-        (Bytes::copy_from_slice(&[PREFIX, id]), (chain.count, chain.hash).to_bytes())
+        (Bytes::copy_from_slice(&[CHAIN_KEY_PREFIX, id]), (chain.count, chain.hash).to_bytes())
     }
 }
 
@@ -94,12 +94,12 @@ impl StateMachine for InstrumentedMachine {
         self.inner.footprint(command)
     }
 
-    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
-        let reply = self.inner.apply(command, at);
-        let touched = self.touched_chains(command);
-        let chains = touched.into_iter().map(|id| (id, self.extend_chain(id, command, &reply))).collect();
-        let applied = ApplyRecord { chains, body: command.clone(), reply: reply.clone(), time_ms: at.time_ms };
-        self.records.borrow_mut().applied.push(applied);
+    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
+        let reply = self.inner.apply(command, context);
+        let chain_ids = self.touched_chains(command);
+        let chains = chain_ids.into_iter().map(|id| (id, self.extend_chain(id, command, &reply))).collect();
+        let record = ApplyRecord { chains, body: command.clone(), reply: reply.clone(), time_ms: context.time_ms };
+        self.records.borrow_mut().applied_commands.push(record);
         reply
     }
 
@@ -115,12 +115,12 @@ impl StateMachine for InstrumentedMachine {
         self.inner.awaits_time()
     }
 
-    fn deadline_allowance_ms(&self) -> Option<u64> {
-        self.inner.deadline_allowance_ms()
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
+        self.inner.deadline_tolerance_ms()
     }
 
-    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
-        self.inner.set_deadline_allowance_ms(allowance_ms);
+    fn set_deadline_tolerance_ms(&mut self, allowance_ms: u64) {
+        self.inner.set_deadline_tolerance_ms(allowance_ms);
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -133,10 +133,10 @@ impl StateMachine for InstrumentedMachine {
         let mut changes = self.inner.changes();
         changes.iter().for_each(|change| assert_not_reserved(&change.key));
         if self.reports_full_state {
-            self.dirty.clear();
+            self.dirty_chains.clear();
             return Change::full_state(self.image());
         }
-        for id in std::mem::take(&mut self.dirty) {
+        for id in std::mem::take(&mut self.dirty_chains) {
             let (key, value) = self.chain_entry(id);
             changes.push(Change { key, value: Some(value) });
         }
@@ -160,7 +160,7 @@ impl StateMachine for InstrumentedMachine {
 
     fn resume(&mut self, state: Arc<dyn StoredState>) -> Result<(), Corrupt> {
         let mut chains = Vec::new();
-        state.scan(&[PREFIX], &mut |key, value| {
+        state.scan(&[CHAIN_KEY_PREFIX], &mut |key, value| {
             chains.extend(is_chain_key(key).then(|| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
             true
         })?;
@@ -182,7 +182,7 @@ impl StateMachine for InstrumentedMachine {
 }
 
 fn is_chain_key(key: &[u8]) -> bool {
-    matches!(key, [PREFIX, _])
+    matches!(key, [CHAIN_KEY_PREFIX, _])
 }
 
 fn assert_not_reserved(key: &Bytes) {

@@ -5,15 +5,15 @@ use crate::checkers::ledger::Violation;
 use crate::nodes::CHECKPOINT_STEP_BYTES;
 use crate::world::World;
 use crate::world::events::Event;
-use crate::world::local_group::RunningReplica;
-use crate::world::node::QUIET_CHECKPOINTS;
+use crate::world::local_group::ReplicaDriver;
+use crate::world::node::LOW_TRAFFIC_CHECKPOINT_FACTOR;
 use concur_peers::Role;
 use concur_replica::MemberState;
 use concur_store::log::BLOCK_BYTES;
 use std::time::Duration;
 
 /// The election timeouts within which clients must make progress and replicas must converge, once all faults are healed.
-const ELECTIONS_MAX: u32 = 40;
+const LIVENESS_ELECTIONS_MAX: u32 = 40;
 
 impl World<'_> {
     /// Runs the periodic checks on every node and client, and ends the run when all have finished.
@@ -23,44 +23,48 @@ impl World<'_> {
         }
         (0..self.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
         self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
-        if !self.healed {
+        if !self.is_healed {
             return Ok(());
         }
         (0..self.groups.len())
-            .try_for_each(|group| self.check_client_progress(group).map_err(|violation| self.tag_group(group, violation)))?;
+            .try_for_each(|group| self.check_client_progress(group).map_err(|violation| self.add_group_prefix(group, violation)))?;
         if self.groups.iter().flat_map(|group| &group.clients).any(|client| !client.is_done()) {
             return Ok(());
         }
-        let finished = *self.finished_at.get_or_insert(self.now);
-        let lagging = (0..self.groups.len()).find(|&group| !self.has_converged(group));
-        let Some(group) = lagging else {
+        let finished_at = *self.finished_at.get_or_insert(self.now);
+        let lagging_group = (0..self.groups.len()).find(|&group| !self.has_converged(group));
+        let Some(group) = lagging_group else {
             if !self.check_preferred_leaders()? {
                 return Ok(());
             }
-            self.done = true;
+            self.is_done = true;
             self.check_log_sizes()?;
             let mut groups = 0..self.groups.len();
             return groups.try_for_each(|group| {
-                let result = self.check_converged_machines(group).and_then(|()| self.compare_states(group));
-                result.map_err(|violation| self.tag_group(group, violation))
+                let result = self.check_converged_machines(group).and_then(|()| self.check_states_equal(group));
+                result.map_err(|violation| self.add_group_prefix(group, violation))
             });
         };
         self.converged_since = None;
         // A member that the last change added also gets the full timeout.
         let changed_at = self.groups.iter().map(|group| group.operator.changed_at).max().unwrap_or_default();
-        if self.now.since(finished.max(changed_at)) > self.liveness_timeout() {
-            return Err(self.tag_group(group, Violation::new("convergence", self.describe_lagging_replicas(group))));
+        if self.now.since(finished_at.max(changed_at)) > self.liveness_timeout() {
+            return Err(self.add_group_prefix(group, Violation::new("convergence", self.describe_lagging_replicas(group))));
         }
         Ok(())
     }
 
     fn check_client_progress(&self, group: usize) -> Result<(), Violation> {
         for client in &self.groups[group].clients {
-            if let Some((since, what)) = client.stalled_since()
+            if let Some((since, activity)) = client.stalled_since()
                 && self.now.since(since) > self.liveness_timeout()
             {
-                let waited = self.now.since(since);
-                let message = format!("client c{} made no progress for {waited:?}: {what};{}", client.index, self.describe_replicas(group));
+                let stall_duration = self.now.since(since);
+                let message = format!(
+                    "client c{} made no progress for {stall_duration:?}: {activity};{}",
+                    client.index,
+                    self.describe_replicas(group)
+                );
                 return Err(Violation::new("liveness", message));
             }
         }
@@ -72,46 +76,46 @@ impl World<'_> {
     }
 
     /// Why a member of the latest configuration has not converged yet.
-    fn lag_reason(&self, group: usize, index: usize) -> Option<&'static str> {
-        let node = &self.nodes[index];
-        let latest = self.groups[group].roster.latest();
+    fn lag_reason(&self, group: usize, node_index: usize) -> Option<&'static str> {
+        let node = &self.nodes[node_index];
+        let latest = self.groups[group].membership.latest();
         let member = latest.member(node.groups[group].id?)?;
-        if !self.schedule.operated && node.damaged {
+        if !self.schedule.operated && node.is_damaged {
             return None;
         }
-        let Some(running) = node.running(group) else { return Some("is down") };
-        let status = running.replica.status();
+        let Some(driver) = node.driver(group) else { return Some("is down") };
+        let status = driver.replica.status();
         let expected_role = match member.role {
             Role::Promised { .. } => return Some("is still waiting for its promotion"),
             Role::Voter => MemberState::Voter,
             Role::Observer => MemberState::Observer,
         };
-        let lags = [
+        let lag_conditions = [
             (node.is_compromised_in(group) && self.schedule.operated, "was not rebuilt"),
             (status.configuration.epoch != latest.epoch, "is in an earlier epoch"),
             (status.role != expected_role, "does not have its configured role"),
-            (!self.groups[group].ledger.is_caught_up(running.replica.machine().chains()), "has not applied every command"),
+            (!self.groups[group].ledger.is_caught_up(driver.replica.machine().chains()), "has not applied every command"),
         ];
-        lags.into_iter().find(|(lags, _)| *lags).map(|(_, what)| what)
+        lag_conditions.into_iter().find(|(lag_conditions, _)| *lag_conditions).map(|(_, reason)| reason)
     }
 
     /// Describes the state of every machine of the group in one line.
     fn describe_replicas(&self, group: usize) -> String {
-        let latest = self.groups[group].roster.latest();
+        let latest = self.groups[group].membership.latest();
         let mut text = format!(" the latest epoch is {} ({});", latest.epoch.0, latest.strategy);
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.groups[group].id.is_some()) {
-            text += &match node.running(group) {
+            text += &match node.driver(group) {
                 None => format!(" r{index} is down;"),
-                Some(running) => {
-                    let status = running.replica.status();
+                Some(driver) => {
+                    let status = driver.replica.status();
                     let (role, protocol) = (status.role, &status.protocol);
                     let protocol_state = format!("{} at {}", protocol.role, protocol.ballot);
-                    let follows = status.follows.map_or(String::new(), |id| format!(" following {id}"));
-                    let pending_change = status.change.map_or(String::new(), |what| format!(", {what}"));
+                    let feed_source = status.feed_source.map_or(String::new(), |id| format!(" following {id}"));
+                    let pending_change = status.pending_change.map_or(String::new(), |change| format!(", {change}"));
                     format!(
-                        " r{index} as {:?}: {role} {protocol_state} in {:?} of {:?}{follows}{pending_change};",
+                        " r{index} as {:?}: {role} {protocol_state} in {:?} of {:?}{feed_source}{pending_change};",
                         node.groups[group].id,
-                        status.executed,
+                        status.applied_frontier,
                         status.configuration.voters()
                     )
                 }
@@ -121,12 +125,12 @@ impl World<'_> {
     }
 
     fn describe_lagging_replicas(&self, group: usize) -> String {
-        let latest = self.groups[group].roster.latest();
+        let latest = self.groups[group].membership.latest();
         let mut text = format!("replicas have not converged in epoch {} ({}):", latest.epoch.0, latest.strategy);
-        for (index, what) in (0..self.nodes.len()).filter_map(|index| Some((index, self.lag_reason(group, index)?))) {
-            text += &format!(" r{index} {what}");
-            if let Some(running) = self.nodes[index].running(group) {
-                text += &format!(" ({:?})", running.replica.status());
+        for (index, reason) in (0..self.nodes.len()).filter_map(|index| Some((index, self.lag_reason(group, index)?))) {
+            text += &format!(" r{index} {reason}");
+            if let Some(driver) = self.nodes[index].driver(group) {
+                text += &format!(" ({:?})", driver.replica.status());
             }
             text += ";";
         }
@@ -137,14 +141,18 @@ impl World<'_> {
     fn check_log_sizes(&self) -> Result<(), Violation> {
         let tuning = &self.schedule.tuning;
         for (index, process) in self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.process.as_ref()?))) {
-            // Allow for the growth until the next checkpoint, two checkpoints at once, and partly used segments. A quiet group that shares
-            // the log retains more than a single group does.
-            let growth = if self.groups.len() > 1 { QUIET_CHECKPOINTS } else { 1 };
-            let allowance: u64 = process.running().map(|(_, running)| checkpoint_allowance_bytes(running, tuning.checkpoint_bytes)).sum();
-            let limit = (growth + 1) * tuning.checkpoint_bytes + allowance + 8 * tuning.segment_bytes;
-            if process.log.bytes_in_use() > limit {
-                let used = process.log.bytes_in_use();
-                return Err(Violation::new("bounds", format!("the log of r{index} uses {used} bytes, and the limit is {limit}")));
+            // Allow for the growth until the next checkpoint, two checkpoints at once, and partly used segments. A group with little
+            // traffic that shares the log retains more than a single group does.
+            let interval_count = if self.groups.len() > 1 { LOW_TRAFFIC_CHECKPOINT_FACTOR } else { 1 };
+            let allowance_bytes: u64 =
+                process.running_drivers().map(|(_, driver)| checkpoint_allowance_bytes(driver, tuning.checkpoint_bytes)).sum();
+            let limit_bytes = (interval_count + 1) * tuning.checkpoint_bytes + allowance_bytes + 8 * tuning.segment_bytes;
+            if process.log.bytes_in_use() > limit_bytes {
+                let used_bytes = process.log.bytes_in_use();
+                return Err(Violation::new(
+                    "bounds",
+                    format!("the log of r{index} uses {used_bytes} bytes, and the limit is {limit_bytes}"),
+                ));
             }
         }
         Ok(())
@@ -152,15 +160,15 @@ impl World<'_> {
 
     /// Passes the running replicas' state machines to the kind's checker.
     fn check_converged_machines(&mut self, group: usize) -> Result<(), Violation> {
-        let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.running(group)?)));
+        let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.driver(group)?)));
         let machines: Vec<_> = running.map(|(index, running)| (index, running.replica.machine().inner())).collect();
         self.groups[group].checker.check_converged(&machines)
     }
 
     /// Checks that replicas with equal frontiers have equal states, including their sessions.
-    fn compare_states(&self, group: usize) -> Result<(), Violation> {
-        let running = self.nodes.iter().filter_map(|node| node.running(group));
-        let states: Vec<_> = running.map(|running| (running.replica.status().executed, running.replica.digest())).collect();
+    fn check_states_equal(&self, group: usize) -> Result<(), Violation> {
+        let running = self.nodes.iter().filter_map(|node| node.driver(group));
+        let states: Vec<_> = running.map(|running| (running.replica.status().applied_frontier, running.replica.digest())).collect();
         for (index, (frontier, digest)) in states.iter().enumerate() {
             for (other, (other_frontier, other_digest)) in states.iter().enumerate().skip(index + 1) {
                 if frontier == other_frontier && digest != other_digest {
@@ -175,17 +183,17 @@ impl World<'_> {
     /// The time within which progress is required.
     pub(crate) fn liveness_timeout(&self) -> Duration {
         let delay_max = self.schedule.network.one_way.iter().flatten().max().copied().unwrap_or_default();
-        self.schedule.tuning.election * ELECTIONS_MAX + delay_max * 20
+        self.schedule.tuning.election * LIVENESS_ELECTIONS_MAX + delay_max * 20
     }
 }
 
 /// The log space that a replica's checkpoints may use. A checkpoint that exceeds the checkpoint interval triggers the next one immediately,
 /// before its predecessor is released.
-fn checkpoint_allowance_bytes(running: &RunningReplica, checkpoint_bytes: u64) -> u64 {
+fn checkpoint_allowance_bytes(driver: &ReplicaDriver, checkpoint_bytes: u64) -> u64 {
     // Each step is a separate frame, whose header makes it spill into one more block.
-    let logged = |bytes: u64| (bytes / CHECKPOINT_STEP_BYTES as u64 + 1) * (CHECKPOINT_STEP_BYTES + BLOCK_BYTES) as u64;
-    let checkpoint: u64 = running.replica.checkpoint().iter().map(|record| record.len() as u64 + 64).sum();
-    let [earlier, last, next] = running.checkpoints_bytes;
-    let earlier = if last > checkpoint_bytes { logged(earlier) } else { 0 };
-    earlier + logged(last.max(checkpoint)) + logged(next.max(checkpoint))
+    let logged_bytes = |bytes: u64| (bytes / CHECKPOINT_STEP_BYTES as u64 + 1) * (CHECKPOINT_STEP_BYTES + BLOCK_BYTES) as u64;
+    let current_bytes: u64 = driver.replica.checkpoint().iter().map(|record| record.len() as u64 + 64).sum();
+    let [earlier, last, next] = driver.checkpoint_sizes;
+    let earlier = if last > checkpoint_bytes { logged_bytes(earlier) } else { 0 };
+    earlier + logged_bytes(last.max(current_bytes)) + logged_bytes(next.max(current_bytes))
 }

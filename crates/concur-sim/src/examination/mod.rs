@@ -5,8 +5,9 @@
 //! ```
 //!
 //! [`check_strategy!`](crate::check_strategy) expands to tests that are named for the property they check. They run the protocol in two
-//! ways: as whole replicas under every fault, like `concur check`, and as cores alone, which a test can inspect between any two steps.
-//! Settings follow the type: `check_strategy!(MyProtocol, seeds = 10_000, liveness = 12)`; see [`ConformanceSuite`].
+//! ways: as whole replicas under every fault, like `concur check`, and as *cores*, bare instances of the [`Protocol`], which a test can
+//! inspect between any two steps. Settings follow the type: `check_strategy!(MyProtocol, seeds = 10_000, liveness = 12)`; see
+//! [`ConformanceSuite`].
 //!
 //! A failure reports the violated invariant, why it matters, and the command that replays it.
 //!
@@ -109,9 +110,9 @@ pub struct LoneWrite {
 pub type ClosedForm = fn(&Topology, &QuorumSystem, LoneWrite) -> Duration;
 
 /// The default number of seeds.
-const SEEDS: u64 = 4;
+const DEFAULT_SEEDS: u64 = 4;
 /// The default number of election timeouts within which the surviving replicas must make progress.
-const LIVENESS: u32 = 20;
+const DEFAULT_LIVENESS_ELECTIONS: u32 = 20;
 /// The step and the limit for the extra seeds that are run to cover a missing transition.
 const COVERAGE_SEARCH: (u64, u64) = (4, 512);
 
@@ -129,7 +130,7 @@ pub struct ConformanceSuite<P> {
 impl<P: Protocol> ConformanceSuite<P> {
     /// Creates the suite for a module of a package; `check_strategy!` supplies both names.
     pub fn new(package: &'static str, module: &'static str) -> Self {
-        Self { package, module, seeds: SEEDS, liveness: LIVENESS, latency: None, protocol: PhantomData }
+        Self { package, module, seeds: DEFAULT_SEEDS, liveness: DEFAULT_LIVENESS_ELECTIONS, latency: None, protocol: PhantomData }
     }
 
     /// Sets the total number of seeds that run with all faults. The minimum is 4, one for each group size. The environment variable
@@ -154,24 +155,24 @@ impl<P: Protocol> ConformanceSuite<P> {
     /// each transition in the traits occurs in some seed, adding seeds up to a limit until it does.
     pub fn invariants(&self) {
         let seeds_per_size = self.seed_count().div_ceil(4);
-        let by_size = [3, 4, 5, 7].into_iter().zip(0..).map(|(replicas, index)| (Some(replicas), index * 1_000_000, seeds_per_size));
-        let search =
+        let sweeps_by_size = [3, 4, 5, 7].into_iter().zip(0..).map(|(replicas, index)| (Some(replicas), index * 1_000_000, seeds_per_size));
+        let coverage_sweeps =
             (0..COVERAGE_SEARCH.1).step_by(COVERAGE_SEARCH.0 as usize).map(|offset| (None, 10_000_000 + offset, COVERAGE_SEARCH.0));
-        let mut uncovered: Vec<&str> = P::TRAITS.transitions.to_vec();
+        let mut uncovered_transitions: Vec<&str> = P::TRAITS.transitions.to_vec();
         let mut total_seeds = 0;
-        for (replicas, first, seeds) in by_size.chain(search) {
-            if replicas.is_none() && uncovered.is_empty() {
+        for (replicas, first_seed, seeds) in sweeps_by_size.chain(coverage_sweeps) {
+            if replicas.is_none() && uncovered_transitions.is_empty() {
                 break;
             }
-            let result = self.run_sweep(&Options { replicas, ..Options::of::<P>() }, first, seeds);
-            uncovered.retain(|name| !result.coverage.met.contains_key(name));
+            let result = self.run_sweep(&Options { replicas, ..Options::of::<P>() }, first_seed, seeds);
+            uncovered_transitions.retain(|name| !result.coverage.met.contains_key(name));
             total_seeds += seeds;
         }
         println!("{}: {total_seeds} seeds, and {} transitions", P::TRAITS.name, P::TRAITS.transitions.len());
-        if !uncovered.is_empty() {
+        if !uncovered_transitions.is_empty() {
             self.fail(
                 "coverage",
-                &format!("{uncovered:?} of Traits::transitions occurred in none of {total_seeds} seeds"),
+                &format!("{uncovered_transitions:?} of Traits::transitions occurred in none of {total_seeds} seeds"),
                 "a code path that no run reaches is untested",
                 "raise the number of seeds with check_strategy!(…, seeds = N) or CONCUR_EXAM_SEEDS=N; remove an unreachable transition from the list",
             );
@@ -182,7 +183,7 @@ impl<P: Protocol> ConformanceSuite<P> {
     pub fn determinism(&self) {
         let options = Options { replicas: Some(3), ..Options::of::<P>() };
         for seed in 20_000_000..20_000_002 {
-            let schedule = Schedule::draw(&options, seed);
+            let schedule = Schedule::generate(&options, seed);
             if run(&schedule).fingerprint != run(&schedule).fingerprint {
                 self.fail(
                     "determinism",
@@ -196,22 +197,22 @@ impl<P: Protocol> ConformanceSuite<P> {
 
     /// Replays one seed. If it fails, shrinks the run and prints its trace.
     pub fn replay(&self) {
-        let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-        let Some(seed) = number("CONCUR_EXAM_SEED") else { panic!("set CONCUR_EXAM_SEED=N to choose the seed to replay") };
-        let options = Options { replicas: number("CONCUR_EXAM_REPLICAS").map(|replicas| replicas as usize), ..Options::of::<P>() };
+        let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+        let Some(seed) = env_number("CONCUR_EXAM_SEED") else { panic!("set CONCUR_EXAM_SEED=N to choose the seed to replay") };
+        let options = Options { replicas: env_number("CONCUR_EXAM_REPLICAS").map(|replicas| replicas as usize), ..Options::of::<P>() };
         let report = Report::of_seed(&options, seed);
         println!("{}", report.text);
         assert_eq!(report.exit_code, 0, "{}", report.verdict);
     }
 
     fn seed_count(&self) -> u64 {
-        let requested = std::env::var("CONCUR_EXAM_SEEDS").ok().and_then(|text| text.parse().ok());
-        requested.unwrap_or(self.seeds).max(4)
+        let env_seeds = std::env::var("CONCUR_EXAM_SEEDS").ok().and_then(|text| text.parse().ok());
+        env_seeds.unwrap_or(self.seeds).max(4)
     }
 
     /// Runs a sweep and panics if a seed fails. It uses one thread, because tests already run in parallel.
-    fn run_sweep(&self, options: &Options, first: u64, seeds: u64) -> Sweep {
-        let config = SweepConfig { threads: 1, twice_every: 0, failures_max: 1, ..SweepConfig::new(options.clone(), first, seeds) };
+    fn run_sweep(&self, options: &Options, first_seed: u64, seeds: u64) -> Sweep {
+        let config = SweepConfig { threads: 1, twice_every: 0, failures_max: 1, ..SweepConfig::new(options.clone(), first_seed, seeds) };
         let result = sweep(&config, |_| {});
         if let Some(failure) = result.failures.first() {
             let (seed, replicas_env) =
@@ -231,25 +232,25 @@ impl<P: Protocol> ConformanceSuite<P> {
     }
 
     /// Runs one test case, and reports a panic in it as a violation.
-    fn run_case(&self, test: &str, what: &str, body: impl FnOnce()) {
+    fn run_case(&self, test_name: &str, case_name: &str, body: impl FnOnce()) {
         if let Err(violation) = catch_panic(body) {
             self.fail(
-                test,
-                &format!("{what}: {}", violation.message),
-                rationale(test),
-                &format!("the case is deterministic; rerun it with:\n    {}", self.test_command(test)),
+                test_name,
+                &format!("{case_name}: {}", violation.message),
+                rationale(test_name),
+                &format!("the case is deterministic; rerun it with:\n    {}", self.test_command(test_name)),
             );
         }
     }
 
     /// The command line that runs a test of this suite.
-    fn test_command(&self, test: &str) -> String {
-        let inner = self.module.split_once("::").map_or(String::new(), |(_, inner)| format!("{inner}::"));
-        format!("cargo test -p {} {inner}{test}", self.package)
+    fn test_command(&self, test_name: &str) -> String {
+        let module_prefix = self.module.split_once("::").map_or(String::new(), |(_, module_prefix)| format!("{module_prefix}::"));
+        format!("cargo test -p {} {module_prefix}{test_name}", self.package)
     }
 
-    fn fail(&self, invariant: &str, what: &str, why: &str, advice: &str) -> ! {
-        panic!("{}: {invariant} failed\n  what: {what}\n  why it matters: {why}\n  what to do: {advice}\n", P::TRAITS.name)
+    fn fail(&self, invariant: &str, failure: &str, reason: &str, advice: &str) -> ! {
+        panic!("{}: {invariant} failed\n  what: {failure}\n  why it matters: {reason}\n  what to do: {advice}\n", P::TRAITS.name)
     }
 }
 

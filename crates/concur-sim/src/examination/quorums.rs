@@ -10,12 +10,12 @@ impl<P: Protocol> ConformanceSuite<P> {
     /// - every prepare quorum intersects every accept quorum and every fast quorum;
     /// - three or more voters tolerate one failure.
     pub fn quorums(&self) {
-        for count in 1..=9 {
-            let quorums = P::quorums(ReplicaSet::first(count));
-            if let Err(what) = check_quorum_system(&quorums, count) {
+        for voter_count in 1..=9 {
+            let quorums = P::quorums(ReplicaSet::first(voter_count));
+            if let Err(problem) = check_quorum_system(&quorums, voter_count) {
                 self.fail(
                     "quorums",
-                    &format!("with {count} voters, {what}"),
+                    &format!("with {voter_count} voters, {problem}"),
                     "a later quorum must learn an earlier one's decisions, so they must share a voter; and a group that stops with one voter is no more available than that voter",
                     "see Protocol::quorums, and QuorumSystem::disjoint",
                 );
@@ -24,12 +24,12 @@ impl<P: Protocol> ConformanceSuite<P> {
     }
 }
 
-fn check_quorum_system(quorums: &QuorumSystem, count: usize) -> Result<(), String> {
-    let voters = ReplicaSet::first(count);
+fn check_quorum_system(quorums: &QuorumSystem, voter_count: usize) -> Result<(), String> {
+    let voters = ReplicaSet::first(voter_count);
     if quorums.voters != voters {
         return Err(format!("the quorum system has the voters {:?}", quorums.voters));
     }
-    let subsets: Vec<ReplicaSet> = (0..1_u64 << count).map(ReplicaSet).collect();
+    let subsets: Vec<ReplicaSet> = (0..1_u64 << voter_count).map(ReplicaSet).collect();
     for phase in [Phase::Prepare, Phase::Accept, Phase::Fast] {
         let is_quorum = |set: ReplicaSet| quorums.is_quorum(phase, set);
         if !is_quorum(voters) || is_quorum(ReplicaSet::EMPTY) {
@@ -46,7 +46,7 @@ fn check_quorum_system(quorums: &QuorumSystem, count: usize) -> Result<(), Strin
         }
     }
     for accept_phase in [Phase::Accept, Phase::Fast] {
-        // Minimal quorums are enough: their supersets intersect whatever they intersect.
+        // Minimal quorums are enough: if two quorums intersect, so do their supersets.
         let minimal_quorums = |phase: Phase| {
             let is_quorum = move |set: ReplicaSet| quorums.is_quorum(phase, set);
             subsets.iter().copied().filter(move |&set| is_quorum(set) && set.iter().all(|id| !is_quorum(set.without(id))))
@@ -58,8 +58,8 @@ fn check_quorum_system(quorums: &QuorumSystem, count: usize) -> Result<(), Strin
             return Err(format!("the prepare quorum {a:?} does not intersect the {accept_phase:?} quorum {b:?}"));
         }
     }
-    match quorums.tolerates() {
-        0 if count >= 3 => Err("a single failure can stop the group".into()),
+    match quorums.tolerated_failures() {
+        0 if voter_count >= 3 => Err("a single failure can stop the group".into()),
         _ => Ok(()),
     }
 }

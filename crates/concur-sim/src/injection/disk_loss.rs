@@ -17,8 +17,8 @@ use crate::fault::{Episode, Fault, is_targeted, split_episode};
 use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::RunningReplica;
-use crate::world::node::{DiskCopy, DiskRun};
+use crate::world::local_group::ReplicaDriver;
+use crate::world::node::{DiskBoot, DiskCopy};
 use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
 use concur_peers::{Change, Configuration, DiskReport, Role};
 use concur_replica::MemberState;
@@ -27,87 +27,90 @@ use std::time::Duration;
 
 impl World<'_> {
     /// Whether a node may lose its durable state, because every group has enough other healthy members.
-    pub(crate) fn can_damage(&self, index: usize) -> bool {
-        (0..self.groups.len()).all(|group| self.can_damage_in(group, index))
+    pub(crate) fn can_damage(&self, node_index: usize) -> bool {
+        (0..self.groups.len()).all(|group| self.can_damage_in(group, node_index))
     }
 
-    fn can_damage_in(&self, group: usize, index: usize) -> bool {
+    fn can_damage_in(&self, group: usize, node_index: usize) -> bool {
         if !self.schedule.operated {
-            let roster = &self.groups[group].roster;
-            return roster.is_quorum(roster.latest(), self.healthy_members(group, |node| node != index));
+            let membership = &self.groups[group].membership;
+            return membership.is_quorum(membership.latest(), self.healthy_members(group, |node| node != node_index));
         }
-        let latest = self.groups[group].roster.latest();
-        let entered = |node: usize| self.nodes[node].groups[group].stored_epoch >= latest.epoch;
+        let latest = self.groups[group].membership.latest();
+        let has_entered_epoch = |node: usize| self.nodes[node].groups[group].stored_epoch >= latest.epoch;
         !self.has_pending_change(group)
-            && self.groups[group].roster.is_quorum(latest, self.healthy_members(group, |node| node != index && entered(node)))
-            && self.has_healthy_quorum(group, latest, |node| node != index)
+            && self.groups[group]
+                .membership
+                .is_quorum(latest, self.healthy_members(group, |node| node != node_index && has_entered_epoch(node)))
+            && self.has_healthy_quorum(group, latest, |node| node != node_index)
     }
 
-    /// Whether the undamaged members that `others` accepts are a quorum of a configuration, and of every configuration that its pending
-    /// promotions may lead to.
-    pub(crate) fn has_healthy_quorum(&self, group: usize, configuration: &Configuration, others: impl Fn(usize) -> bool) -> bool {
-        let healthy = self.healthy_members(group, others);
-        let promised: Vec<ReplicaId> =
+    /// Whether the undamaged members that `is_included` accepts are a quorum of a configuration, and of every configuration that its
+    /// pending promotions may lead to.
+    pub(crate) fn has_healthy_quorum(&self, group: usize, configuration: &Configuration, is_included: impl Fn(usize) -> bool) -> bool {
+        let healthy_set = self.healthy_members(group, is_included);
+        let learners: Vec<ReplicaId> =
             configuration.members.iter().filter(|member| matches!(member.role, Role::Promised { .. })).map(|member| member.id).collect();
-        (0..1_u32 << promised.len().min(8)).all(|subset| {
+        (0..1_u32 << learners.len().min(8)).all(|subset| {
             let mut next = configuration.clone();
-            for (_, &id) in promised.iter().enumerate().filter(|(position, _)| subset & 1 << position != 0) {
+            for (_, &id) in learners.iter().enumerate().filter(|(position, _)| subset & 1 << position != 0) {
                 let change = Change::Promote { id, incarnation: 1 };
                 // A member that one learner replaces cannot be replaced by another.
-                next = next.next(&change, |name| Some(self.groups[group].roster.strategy(name))).unwrap_or(next);
+                next = next.next(&change, |name| Some(self.groups[group].membership.strategy_named(name))).unwrap_or(next);
             }
-            self.groups[group].roster.is_quorum(&next, healthy)
+            self.groups[group].membership.is_quorum(&next, healthy_set)
         })
     }
 
-    fn healthy_members(&self, group: usize, include: impl Fn(usize) -> bool) -> ReplicaSet {
-        let is_healthy = |&node: &usize| !self.nodes[node].is_compromised_in(group) && include(node);
+    fn healthy_members(&self, group: usize, is_included: impl Fn(usize) -> bool) -> ReplicaSet {
+        let is_healthy = |&node: &usize| !self.nodes[node].is_compromised_in(group) && is_included(node);
         (0..self.nodes.len()).filter(is_healthy).filter_map(|node| self.nodes[node].groups[group].id).collect()
     }
 
     /// Whether a quorum has stored the start of the latest epoch, so that no removed member is still needed.
     pub(crate) fn has_quorum_entered_epoch(&self, group: usize) -> bool {
-        let latest = self.groups[group].roster.latest();
+        let latest = self.groups[group].membership.latest();
         self.groups[group]
-            .roster
+            .membership
             .is_quorum(latest, self.healthy_members(group, |node| self.nodes[node].groups[group].stored_epoch >= latest.epoch))
     }
 
     /// Allocates an incarnation that no disk has had.
     pub(crate) fn next_incarnation(&mut self) -> u64 {
-        self.incarnations += 1;
-        1_000 + self.incarnations
+        self.incarnation_count += 1;
+        1_000 + self.incarnation_count
     }
 
     /// Destroys a disk as soon as that is safe.
-    pub(crate) fn lose_disk_or_wait(&mut self, index: usize, episode: &Episode) {
+    pub(crate) fn lose_disk_or_wait(&mut self, episode_index: usize, episode: &Episode) {
         let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
         if self.nodes[node].is_compromised() || !self.nodes[node].may_start() {
             return;
         }
-        let election = self.schedule.tuning.election;
-        if is_targeted(episode) && !self.disk_loss_partitions.contains_key(&index) {
-            let lagging = self.random_minority(node);
-            self.set_partition(index, lagging);
-            let later = Duration::from_nanos(self.rng.between(election.as_nanos() as u64 / 4, election.as_nanos() as u64 * 2));
-            return self.schedule_after(later, Event::RepeatEpisode(index));
+        let election_timeout = self.schedule.tuning.election;
+        if is_targeted(episode) && !self.disk_loss_partitions.contains_key(&episode_index) {
+            let lagging_nodes = self.random_minority(node);
+            self.set_partition(episode_index, lagging_nodes);
+            let delay =
+                Duration::from_nanos(self.rng.between(election_timeout.as_nanos() as u64 / 4, election_timeout.as_nanos() as u64 * 2));
+            return self.schedule_after(delay, Event::RepeatEpisode(episode_index));
         }
         if !self.can_damage(node) {
-            let later = Duration::from_micros(self.rng.between(5_000, 50_000));
-            return self.schedule_after(later, Event::RepeatEpisode(index));
+            let delay = Duration::from_micros(self.rng.between(5_000, 50_000));
+            return self.schedule_after(delay, Event::RepeatEpisode(episode_index));
         }
-        self.covered.insert(episode.fault.name());
+        self.coverage.insert(episode.fault.name());
         self.trace_note(node, || "loses its disk".to_owned());
         self.cut_power(node, self.now);
-        self.nodes[node].damaged = true;
-        match self.disk_loss_partitions.get(&index).copied() {
+        self.nodes[node].is_damaged = true;
+        match self.disk_loss_partitions.get(&episode_index).copied() {
             None => self.plan_disk_replacement(node),
-            Some(lagging) => {
-                self.covered.insert("disk lost by one that knew to those that did not");
-                let up_to_date = ReplicaSet::first(self.nodes.len()).minus(lagging).without(ReplicaId(node as u8));
-                self.set_partition(index, up_to_date);
-                let later = Duration::from_nanos(self.rng.below(election.as_nanos() as u64 / 4));
-                self.schedule_after(later, Event::ReplaceDisk { node });
+            Some(lagging_nodes) => {
+                self.coverage.insert("disk lost by one that knew to those that did not");
+                let up_to_date_nodes = ReplicaSet::first(self.nodes.len()).minus(lagging_nodes).without(ReplicaId(node as u8));
+                self.set_partition(episode_index, up_to_date_nodes);
+                let delay = Duration::from_nanos(self.rng.below(election_timeout.as_nanos() as u64 / 4));
+                self.schedule_after(delay, Event::ReplaceDisk { node });
             }
         }
     }
@@ -115,52 +118,52 @@ impl World<'_> {
     /// A random minority of the members other than `node`, as machine numbers.
     fn random_minority(&mut self, node: usize) -> ReplicaSet {
         let mut others: Vec<usize> = self.member_machines().into_iter().filter(|&other| other != node).collect();
-        let minority = others.len() / 2;
-        let machine = |others: &mut Vec<usize>, rng: &mut Rng| others.swap_remove(rng.below(others.len() as u64) as usize);
-        (0..minority).map(|_| ReplicaId(machine(&mut others, &mut self.rng) as u8)).collect()
+        let minority_size = others.len() / 2;
+        let take_random = |others: &mut Vec<usize>, rng: &mut Rng| others.swap_remove(rng.below(others.len() as u64) as usize);
+        (0..minority_size).map(|_| ReplicaId(take_random(&mut others, &mut self.rng) as u8)).collect()
     }
 
     /// Partitions these machines from the others, replacing the episode's previous partition.
-    fn set_partition(&mut self, index: usize, machines: ReplicaSet) {
-        self.heal_partition(index);
-        self.links.cut(&split_episode(machines), &self.identity_positions(), true);
-        self.disk_loss_partitions.insert(index, machines);
+    fn set_partition(&mut self, episode_index: usize, machines: ReplicaSet) {
+        self.heal_partition(episode_index);
+        self.links.set_partition(&split_episode(machines), &self.identity_positions(), true);
+        self.disk_loss_partitions.insert(episode_index, machines);
         self.update_leader_reachability();
     }
 
     /// Heals the partition of a lost-disk episode.
-    pub(crate) fn heal_partition(&mut self, index: usize) {
-        if let Some(machines) = self.disk_loss_partitions.remove(&index) {
-            self.links.cut(&split_episode(machines), &self.identity_positions(), false);
+    pub(crate) fn heal_partition(&mut self, episode_index: usize) {
+        if let Some(machines) = self.disk_loss_partitions.remove(&episode_index) {
+            self.links.set_partition(&split_episode(machines), &self.identity_positions(), false);
         }
     }
 
     /// Schedules the operator's replacement of a node's disk by an empty one.
     pub(crate) fn plan_disk_replacement(&mut self, node: usize) {
-        let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64 * 2));
-        self.schedule_after(later, Event::ReplaceDisk { node });
+        let delay = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64 * 2));
+        self.schedule_after(delay, Event::ReplaceDisk { node });
     }
 
     /// Gives a node an empty disk with a new incarnation, and starts it if it is still a member.
     pub(crate) fn replace_disk(&mut self, node: usize) -> Result<(), Violation> {
-        if !(self.nodes[node].damaged || self.nodes[node].has_old_disk) {
+        if !(self.nodes[node].is_damaged || self.nodes[node].has_old_disk) {
             return Ok(());
         }
         self.drop_held_requests(node);
         self.stop_process(node);
-        let disk_run = self.next_incarnation();
-        self.nodes[node].wipe(disk_run);
-        self.nodes[node].paused = false;
+        let incarnation = self.next_incarnation();
+        self.nodes[node].wipe(incarnation);
+        self.nodes[node].is_paused = false;
         for (local, group) in self.nodes[node].groups.iter_mut().zip(&self.groups) {
-            if local.id.is_some_and(|id| group.roster.latest().member(id).is_some()) {
-                local.rebuilding = true;
+            if local.id.is_some_and(|id| group.membership.latest().member(id).is_some()) {
+                local.is_rebuilding = true;
             } else {
                 // It was removed in the meantime, and none of its state remains.
                 local.leave();
             }
         }
         if self.nodes[node].is_member() {
-            self.start(node)?;
+            self.start_process(node)?;
             self.notify_peers(node, Health::Up, 900_000);
         }
         Ok(())
@@ -168,120 +171,126 @@ impl World<'_> {
 
     /// Advances an old-copy episode. The disk is copied; the node continues and restarts up to twice; then the copy is restored, once that
     /// is safe and every voter would detect it.
-    pub(crate) fn advance_old_copy(&mut self, index: usize, episode: &Episode) {
+    pub(crate) fn advance_old_copy_episode(&mut self, episode_index: usize, episode: &Episode) {
         let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
         // This fault needs an operator to erase the disk afterwards.
         if self.nodes[node].is_compromised() || !self.nodes[node].may_start() || !self.schedule.operated {
             self.nodes[node].disk_copy = None;
             return;
         }
-        let starts = if episode.fault == Fault::OldCopy { 2 } else { u64::from(episode.strength % 2) };
-        let disk_run = self.nodes[node].disk_run;
+        let restart_count = if episode.fault == Fault::OldCopy { 2 } else { u64::from(episode.strength % 2) };
+        let disk_run = self.nodes[node].disk_boot;
         match &self.nodes[node].disk_copy {
             None => self.copy_disk(node),
-            Some(copy) if copy.disk_run.incarnation != disk_run.incarnation || self.is_quorum_alone(node, &copy.epochs) => {
+            Some(copy) if copy.disk_boot.incarnation != disk_run.incarnation || self.is_sole_quorum(node, &copy.epochs) => {
                 self.nodes[node].disk_copy = None
             }
-            Some(copy) if disk_run.run < copy.disk_run.run + starts => self.kill_and_restart(node),
+            Some(copy) if disk_run.boot_count < copy.disk_boot.boot_count + restart_count => self.kill_and_restart(node),
             Some(copy) => {
-                let DiskRun { incarnation, run } = copy.disk_run;
-                let claimed = DiskReport { incarnation, boot: run + 1, nonce: self.nodes[node].boot + 1, log_end: Some(copy.log_end) };
-                if self.is_rejected_by_all_voters(node, &claimed) && self.can_damage(node) {
-                    self.covered.insert(episode.fault.name());
+                let DiskBoot { incarnation, boot_count } = copy.disk_boot;
+                let report = DiskReport {
+                    incarnation,
+                    boot_count: boot_count + 1,
+                    nonce: self.nodes[node].boot_count + 1,
+                    log_end: Some(copy.log_end),
+                };
+                if self.is_rejected_by_all_voters(node, &report) && self.can_damage(node) {
+                    self.coverage.insert(episode.fault.name());
                     return self.restore_disk_copy(node);
                 }
             }
         }
-        let later = Duration::from_micros(self.rng.between(5_000, 80_000));
-        self.schedule_after(later, Event::RepeatEpisode(index));
+        let delay = Duration::from_micros(self.rng.between(5_000, 80_000));
+        self.schedule_after(delay, Event::RepeatEpisode(episode_index));
     }
 
-    fn copy_disk(&mut self, index: usize) {
+    fn copy_disk(&mut self, node_index: usize) {
         // A start from the copy begins in the engine's stored epoch, and the log may lead one epoch beyond the running replica's.
-        let node = &self.nodes[index];
-        let epoch_range = |(group, running): (usize, &RunningReplica)| {
-            (group, node.groups[group].stored_epoch..=Epoch(running.replica.settings().config.epoch.0 + 1))
+        let node = &self.nodes[node_index];
+        let epoch_range = |(group, driver): (usize, &ReplicaDriver)| {
+            (group, node.groups[group].stored_epoch..=Epoch(driver.replica.settings().config.epoch.0 + 1))
         };
-        let epochs: Vec<_> = node.process.iter().flat_map(|process| process.running().map(epoch_range)).collect();
-        if self.is_quorum_alone(index, &epochs) {
+        let epochs: Vec<_> = node.process.iter().flat_map(|process| process.running_drivers().map(epoch_range)).collect();
+        if self.is_sole_quorum(node_index, &epochs) {
             return;
         }
-        let node = &mut self.nodes[index];
+        let node = &mut self.nodes[node_index];
         let Some(process) = &mut node.process else { return };
         let mut disk = process.log.disk_mut().clone();
         disk.restart();
-        let log_end = process.log.written().0;
+        let log_end = process.log.written_position().0;
         let disk_copy = DiskCopy {
             disk,
             stored_states: node.groups.iter().map(|local| local.stored_state.clone()).collect(),
             peer_disks: node.peer_disks.clone(),
-            disk_run: node.disk_run,
+            disk_boot: node.disk_boot,
             log_end,
             epochs,
         };
         node.disk_copy = Some(Box::new(disk_copy));
-        self.trace_note(index, || "has its disk copied".to_owned());
+        self.trace_note(node_index, || "has its disk copied".to_owned());
     }
 
     /// Checks this fault's precondition: an old copy never votes in an epoch in which it is a quorum by itself.
-    pub(crate) fn check_old_copy(&self, group: usize, index: usize) -> Result<(), Violation> {
-        let node = &self.nodes[index];
-        let Some(running) = node.running(group).filter(|running| node.has_old_disk && running.replica.role() == MemberState::Voter) else {
+    pub(crate) fn check_old_copy(&self, group: usize, node_index: usize) -> Result<(), Violation> {
+        let node = &self.nodes[node_index];
+        let Some(driver) = node.driver(group).filter(|driver| node.has_old_disk && driver.replica.role() == MemberState::Voter) else {
             return Ok(());
         };
-        let epoch = running.replica.settings().config.epoch;
-        if self.is_quorum_alone(index, &[(group, epoch..=epoch)]) {
+        let epoch = driver.replica.settings().config.epoch;
+        if self.is_sole_quorum(node_index, &[(group, epoch..=epoch)]) {
             return Err(Violation::new(
                 "old copy",
-                format!("r{index} runs from an old copy in epoch {}, where it is a quorum by itself", epoch.0),
+                format!("r{node_index} runs from an old copy in epoch {}, where it is a quorum by itself", epoch.0),
             ));
         }
         Ok(())
     }
 
     /// Whether a node is a quorum by itself in one of these epochs of its groups. It could then commit or read before any peer rejects it.
-    fn is_quorum_alone(&self, index: usize, epochs: &[(usize, RangeInclusive<Epoch>)]) -> bool {
+    fn is_sole_quorum(&self, node_index: usize, epochs: &[(usize, RangeInclusive<Epoch>)]) -> bool {
         epochs.iter().any(|(group, epochs)| {
-            let (roster, me) = (&self.groups[*group].roster, ReplicaSet::one(self.nodes[index].groups[*group].id.unwrap_or_default()));
-            roster
+            let (membership, own_set) =
+                (&self.groups[*group].membership, ReplicaSet::one(self.nodes[node_index].groups[*group].id.unwrap_or_default()));
+            membership
                 .latest_first()
-                .any(|configuration| epochs.contains(&configuration.epoch) && roster.is_quorum_for_any_phase(configuration, me))
+                .any(|configuration| epochs.contains(&configuration.epoch) && membership.is_quorum_for_any_phase(configuration, own_set))
         })
     }
 
     fn kill_and_restart(&mut self, node: usize) {
         if self.nodes[node].process.is_some() {
             let restart_at = self.now + Duration::from_micros(self.rng.between(1_000, 20_000));
-            self.kill(node, restart_at);
+            self.kill_process(node, restart_at);
             self.schedule_at(restart_at, Event::Restart { node });
         }
     }
 
-    fn is_rejected_by_all_voters(&self, node: usize, claimed: &DiskReport) -> bool {
+    fn is_rejected_by_all_voters(&self, node: usize, report: &DiskReport) -> bool {
         let rejects = |machine: Option<usize>| {
-            machine.is_some_and(|other| self.nodes[other].peer_disks.get(&node).is_some_and(|seen| seen.verify(claimed).is_err()))
+            machine.is_some_and(|other| self.nodes[other].peer_disks.get(&node).is_some_and(|record| record.verify(report).is_err()))
         };
         let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
-        let all_reject = groups.all(|(local, Group { roster, .. })| {
-            local.id.is_none_or(|id| roster.latest().voters().without(id).iter().all(|other| rejects(roster.machine(other))))
+        let all_reject = groups.all(|(local, Group { membership, .. })| {
+            local.id.is_none_or(|id| membership.latest().voters().without(id).iter().all(|other| rejects(membership.machine_of(other))))
         });
         all_reject && self.nodes[node].is_member()
     }
 
-    fn restore_disk_copy(&mut self, index: usize) {
+    fn restore_disk_copy(&mut self, node_index: usize) {
         let restart_at = self.now + Duration::from_micros(self.rng.between(1_000, 20_000));
-        self.kill(index, restart_at);
-        let node = &mut self.nodes[index];
+        self.kill_process(node_index, restart_at);
+        let node = &mut self.nodes[node_index];
         let Some(disk_copy) = node.disk_copy.take() else { return };
-        let DiskCopy { mut disk, stored_states, peer_disks, disk_run, .. } = *disk_copy;
+        let DiskCopy { mut disk, stored_states, peer_disks, disk_boot, .. } = *disk_copy;
         // The copy is restored onto a disk with free space.
         disk.set_capacity_bytes(u64::MAX);
-        (node.disk, node.peer_disks, node.disk_run) = (Some(disk), peer_disks, disk_run);
+        (node.disk, node.peer_disks, node.disk_boot) = (Some(disk), peer_disks, disk_boot);
         node.groups.iter_mut().zip(stored_states).for_each(|(local, state)| drop(local.replace_state(state)));
-        (node.has_old_disk, node.down_until, node.paused, node.disk_full) = (true, restart_at, false, false);
-        self.trace_note(index, || format!("has its disk replaced by an old copy from run {}", disk_run.run));
-        self.schedule_at(restart_at, Event::Restart { node: index });
-        let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64)) + Duration::from_millis(30);
-        self.schedule_after(later, Event::ReplaceDisk { node: index });
+        (node.has_old_disk, node.down_until, node.is_paused, node.is_disk_full) = (true, restart_at, false, false);
+        self.trace_note(node_index, || format!("has its disk replaced by an old copy from run {}", disk_boot.boot_count));
+        self.schedule_at(restart_at, Event::Restart { node: node_index });
+        let delay = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64)) + Duration::from_millis(30);
+        self.schedule_after(delay, Event::ReplaceDisk { node: node_index });
     }
 }

@@ -1,4 +1,4 @@
-//! `History` is what a group's clients observed in a run, together with what its replicas applied.
+//! `History` holds the operations that a group's clients observed in a run, and the commands that its replicas applied.
 
 use crate::checkers::chains::ChainId;
 use crate::checkers::ledger::{AppliedCommand, Ledger};
@@ -28,7 +28,7 @@ impl<'a> History<'a> {
 
     /// The applied commands, in an order that agrees with every chain.
     pub fn applied_commands(&self) -> &'a [AppliedCommand] {
-        &self.ledger.applied
+        &self.ledger.applied_commands
     }
 
     /// The command of an operation, if it was applied.
@@ -51,8 +51,8 @@ impl<'a> History<'a> {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ClientHistory<'a> {
-    /// The level of its weak reads.
-    pub freshness: Freshness,
+    /// The read level of its weak reads.
+    pub weak_read_level: Freshness,
     /// Its operations, in the order in which they began.
     pub entries: &'a [HistoryEntry],
 }
@@ -61,24 +61,24 @@ pub struct ClientHistory<'a> {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct HistoryEntry {
-    /// Its id.
+    /// The operation's id.
     pub id: OpId,
     /// The operation in the schedule.
     pub operation: Operation,
     /// Its read level.
     pub level: Freshness,
-    /// The index of the client that passed on its token before this operation, and how many operations that client had done.
-    pub received_token: Option<(usize, usize)>,
+    /// The index of the client that passed on its read token before this operation, and how many operations that client had finished.
+    pub token_source: Option<(usize, usize)>,
     /// Whether the client waited for the reply before continuing.
-    pub awaited: bool,
-    /// When it began.
-    pub invoked: Time,
+    pub is_awaited: bool,
+    /// When the operation began.
+    pub invoked_at: Time,
     /// When the reply arrived; `None` if the outcome is unknown.
-    pub returned: Option<Time>,
+    pub returned_at: Option<Time>,
     /// The machine that replied.
-    pub answered_by: ReplicaId,
+    pub replied_by: ReplicaId,
     /// The reply.
-    pub answer: Bytes,
-    /// The query that was answered, if it is a read.
+    pub reply: Bytes,
+    /// The query that was served, if the operation is a read.
     pub query: Bytes,
 }

@@ -8,8 +8,8 @@ use concur_core::{Footprint, Rng};
 ///
 /// A schedule describes an [`Operation`] in the store's terms, and a workload gives it its own meaning. The simulator only distinguishes
 /// [reads](OperationKind::is_read) from commands, and sends a `Peek` at the client's weak read level. It also appends a `Put` and a `Get`
-/// to every client's operations. A workload that needs more variety draws it from `rng`, which depends only on the seed and the
-/// operation's id, so that shrinking does not change the draws of the remaining operations.
+/// to every client's operations. A workload that needs more variety generates it from `rng`, which depends only on the seed and the
+/// operation's id, so that shrinking does not change the remaining operations.
 pub trait Workload {
     /// Encodes a command. The bytes must differ for each `id`, because the simulator identifies an applied command by its bytes.
     fn command(&mut self, id: OpId, operation: &Operation, rng: &mut Rng) -> Bytes;
@@ -30,25 +30,25 @@ pub struct ReadQuery {
     pub footprint: Footprint,
 }
 
-/// The parameters from which a group's operations are drawn.
+/// The parameters from which a group's operations are generated.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct OperationMix {
     /// The number of keys.
-    pub keys: u8,
+    pub key_count: u8,
     /// The share of commands among the operations.
     pub write_percent: u64,
     /// The share of operations that should have long padding, up to 1,500 bytes. It is 0 if a message fits only one short command, with
     /// about 100 bytes of padding.
-    pub long_per_million: u32,
+    pub long_values_per_million: u32,
 }
 
-/// The parts of an [`Operation`] that a kind draws.
+/// The fields of an [`Operation`] that a kind generates.
 #[derive(Debug, Clone, Copy)]
-pub struct DrawnOperation {
-    /// [`Operation::act`].
-    pub act: OperationKind,
-    /// [`Operation::key`], below [`OperationMix::keys`].
+pub struct GeneratedOperation {
+    /// [`Operation::kind`].
+    pub kind: OperationKind,
+    /// [`Operation::key`], below [`OperationMix::key_count`].
     pub key: u8,
     /// [`Operation::padding`].
     pub padding: u16,

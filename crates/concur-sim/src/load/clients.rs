@@ -11,20 +11,20 @@ use std::time::Duration;
 /// How many private keys each client has.
 const PRIVATE_KEYS: u64 = 16;
 /// Long enough that no request times out during a run.
-const TIMEOUT: Duration = Duration::from_secs(1 << 30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 
 /// All clients and their operations.
 #[derive(Debug)]
 pub(super) struct ClientPool {
-    /// For each client, its index in [`Load::clients`].
-    pub(super) groups: Vec<usize>,
+    /// For each client, its *client group*: its index in [`Load::clients`].
+    pub(super) group_of_client: Vec<usize>,
     pub(super) operations: Vec<Operation>,
     /// For each client, how often it has failed over from an unresponsive replica.
-    pub(super) failovers: Vec<usize>,
-    /// By group, how many operations are unanswered.
-    pub(super) outstanding: Vec<usize>,
+    pub(super) failover_counts: Vec<usize>,
+    /// For each client group, how many operations await a reply.
+    pub(super) outstanding_counts: Vec<usize>,
     keys: Keys,
-    conflicting_clients: f64,
+    conflicting_client_share: f64,
     /// By popularity, the share of the operations that goes to that shared key or a more popular one.
     cumulative_shares: Vec<f64>,
     value: Bytes,
@@ -35,9 +35,9 @@ pub(super) struct ClientPool {
 #[derive(Debug, Default)]
 pub(super) struct LoadGenerator {
     /// Replies that have arrived: the operation, the replica that replied, and whether it succeeded.
-    pub(super) arrived: Vec<(usize, usize, bool)>,
-    /// The replies that it is processing.
-    pub(super) in_progress: Vec<(usize, usize, bool)>,
+    pub(super) queued_replies: Vec<(usize, usize, bool)>,
+    /// The replies that the generator is processing.
+    pub(super) current_replies: Vec<(usize, usize, bool)>,
     pub(super) cpu_state: ResourceState,
     /// Its CPU time during the measurement.
     pub(super) busy_time: Duration,
@@ -49,16 +49,16 @@ pub(super) struct Operation {
     /// When it was first sent.
     pub(super) started_at: Time,
     /// The number of attempts, and the replica of the last one.
-    pub(super) attempts: u32,
+    pub(super) attempt_count: u32,
     pub(super) replica: usize,
-    pub(super) answered: bool,
-    pub(super) read: bool,
+    pub(super) is_completed: bool,
+    pub(super) is_read: bool,
     key: u64,
 }
 
 impl ClientPool {
     pub(super) fn new(load: &Load, rng: Rng) -> Self {
-        let groups: Vec<usize> = load.clients.iter().enumerate().flat_map(|(group, clients)| vec![group; clients.count]).collect();
+        let group_of_client: Vec<usize> = load.clients.iter().enumerate().flat_map(|(group, clients)| vec![group; clients.count]).collect();
         let mut sum = 0.0;
         let mut cumulative_shares: Vec<f64> = (1..=load.keys.shared).map(|rank| (rank as f64).powf(-load.keys.skew)).collect();
         for share in &mut cumulative_shares {
@@ -66,13 +66,13 @@ impl ClientPool {
             *share = sum;
         }
         cumulative_shares.iter_mut().for_each(|share| *share /= sum);
-        let failovers = vec![0; groups.len()];
+        let failover_counts = vec![0; group_of_client.len()];
         Self {
-            groups,
+            group_of_client,
             operations: Vec::new(),
-            failovers,
-            outstanding: vec![0; load.clients.len()],
-            conflicting_clients: load.conflicting_clients,
+            failover_counts,
+            outstanding_counts: vec![0; load.clients.len()],
+            conflicting_client_share: load.conflicting_clients,
             keys: load.keys,
             cumulative_shares,
             value: vec![b'.'; load.value_bytes].into(),
@@ -81,19 +81,19 @@ impl ClientPool {
     }
 
     /// Begins an operation of a client, and returns its number.
-    pub(super) fn begin(&mut self, client: usize, now: Time, reads: f64) -> usize {
-        let read = reads > 0.0 && self.random_fraction() < reads;
+    pub(super) fn begin_operation(&mut self, client: usize, now: Time, read_share: f64) -> usize {
+        let is_read = read_share > 0.0 && self.random_fraction() < read_share;
         let key = self.choose_key(client);
-        self.outstanding[self.groups[client]] += 1;
-        self.operations.push(Operation { client, started_at: now, attempts: 0, replica: 0, answered: false, read, key });
+        self.outstanding_counts[self.group_of_client[client]] += 1;
+        self.operations.push(Operation { client, started_at: now, attempt_count: 0, replica: 0, is_completed: false, is_read, key });
         self.operations.len() - 1
     }
 
     /// The next client of the same group, in round-robin order.
     pub(super) fn next_in_group(&self, client: usize) -> usize {
-        let group = self.groups[client];
+        let group = self.group_of_client[client];
         let next = client + 1;
-        if self.groups.get(next) == Some(&group) { next } else { self.groups.partition_point(|&other| other < group) }
+        if self.group_of_client.get(next) == Some(&group) { next } else { self.group_of_client.partition_point(|&other| other < group) }
     }
 
     /// The time until the next arrival of a Poisson process with `rate` operations per second.
@@ -102,21 +102,21 @@ impl ClientPool {
     }
 
     /// The request for an operation, and its size in bytes.
-    pub(super) fn request(&self, operation: usize, load: &Load) -> (Request, usize) {
-        let Operation { client, read, key, .. } = self.operations[operation];
+    pub(super) fn build_request(&self, operation: usize, load: &Load) -> (Request, usize) {
+        let Operation { client, is_read, key, .. } = self.operations[operation];
         let key = Bytes::copy_from_slice(&key.to_be_bytes());
-        if !read {
+        if !is_read {
             let body = Command::Put(Put { key, value: self.value.clone(), ..Put::default() }).to_bytes();
-            let bytes = body.len();
-            return (Request::Command { session: None, body, timeout: TIMEOUT }, bytes);
+            let size_bytes = body.len();
+            return (Request::Command { session: None, body, timeout: REQUEST_TIMEOUT }, size_bytes);
         }
         let query = Query::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() }).to_bytes();
-        let consistency = match (load.clients[self.groups[client]].level.into(), load.staleness_bound) {
+        let consistency = match (load.clients[self.group_of_client[client]].level.into(), load.staleness_bound) {
             (Consistency::Eventual, Some(bound)) => Consistency::Bounded(bound),
             (consistency, _) => consistency,
         };
-        let bytes = query.len();
-        (Request::Read { consistency, footprint: Footprint::read(key), query: Some(query), timeout: TIMEOUT }, bytes)
+        let size_bytes = query.len();
+        (Request::Read { consistency, footprint: Footprint::read(key), query: Some(query), timeout: REQUEST_TIMEOUT }, size_bytes)
     }
 
     /// A uniform random number in `[0, 1)`.
@@ -127,7 +127,7 @@ impl ClientPool {
     /// Chooses a key. The hot key is 0, the shared keys follow, and the clients' private keys are far above them.
     fn choose_key(&mut self, client: usize) -> u64 {
         // The conflicting clients are spread evenly among all clients.
-        let conflicting_among = |clients: usize| (clients as f64 * self.conflicting_clients).round();
+        let conflicting_among = |clients: usize| (clients as f64 * self.conflicting_client_share).round();
         let is_conflicting = conflicting_among(client + 1) > conflicting_among(client);
         if is_conflicting || (self.keys.hot_per_million > 0 && self.rng.chance(self.keys.hot_per_million)) {
             return 0;
@@ -136,6 +136,7 @@ impl ClientPool {
             return (client as u64 + 1) << 32 | (self.operations.len() as u64 % PRIVATE_KEYS);
         }
         let share = self.random_fraction();
-        1 + self.cumulative_shares.partition_point(|&up_to| up_to <= share).min(self.cumulative_shares.len() - 1) as u64
+        1 + self.cumulative_shares.partition_point(|&cumulative_share| cumulative_share <= share).min(self.cumulative_shares.len() - 1)
+            as u64
     }
 }

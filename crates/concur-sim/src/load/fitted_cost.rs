@@ -33,13 +33,13 @@ pub struct Bench {
 }
 
 /// The round trip between two idle processes on one machine.
-const LOOPBACK: Duration = Duration::from_micros(30);
+const LOOPBACK_RTT: Duration = Duration::from_micros(30);
 /// The number of replies that a simulated benchmark measures: a base, plus an amount per client.
-const ANSWERS: (usize, usize) = (300, 10);
+const MEASURED_REPLIES: (usize, usize) = (300, 10);
 
-type Field = fn(&mut Cost) -> &mut u64;
+type CostField = fn(&mut Cost) -> &mut u64;
 /// The names of the costs in the file.
-const FIELDS: [(&str, Field); 12] = [
+const COST_FIELDS: [(&str, CostField); 12] = [
     ("step", |cost| &mut cost.step),
     ("message_in", |cost| &mut cost.message_in),
     ("message_out", |cost| &mut cost.message_out),
@@ -62,19 +62,21 @@ impl FittedCost {
     /// Fails on a malformed line, an unknown name or a cost that is not a whole number. The message names the line.
     pub fn parse(text: &str) -> Result<Self, LoadError> {
         let mut fitted = Self { machine: String::new(), date: String::new(), cost: Cost::default() };
-        for (line, number) in text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let error = |what: &str| LoadError::new(format!("line {number}: {what}"));
+        for (line, line_number) in text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
+            let error = |problem: &str| LoadError::new(format!("line {line_number}: {problem}"));
             let (name, value) = line.split_once('=').ok_or_else(|| error("write `name = value`"))?;
             let (name, value) = (name.trim(), value.trim());
             match name {
                 "machine" => fitted.machine = value.trim_matches('"').to_owned(),
                 "date" => fitted.date = value.trim_matches('"').to_owned(),
                 _ => {
-                    let names = || FIELDS.map(|(name, _)| name).join(", ");
-                    let known = FIELDS.iter().find(|(known, _)| *known == name);
-                    let (_, field) = known.ok_or_else(|| error(&format!("`{name}` is none of machine, date, {}", names())))?;
+                    let names = || COST_FIELDS.map(|(name, _)| name).join(", ");
+                    let known = COST_FIELDS.iter().find(|(known, _)| *known == name);
+                    let (_, field) =
+                        known.ok_or_else(|| error(&format!("`{name}` is not a valid key; expected machine, date, {}", names())))?;
                     let nanoseconds = value.replace('_', "").parse();
-                    *field(&mut fitted.cost) = nanoseconds.map_err(|_| error(&format!("`{value}` is no whole number of nanoseconds")))?;
+                    *field(&mut fitted.cost) =
+                        nanoseconds.map_err(|_| error(&format!("`{value}` is not a whole number of nanoseconds")))?;
                 }
             }
         }
@@ -86,7 +88,7 @@ impl fmt::Display for FittedCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "machine = \"{}\"\ndate = \"{}\"\n# Nanoseconds.", self.machine, self.date)?;
         let mut cost = self.cost;
-        FIELDS.iter().try_for_each(|(name, field)| writeln!(f, "{name} = {}", field(&mut cost)))
+        COST_FIELDS.iter().try_for_each(|(name, field)| writeln!(f, "{name} = {}", field(&mut cost)))
     }
 }
 
@@ -108,54 +110,54 @@ impl Cost {
         }
         let is_valid = |bench: &Bench| {
             let Bench { clients, throughput, p50_us, servers_us, generator_us } = *bench;
-            clients > 0 && [throughput, p50_us, servers_us, generator_us].iter().all(|number| number.is_finite() && *number > 0.0)
+            clients > 0 && [throughput, p50_us, servers_us, generator_us].iter().all(|value| value.is_finite() && *value > 0.0)
         };
         if let Some(bench) = bench.iter().find(|bench| !is_valid(bench)) {
             return Err(LoadError::new(format!("every number must be above 0: {bench:?}")));
         }
         let residuals_of = |logs: &LogCosts| -> Result<Vec<f64>, LoadError> {
-            let residuals_of = bench.iter().map(|bench| bench.residuals(strategy, cores, cost(logs)));
+            let residuals_of = bench.iter().map(|bench| bench.residuals(strategy, cores, cost_from_logs(logs)));
             Ok(residuals_of.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
         };
         // The Levenberg–Marquardt method, on logarithms so that no cost becomes negative.
-        let mut best = INITIAL_GUESS.map(f64::ln);
-        let mut residuals = residuals_of(&best)?;
+        let mut best_logs = INITIAL_GUESS.map(f64::ln);
+        let mut residuals = residuals_of(&best_logs)?;
         let mut damping = 0.01;
-        for _ in 0..ROUNDS {
+        for _ in 0..FIT_ITERATIONS {
             let mut jacobian = Vec::new();
-            for index in 0..best.len() {
-                let mut moved = best;
-                moved[index] += DIFFERENCE_STEP;
+            for index in 0..best_logs.len() {
+                let mut perturbed = best_logs;
+                perturbed[index] += DIFFERENCE_STEP;
                 jacobian.push(
-                    residuals_of(&moved)?
+                    residuals_of(&perturbed)?
                         .iter()
                         .zip(&residuals)
-                        .map(|(moved, residuals)| (moved - residuals) / DIFFERENCE_STEP)
+                        .map(|(perturbed, residuals)| (perturbed - residuals) / DIFFERENCE_STEP)
                         .collect::<Vec<f64>>(),
                 );
             }
             let step = solve_step(&jacobian, &residuals, damping);
-            let candidate: LogCosts = std::array::from_fn(|index| best[index] + step[index].clamp(-1.0, 1.0));
+            let candidate: LogCosts = std::array::from_fn(|index| best_logs[index] + step[index].clamp(-1.0, 1.0));
             let new_residuals = residuals_of(&candidate)?;
             if dot(&new_residuals, &new_residuals) < dot(&residuals, &residuals) {
-                (best, residuals, damping) = (candidate, new_residuals, damping / 3.0);
+                (best_logs, residuals, damping) = (candidate, new_residuals, damping / 3.0);
             } else {
                 damping *= 10.0;
             }
         }
-        Ok(cost(&best))
+        Ok(cost_from_logs(&best_logs))
     }
 }
 
-/// The logarithms of the fitted costs, in the order of [`cost`].
+/// The logarithms of the fitted costs, in the order of [`cost_from_logs`].
 type LogCosts = [f64; 6];
 /// The initial costs of the search, in nanoseconds.
 const INITIAL_GUESS: LogCosts = [20_000.0, 5_000.0, 10_000.0, 200_000.0, 10_000.0, 5_000.0];
-const ROUNDS: usize = 10;
+const FIT_ITERATIONS: usize = 10;
 /// The step of the finite differences; a smaller one would be dominated by noise.
 const DIFFERENCE_STEP: f64 = 0.1;
 
-fn cost(logs: &LogCosts) -> Cost {
+fn cost_from_logs(logs: &LogCosts) -> Cost {
     let [step, message, request, sync, client_step, client] = logs.map(|log| log.exp() as u64);
     Cost { step, message_in: message, message_out: message, request, sync, client_step, client, ..Cost::default() }
 }
@@ -187,16 +189,16 @@ fn solve_step(jacobian: &[Vec<f64>], residuals: &[f64], damping: f64) -> Vec<f64
 
 impl Bench {
     /// Summarises a simulated benchmark.
-    pub fn of(clients: usize, measured: &LoadResult) -> Self {
-        let mut latencies: Vec<Duration> = measured.answers.iter().map(|answer| answer.took).collect();
+    pub fn of(clients: usize, result: &LoadResult) -> Self {
+        let mut latencies: Vec<Duration> = result.answers.iter().map(|answer| answer.took).collect();
         latencies.sort_unstable();
-        let us = |busy: f64| busy * 1e6 / measured.throughput;
+        let us_per_write = |utilisation: f64| utilisation * 1e6 / result.throughput;
         Self {
             clients,
-            throughput: measured.throughput,
+            throughput: result.throughput,
             p50_us: latencies.get(latencies.len() / 2).map_or(f64::INFINITY, |latencies| latencies.as_secs_f64() * 1e6),
-            servers_us: us(measured.busy.iter().sum()),
-            generator_us: us(measured.clients_busy),
+            servers_us: us_per_write(result.busy.iter().sum()),
+            generator_us: us_per_write(result.clients_busy),
         }
     }
 
@@ -226,8 +228,8 @@ impl Load {
             cost,
             one_machine: Some(cores),
             warm_up: Duration::from_millis(20),
-            answers_max: ANSWERS.0 + ANSWERS.1 * clients,
-            ..Self::new(strategy, vec![vec![LOOPBACK]])
+            answers_max: MEASURED_REPLIES.0 + MEASURED_REPLIES.1 * clients,
+            ..Self::new(strategy, vec![vec![LOOPBACK_RTT]])
         }
     }
 }

@@ -7,57 +7,57 @@ use std::time::Duration;
 /// A machine that hosts one replica, or all of them.
 #[derive(Debug)]
 pub(super) struct Machine {
-    pub(super) processor: ResourceQueue,
+    pub(super) cpu: ResourceQueue,
     pub(super) disk: ResourceQueue,
     /// When the network card finishes sending its queue.
-    card_free_at: Time,
+    nic_free_at: Time,
 }
 
 impl Machine {
     pub(super) fn new(cores: usize) -> Self {
-        Self { processor: ResourceQueue::new(cores), disk: ResourceQueue::new(1), card_free_at: Time(0) }
+        Self { cpu: ResourceQueue::new(cores), disk: ResourceQueue::new(1), nic_free_at: Time(0) }
     }
 
     /// Queues a transmission of this duration on the network card. Returns when it completes.
     pub(super) fn send(&mut self, now: Time, duration: Duration) -> Time {
-        self.card_free_at = self.card_free_at.max(now) + duration;
-        self.card_free_at
+        self.nic_free_at = self.nic_free_at.max(now) + duration;
+        self.nic_free_at
     }
 }
 
 /// A resource that serves a fixed number of replicas at once, and queues the others in order.
 #[derive(Debug)]
 pub(super) struct ResourceQueue {
-    free: usize,
-    waiting: VecDeque<usize>,
+    free_units: usize,
+    waiting_replicas: VecDeque<usize>,
 }
 
 impl ResourceQueue {
-    fn new(free: usize) -> Self {
-        Self { free, waiting: VecDeque::new() }
+    fn new(free_units: usize) -> Self {
+        Self { free_units, waiting_replicas: VecDeque::new() }
     }
 
     /// Queues a replica.
     pub(super) fn enqueue(&mut self, replica: usize) {
-        self.waiting.push_back(replica);
+        self.waiting_replicas.push_back(replica);
     }
 
     /// The next waiting replica, if the resource has free capacity.
     pub(super) fn dequeue(&mut self) -> Option<usize> {
-        if self.free == 0 { None } else { self.waiting.pop_front() }
+        if self.free_units == 0 { None } else { self.waiting_replicas.pop_front() }
     }
 
     /// Occupies one unit of the resource until [`ResourceQueue::release`].
     pub(super) fn acquire(&mut self) {
-        self.free -= 1;
+        self.free_units -= 1;
     }
 
     pub(super) fn release(&mut self) {
-        self.free += 1;
+        self.free_units += 1;
     }
 
     /// Removes a stopped replica from the queue.
     pub(super) fn cancel(&mut self, replica: usize) {
-        self.waiting.retain(|&waiting| waiting != replica);
+        self.waiting_replicas.retain(|&queued| queued != replica);
     }
 }

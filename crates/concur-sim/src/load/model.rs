@@ -58,11 +58,11 @@ pub struct Load {
     pub bandwidths: Vec<Vec<u64>>,
     /// Turns the reads of [`Level::Eventual`] into bounded reads with this staleness.
     pub staleness_bound: Option<Duration>,
-    /// The share of clients, 0 to 1, whose every operation is on the hot key.
+    /// The share of clients, from 0 to 1, that send every operation to the hot key.
     pub conflicting_clients: f64,
     /// The shortest time from the start of an operation to the start of the client's next one, in a closed loop.
     pub cycle_min: Duration,
-    /// How many operations of one [`Clients`] may be unanswered in an open loop. Further ones are dropped, as a full queue rejects them.
+    /// How many operations of one [`Clients`] may await a reply in an open loop. Further ones are dropped, as a full queue rejects them.
     pub outstanding_max: usize,
     /// The run ends early after this many events.
     pub events_max: u64,
@@ -215,7 +215,7 @@ pub struct Answer {
     pub asked: Duration,
     /// Its latency.
     pub took: Duration,
-    /// The replica that answered.
+    /// The replica that replied.
     pub by: usize,
 }
 

@@ -4,9 +4,9 @@ use crate::load::model::{Cost, Load};
 use crate::load::store::CountingStore;
 use bytes::Bytes;
 use concur_core::{BootCount, Change, Config, Epoch, Frontier, GroupId, Ordering, ReplicaId, ReplicaSet, Rng, Ticket, Time};
-use concur_network::Volume;
+use concur_network::Fanout;
 use concur_peers::Configuration;
-use concur_replica::{Event, Output, RecoveredState, Replica, Settings, SnapshotCollector, ViewPart, WriteBatch};
+use concur_replica::{Event, Output, RecoveredState, Replica, Settings, SnapshotCollector, ViewChunk, WriteBatch};
 use concur_store::log::{Log, LogIdentity, LogOptions, MemDisk};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// The most requests that one step handles.
 const STEP_REQUESTS_MAX: usize = 256;
 
-/// A replica, running or not.
+/// A replica's node, running or not.
 pub(super) struct Node {
     pub(super) place: usize,
     pub(super) machine: usize,
     pub(super) process: Option<Process>,
     /// The number of starts.
-    pub(super) boot: u64,
+    pub(super) boot_count: u64,
     /// The number of active faults that keep it down.
-    pub(super) outages: u32,
+    pub(super) outage_count: u32,
     /// Its thread's CPU time during the measurement.
     pub(super) busy_time: Duration,
     disk: MemDisk,
@@ -46,15 +46,15 @@ pub(super) struct Process {
     /// Requests that no step has taken yet.
     pub(super) requests: VecDeque<(Event, usize)>,
     /// The output of the current step.
-    pub(super) out: Output,
+    pub(super) output: Output,
     /// Its state in the disk queue.
     pub(super) disk_state: ResourceState,
     /// The ticket of the last record that was appended.
-    pub(super) appended: Ticket,
+    pub(super) last_appended: Ticket,
     pub(super) wake_at: Option<Time>,
-    checkpoint_at: u64,
+    checkpoint_position: u64,
     views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
-    snapshot_parts: SnapshotCollector,
+    snapshot_chunks: SnapshotCollector,
 }
 
 /// A replica's state in the queue of a CPU or a disk.
@@ -69,41 +69,41 @@ pub(super) enum ResourceState {
 /// The input since the last step.
 #[derive(Debug, Default)]
 pub(super) struct PendingInput {
-    pub(super) messages: u64,
-    pub(super) requests: u64,
+    pub(super) message_count: u64,
+    pub(super) request_count: u64,
     pub(super) bytes: u64,
 }
 
 impl PendingInput {
-    /// The nanoseconds for a step that handles this input, applies `applied` commands and produces `out`.
-    pub(super) fn cost(&self, cost: &Cost, applied: u64, out: &Output) -> u64 {
+    /// The nanoseconds for a step that handles this input, applies `applied_count` commands and produces `out`.
+    pub(super) fn step_cost_ns(&self, cost: &Cost, applied_count: u64, out: &Output) -> u64 {
         let Cost { step, message_in, message_out, send, request, apply, kib, .. } = *cost;
         // A message to several recipients shares one encoding.
         let is_new_encoding = |(index, outgoing): &(usize, &concur_replica::OutgoingMessage)| {
             *index == 0 || out.sends[index - 1].bytes.as_ptr() != outgoing.bytes.as_ptr()
         };
-        let messages = out.sends.iter().enumerate().filter(is_new_encoding).count() as u64;
-        let sent: usize = out.sends.iter().map(|outgoing| outgoing.bytes.len()).sum();
+        let encoding_count = out.sends.iter().enumerate().filter(is_new_encoding).count() as u64;
+        let sent_bytes: usize = out.sends.iter().map(|outgoing| outgoing.bytes.len()).sum();
         let reply_bytes: usize = out.replies.iter().map(|(_, result)| result.as_ref().map_or(0, |reply| reply.body.len())).sum();
-        let bytes = self.bytes + (sent + reply_bytes) as u64;
-        step + self.messages * message_in
-            + messages * message_out
+        let bytes = self.bytes + (sent_bytes + reply_bytes) as u64;
+        step + self.message_count * message_in
+            + encoding_count * message_out
             + out.sends.len() as u64 * send
-            + self.requests * request
-            + applied * apply
+            + self.request_count * request
+            + applied_count * apply
             + bytes * kib / 1024
     }
 }
 
 impl Node {
-    pub(super) fn new(index: usize, machine: usize, restarts: bool) -> Self {
-        let state = restarts.then(BTreeMap::new);
+    pub(super) fn new(place: usize, machine: usize, may_restart: bool) -> Self {
+        let state = may_restart.then(BTreeMap::new);
         Self {
-            place: index,
+            place: place,
             machine,
             process: None,
-            boot: 0,
-            outages: 0,
+            boot_count: 0,
+            outage_count: 0,
             busy_time: Duration::ZERO,
             disk: MemDisk::default(),
             stored_state: state,
@@ -112,34 +112,35 @@ impl Node {
 
     /// Starts the process from its durable state. Its initial effects go to the process's output.
     pub(super) fn start(&mut self, settings: Settings, ordering: concur_kv::Ordering, now: Time, rng: Rng) {
-        self.boot += 1;
+        self.boot_count += 1;
         let identity = LogIdentity { cluster: 1, node: u64::from(settings.config.me.0) };
-        let options = LogOptions { identity, segment_bytes: 1 << 20, spares: 1, ..LogOptions::default() };
+        let options = LogOptions { identity, segment_bytes: 1 << 20, spare_count: 1, ..LogOptions::default() };
         let (log, mut recovered) = Log::open(std::mem::take(&mut self.disk), options).expect("load runs never damage a disk");
         let records = recovered.groups.remove(&GROUP).unwrap_or_default();
         let state = self.stored_state.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect();
         let store = CountingStore::new(ordering, self.stored_state.is_some());
-        let mut out = Output::default();
-        let replica = Replica::start(settings, RecoveredState { records, state_entries: state }, store, now, wall_ms(now), rng, &mut out);
+        let mut output = Output::default();
+        let replica =
+            Replica::start(settings, RecoveredState { records, state_entries: state }, store, now, wall_ms(now), rng, &mut output);
         self.process = Some(Process {
             replica: replica.expect("the durable state is valid"),
-            checkpoint_at: log.written().0,
+            checkpoint_position: log.written_position().0,
             log,
             cpu_state: ResourceState::Idle,
             has_input: false,
             input: PendingInput::default(),
             requests: VecDeque::new(),
-            out,
+            output,
             disk_state: ResourceState::Idle,
-            appended: Ticket(0),
+            last_appended: Ticket(0),
             wake_at: None,
             views: BTreeMap::new(),
-            snapshot_parts: SnapshotCollector::default(),
+            snapshot_chunks: SnapshotCollector::default(),
         });
     }
 
     /// Cuts the power, losing all unsynced data. Returns the replica's states in the CPU and disk queues.
-    pub(super) fn stop(&mut self) -> Option<(ResourceState, ResourceState)> {
+    pub(super) fn cut_power(&mut self) -> Option<(ResourceState, ResourceState)> {
         let Process { log, cpu_state, disk_state, .. } = self.process.take()?;
         self.disk = log.into_disk();
         self.disk.crash(|_| 0);
@@ -147,17 +148,17 @@ impl Node {
     }
 
     /// Writes a step's changes to the engine, which takes no time. Returns the stored frontier, and whether the replica is waiting for it.
-    pub(super) fn store(&mut self, out: &mut Output) -> Option<(Frontier, bool)> {
-        let collected = &mut self.process.as_mut().expect("only a running replica stores").snapshot_parts;
-        out.snapshot_parts.drain(..).for_each(|part| collected.add(part));
-        let (install, batch) = (out.install.take().map(|install| collected.install(install)), out.write_batch.take());
-        let urgent = install.is_some() || batch.as_ref().is_some_and(|batch| batch.urgent);
-        let mut stored = None;
-        for (replace, WriteBatch { changes, mark, is_full_state, .. }) in
+    pub(super) fn store_changes(&mut self, out: &mut Output) -> Option<(Frontier, bool)> {
+        let collector = &mut self.process.as_mut().expect("only a running replica writes to the engine").snapshot_chunks;
+        out.snapshot_chunks.drain(..).for_each(|chunk| collector.add(chunk));
+        let (install, batch) = (out.installed_snapshot.take().map(|install| collector.into_write_batch(install)), out.write_batch.take());
+        let is_urgent = install.is_some() || batch.as_ref().is_some_and(|batch| batch.is_urgent);
+        let mut stored_frontier = None;
+        for (replaces_state, WriteBatch { changes, mark, is_full_state, .. }) in
             install.map(|batch| (true, batch)).into_iter().chain(batch.map(|batch| (false, batch)))
         {
             if let Some(state) = &mut self.stored_state {
-                if replace || is_full_state {
+                if replaces_state || is_full_state {
                     state.clear();
                 }
                 for Change { key, value } in changes {
@@ -167,27 +168,27 @@ impl Node {
                     };
                 }
             }
-            stored = Some(mark.frontier);
+            stored_frontier = Some(mark.frontier);
         }
-        stored.map(|frontier| (frontier, urgent))
+        stored_frontier.map(|frontier| (frontier, is_urgent))
     }
 
-    /// Opens a view of the engine's state.
+    /// Opens a view: a consistent copy of the engine's state, from which a snapshot is read.
     pub(super) fn open_view(&mut self, view: u64) {
         let entries = self.stored_state.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let process = self.process.as_mut().expect("only a running replica reads");
+        let process = self.process.as_mut().expect("only a running replica opens a view");
         process.views.retain(|&view, _| process.replica.needs_view(view));
         process.views.insert(view, entries);
     }
 
-    /// Reads the next part of a view.
-    pub(super) fn read_view(&mut self, view: u64) -> Option<ViewPart> {
+    /// Reads the next chunk of a view.
+    pub(super) fn read_view(&mut self, view: u64) -> Option<ViewChunk> {
         let process = self.process.as_mut()?;
         let remaining = process.views.get_mut(&view)?;
         let mut entries = remaining.iter().cloned().map(Ok::<_, std::convert::Infallible>).peekable();
-        let Ok(part) = ViewPart::read(&mut entries, process.replica.settings().transfer_bytes_max);
-        remaining.drain(..part.entries.len());
-        Some(part)
+        let Ok(chunk) = ViewChunk::read(&mut entries, process.replica.settings().snapshot_chunk_bytes);
+        remaining.drain(..chunk.entries.len());
+        Some(chunk)
     }
 }
 
@@ -196,16 +197,16 @@ impl Process {
     pub(super) fn take_requests(&mut self) {
         let count = self.requests.len().min(STEP_REQUESTS_MAX);
         for (request, bytes) in self.requests.drain(..count) {
-            self.input.requests += 1;
+            self.input.request_count += 1;
             self.input.bytes += bytes as u64;
             self.replica.offer(request);
         }
     }
 
     /// Writes the appended records, and returns their size in bytes.
-    pub(super) fn write(&mut self) -> u64 {
-        if self.log.written().0 - self.checkpoint_at > CHECKPOINT_BYTES {
-            self.checkpoint_at = self.log.written().0;
+    pub(super) fn write_log(&mut self) -> u64 {
+        if self.log.written_position().0 - self.checkpoint_position > CHECKPOINT_BYTES {
+            self.checkpoint_position = self.log.written_position().0;
             self.log.checkpoint(GROUP, self.replica.checkpoint());
         }
         let bytes = self.log.pending_bytes() as u64;
@@ -218,7 +219,7 @@ pub(super) fn wall_ms(now: Time) -> u64 {
     1_700_000_000_000 + now.0 / 1_000_000
 }
 
-/// The first configuration of the group.
+/// The initial configuration of the group.
 pub(super) fn initial_configuration(load: &Load) -> Configuration {
     let voters = ReplicaSet::first(load.replicas.len());
     let mut initial_config = Configuration::of_voters(Epoch(0), load.strategy.traits.name, voters);
@@ -228,7 +229,7 @@ pub(super) fn initial_configuration(load: &Load) -> Configuration {
 }
 
 /// The settings of a replica for its n-th start.
-pub(super) fn settings(load: &Load, initial_config: &Arc<Configuration>, me: usize, start: u64) -> Settings {
+pub(super) fn replica_settings(load: &Load, initial_config: &Arc<Configuration>, me: usize, boot_count: u64) -> Settings {
     let config = Config {
         group: GROUP,
         epoch: Epoch(0),
@@ -240,14 +241,14 @@ pub(super) fn settings(load: &Load, initial_config: &Arc<Configuration>, me: usi
         message_bytes_max: 4 << 20,
         retained_bytes_max: 64 << 20,
     };
-    let mut settings = Settings::new(Arc::new(config), load.strategy, BootCount(start));
+    let mut settings = Settings::new(Arc::new(config), load.strategy, BootCount(boot_count));
     settings.configuration = initial_config.clone();
-    settings.is_bootstrap = start == 1;
+    settings.is_bootstrap = boot_count == 1;
     settings.order = match load.ordering {
         concur_kv::Ordering::Total => Ordering::Total,
         concur_kv::Ordering::PerKey => load.strategy.traits.order,
     };
-    settings.volume = if load.thrifty { Volume::Thrifty } else { Volume::Broadcast };
+    settings.fanout = if load.thrifty { Fanout::Thrifty } else { Fanout::Broadcast };
     settings.batches_in_flight_max = load.batches_in_flight_max.unwrap_or(settings.batches_in_flight_max);
     settings.batch_commands_max = load.batch_commands_max.unwrap_or(settings.batch_commands_max);
     if load.batch_commands_max == Some(1) {

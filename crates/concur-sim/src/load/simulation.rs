@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// When the replicas start.
-const START: Time = Time(1_000_000_000);
+const START_TIME: Time = Time(1_000_000_000);
 /// The election timeouts allowed for electing a leader, if there is no initial one.
 const STARTUP_ELECTIONS: u32 = 8;
 /// More events than this at one instant mean that time does not advance.
@@ -32,15 +32,15 @@ pub(super) struct Simulation<'a> {
     pub(super) last_arrival: Vec<Time>,
     /// When each link finishes sending its queue, indexed by from × to.
     link_free_at: Vec<Time>,
-    pub(super) pool: ClientPool,
+    pub(super) client_pool: ClientPool,
     /// The load generator, used if it shares the replicas' machine.
     pub(super) generator: LoadGenerator,
     /// When the clients start, when the measurement starts, and when it ends.
-    pub(super) begins_at: Time,
-    pub(super) measured_from: Time,
-    pub(super) ends_at: Time,
+    pub(super) clients_start_at: Time,
+    pub(super) measurement_start: Time,
+    pub(super) measurement_end: Time,
     /// The number of replies during the measurement, including those to requests from the warm-up.
-    pub(super) completed: u64,
+    pub(super) completed_count: u64,
     pub(super) result: LoadResult,
 }
 
@@ -51,7 +51,7 @@ pub(super) enum Event {
     /// A request arrives.
     Request { to: usize, operation: usize },
     /// A reply arrives.
-    Reply { operation: usize, by: usize, done: bool },
+    Reply { operation: usize, replica: usize, succeeded: bool },
     /// The load generator has processed its replies.
     GeneratorDone,
     /// A client begins its next operation.
@@ -67,55 +67,55 @@ pub(super) enum Event {
     /// A timer may be due.
     Wake { node: usize, boot: u64 },
     /// A fault's replicas lose or regain power.
-    Power { trouble: usize, on: bool },
+    Power { fault_index: usize, is_on: bool },
 }
 
 impl<'a> Simulation<'a> {
     pub(super) fn new(load: &'a Load) -> Result<Self, LoadError> {
         let initial_config = validate(load)?;
-        let restarts = load.troubles.iter().any(|trouble| matches!(trouble, LoadFault::Down { .. }));
+        let may_restart = load.troubles.iter().any(|fault| matches!(fault, LoadFault::Down { .. }));
         let machine = |replica: usize| if load.one_machine.is_some() { 0 } else { replica };
-        let node = |(replica, &place): (usize, &usize)| Node::new(place, machine(replica), restarts);
+        let node = |(replica, &place): (usize, &usize)| Node::new(place, machine(replica), may_restart);
         let machines =
             load.one_machine.map_or_else(|| load.replicas.iter().map(|_| Machine::new(1)).collect(), |cores| vec![Machine::new(cores)]);
         let startup_elections = if initial_config.first.is_some() || !load.strategy.traits.has_leader { 1 } else { STARTUP_ELECTIONS };
-        let begins_at = START + load.election * startup_elections;
-        let measured_from = begins_at + load.warm_up;
+        let clients_start_at = START_TIME + load.election * startup_elections;
+        let measurement_start = clients_start_at + load.warm_up;
         let mut rng = Rng::new(load.seed);
-        let places = load.round_trips.len();
+        let place_count = load.round_trips.len();
         Ok(Self {
             load,
             initial_config: Arc::new(initial_config),
-            now: START,
+            now: START_TIME,
             queue: Queue::default(),
             nodes: load.replicas.iter().enumerate().map(node).collect(),
             machines,
-            last_arrival: vec![START; load.replicas.len() * load.replicas.len()],
-            link_free_at: vec![START; places * places],
-            pool: ClientPool::new(load, rng.fork()),
+            last_arrival: vec![START_TIME; load.replicas.len() * load.replicas.len()],
+            link_free_at: vec![START_TIME; place_count * place_count],
+            client_pool: ClientPool::new(load, rng.fork()),
             generator: LoadGenerator::default(),
             rng,
-            begins_at,
-            measured_from,
-            ends_at: measured_from + load.lasts,
-            completed: 0,
-            result: LoadResult { bytes: vec![vec![0; places]; places], ..LoadResult::default() },
+            clients_start_at,
+            measurement_start,
+            measurement_end: measurement_start + load.lasts,
+            completed_count: 0,
+            result: LoadResult { bytes: vec![vec![0; place_count]; place_count], ..LoadResult::default() },
         })
     }
 
     pub(super) fn run(mut self) -> Result<LoadResult, LoadError> {
-        (0..self.nodes.len()).for_each(|index| self.start(index));
+        (0..self.nodes.len()).for_each(|index| self.start_replica(index));
         self.schedule_initial_events();
         let mut events_at_instant = 0;
         while let Some((at, event)) = self.queue.pop() {
-            if at >= self.ends_at {
-                self.now = self.ends_at;
+            if at >= self.measurement_end {
+                self.now = self.measurement_end;
                 break;
             }
             events_at_instant = if at > self.now { 0 } else { events_at_instant + 1 };
             if events_at_instant > EVENTS_PER_INSTANT_MAX {
                 return Err(LoadError::new(
-                    "time stands still because operations take no time: give the places a round trip, or set a cost",
+                    "virtual time does not advance because operations take no time: give the places a round trip, or set a cost",
                 ));
             }
             self.now = at;
@@ -130,23 +130,23 @@ impl<'a> Simulation<'a> {
 
     /// Schedules the events that are known in advance.
     fn schedule_initial_events(&mut self) {
-        for client in 0..self.pool.groups.len() {
-            let group = self.pool.groups[client];
+        for client in 0..self.client_pool.group_of_client.len() {
+            let group = self.client_pool.group_of_client[client];
             let clients = &self.load.clients[group];
             if clients.rate.is_none() {
                 // Stagger the clients' starts.
                 let delay_max = self.load.round_trips[clients.place].iter().max().copied().unwrap_or_default();
-                let spread = (delay_max + Duration::from_millis(1)).as_nanos() as u64;
-                let at = self.begins_at + Duration::from_nanos(self.rng.below(spread));
+                let spread_ns = (delay_max + Duration::from_millis(1)).as_nanos() as u64;
+                let at = self.clients_start_at + Duration::from_nanos(self.rng.below(spread_ns));
                 self.queue.push(at, Event::StartOperation { client });
-            } else if client == 0 || self.pool.groups[client - 1] != group {
-                self.schedule_arrival(client, self.begins_at);
+            } else if client == 0 || self.client_pool.group_of_client[client - 1] != group {
+                self.schedule_arrival(client, self.clients_start_at);
             }
         }
-        for (trouble, what) in self.load.troubles.iter().enumerate() {
-            if let LoadFault::Down { from, lasts, .. } = what {
-                self.queue.push(self.begins_at + *from, Event::Power { trouble, on: false });
-                self.queue.push(self.begins_at + *from + *lasts, Event::Power { trouble, on: true });
+        for (fault_index, fault) in self.load.troubles.iter().enumerate() {
+            if let LoadFault::Down { from, lasts: fault_duration, .. } = fault {
+                self.queue.push(self.clients_start_at + *from, Event::Power { fault_index, is_on: false });
+                self.queue.push(self.clients_start_at + *from + *fault_duration, Event::Power { fault_index, is_on: true });
             }
         }
     }
@@ -155,36 +155,38 @@ impl<'a> Simulation<'a> {
         match event {
             Event::Message { to, from, bytes } => self.handle_message(to, from, bytes),
             Event::Request { to, operation } => self.handle_request(to, operation),
-            Event::Reply { operation, by, done } if self.load.one_machine.is_some() => self.queue_at_generator(operation, by, done),
-            Event::Reply { operation, by, done } => self.handle_reply(operation, by, done),
+            Event::Reply { operation, replica, succeeded } if self.load.one_machine.is_some() => {
+                self.queue_at_generator(operation, replica, succeeded)
+            }
+            Event::Reply { operation, replica, succeeded } => self.handle_reply(operation, replica, succeeded),
             Event::GeneratorDone => self.finish_generator_step(),
             Event::StartOperation { client } => self.begin_operation(client),
             Event::Arrival { client } => {
-                if self.pool.outstanding[self.pool.groups[client]] < self.load.outstanding_max {
+                if self.client_pool.outstanding_counts[self.client_pool.group_of_client[client]] < self.load.outstanding_max {
                     self.begin_operation(client);
                 }
-                self.schedule_arrival(self.pool.next_in_group(client), self.now);
+                self.schedule_arrival(self.client_pool.next_in_group(client), self.now);
             }
             Event::Retry { operation, attempt } => self.retry_operation(operation, attempt),
             Event::StepDone { node, boot } if self.is_running(node, boot) => self.finish_step(node),
             Event::Synced { node, boot } if self.is_running(node, boot) => self.handle_synced(node),
             Event::Wake { node, boot } if self.is_running(node, boot) => self.handle_wake(node),
             Event::StepDone { .. } | Event::Synced { .. } | Event::Wake { .. } => {}
-            Event::Power { trouble, on } => self.set_power(trouble, on),
+            Event::Power { fault_index, is_on } => self.set_power(fault_index, is_on),
         }
     }
 
     fn finish(mut self) -> LoadResult {
-        let lasted = self.now.since(self.measured_from);
-        let measured_ops = self.pool.operations.iter().filter(|operation| operation.started_at >= self.measured_from);
-        let seconds = lasted.as_secs_f64().max(1e-9);
+        let duration = self.now.since(self.measurement_start);
+        let measured_ops = self.client_pool.operations.iter().filter(|operation| operation.started_at >= self.measurement_start);
+        let seconds = duration.as_secs_f64().max(1e-9);
         let is_leader = |node: &Node| node.process.as_ref().is_some_and(|process| process.replica.inspect().role == "leader");
-        self.result.unanswered = measured_ops.filter(|operation| !operation.answered).count();
-        self.result.throughput = self.completed as f64 / seconds;
+        self.result.unanswered = measured_ops.filter(|operation| !operation.is_completed).count();
+        self.result.throughput = self.completed_count as f64 / seconds;
         self.result.busy = self.nodes.iter().map(|node| (node.busy_time.as_secs_f64() / seconds).min(1.0)).collect();
         self.result.clients_busy = self.generator.busy_time.as_secs_f64() / seconds;
         self.result.leader = self.nodes.iter().position(is_leader);
-        self.result.lasted = lasted;
+        self.result.lasted = duration;
         self.result
     }
 
@@ -195,12 +197,12 @@ impl<'a> Simulation<'a> {
 
     /// Whether the measurement has begun.
     pub(super) fn is_measuring(&self) -> bool {
-        self.now >= self.measured_from
+        self.now >= self.measurement_start
     }
 
-    /// The part of a task that starts now that falls within the measurement.
-    pub(super) fn measured_part(&self, duration: Duration) -> Duration {
-        (self.now + duration).min(self.ends_at).since(self.now.max(self.measured_from))
+    /// The part of `duration`, starting now, that falls within the measurement.
+    pub(super) fn measured_duration(&self, duration: Duration) -> Duration {
+        (self.now + duration).min(self.measurement_end).since(self.now.max(self.measurement_start))
     }
 
     /// The delay of a message between two places, or `None` if the link is cut.
@@ -209,8 +211,8 @@ impl<'a> Simulation<'a> {
             return None;
         }
         let jitter = self.load.jitter.as_nanos() as u64;
-        let extra = if jitter == 0 { 0 } else { self.rng.below(jitter) };
-        Some(self.load.round_trips[from][to] / 2 + Duration::from_nanos(extra))
+        let jitter_sample_ns = if jitter == 0 { 0 } else { self.rng.below(jitter) };
+        Some(self.load.round_trips[from][to] / 2 + Duration::from_nanos(jitter_sample_ns))
     }
 
     /// Queues bytes on the link between two places at `at`, and returns when the last of them has left.
@@ -223,8 +225,10 @@ impl<'a> Simulation<'a> {
     }
 
     pub(super) fn is_cut(&self, a: usize, b: usize) -> bool {
-        self.load.troubles.iter().any(|trouble| match *trouble {
-            LoadFault::Cut { places, from, lasts } => (places == (a, b) || places == (b, a)) && self.is_fault_active(from, lasts),
+        self.load.troubles.iter().any(|fault| match *fault {
+            LoadFault::Cut { places: cut_places, from, lasts: fault_duration } => {
+                (cut_places == (a, b) || cut_places == (b, a)) && self.is_fault_active(from, fault_duration)
+            }
             _ => false,
         })
     }
@@ -232,12 +236,16 @@ impl<'a> Simulation<'a> {
     /// The slowdown factors of a replica's steps and syncs.
     pub(super) fn slowdown_factors(&self, index: usize) -> (u32, u32) {
         let mut factors = (1, 1);
-        for trouble in &self.load.troubles {
-            match *trouble {
-                LoadFault::SlowProcessor { replica, factor, from, lasts } if replica == index && self.is_fault_active(from, lasts) => {
+        for fault in &self.load.troubles {
+            match *fault {
+                LoadFault::SlowProcessor { replica, factor, from, lasts: fault_duration }
+                    if replica == index && self.is_fault_active(from, fault_duration) =>
+                {
                     factors.0 *= factor
                 }
-                LoadFault::SlowDisk { replica, factor, from, lasts } if replica == index && self.is_fault_active(from, lasts) => {
+                LoadFault::SlowDisk { replica, factor, from, lasts: fault_duration }
+                    if replica == index && self.is_fault_active(from, fault_duration) =>
+                {
                     factors.1 *= factor
                 }
                 _ => {}
@@ -246,7 +254,7 @@ impl<'a> Simulation<'a> {
         factors
     }
 
-    fn is_fault_active(&self, from: Duration, lasts: Duration) -> bool {
-        self.now >= self.begins_at + from && self.now < self.begins_at + from + lasts
+    fn is_fault_active(&self, from: Duration, fault_duration: Duration) -> bool {
+        self.now >= self.clients_start_at + from && self.now < self.clients_start_at + from + fault_duration
     }
 }

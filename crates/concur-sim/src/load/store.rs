@@ -8,17 +8,17 @@ pub(super) struct CountingStore {
     kv: Kv,
     /// Whether the stored state will ever be read. Maintaining it costs as much as applying.
     is_persistent: bool,
-    /// The number of commands applied since the last `take_applied`.
-    applied: std::cell::Cell<u64>,
+    /// The number of commands applied since the last `take_applied_count`.
+    applied_count: std::cell::Cell<u64>,
 }
 
 impl CountingStore {
     pub(super) fn new(ordering: Ordering, is_persistent: bool) -> Self {
-        Self { kv: Kv::new(Config { ordering, ..Config::default() }), is_persistent, applied: std::cell::Cell::new(0) }
+        Self { kv: Kv::new(Config { ordering, ..Config::default() }), is_persistent, applied_count: std::cell::Cell::new(0) }
     }
 
-    pub(super) fn take_applied(&self) -> u64 {
-        self.applied.take()
+    pub(super) fn take_applied_count(&self) -> u64 {
+        self.applied_count.take()
     }
 }
 
@@ -28,7 +28,7 @@ impl StateMachine for CountingStore {
     }
 
     fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
-        self.applied.set(self.applied.get() + 1);
+        self.applied_count.set(self.applied_count.get() + 1);
         self.kv.apply(command, at)
     }
 

@@ -11,10 +11,12 @@ const SHARED_KEYS_MAX: usize = 10_000_000;
 
 /// Returns the group's initial configuration, or the reason why the load is invalid.
 pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
-    let (places, replicas) = (load.round_trips.len(), load.replicas.len());
-    let check_place = |place: usize| ensure(place < places, || format!("there is no place {place}: `round_trips` has {places}"));
+    let (place_count, replicas) = (load.round_trips.len(), load.replicas.len());
+    let check_place = |place: usize| ensure(place < place_count, || format!("there is no place {place}: `round_trips` has {place_count}"));
     let check_replica = |index: usize| ensure(index < replicas, || format!("there is no replica {index}: `replicas` has {replicas}"));
-    ensure(load.round_trips.iter().all(|row| row.len() == places), || format!("`round_trips` needs {places} columns in each of its rows"))?;
+    ensure(load.round_trips.iter().all(|row| row.len() == place_count), || {
+        format!("`round_trips` needs {place_count} columns in each of its rows")
+    })?;
     ensure((1..=REPLICAS_MAX).contains(&replicas), || format!("there are {replicas} replicas: choose 1 to {REPLICAS_MAX}"))?;
     load.replicas.iter().try_for_each(|&place| check_place(place))?;
     load.leader.iter().try_for_each(|&leader| check_replica(leader))?;
@@ -31,10 +33,10 @@ pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
         "a rate must be above 0: omit clients that send no requests".into()
     })?;
     let rate: f64 = clients.filter(|clients| clients.count > 0).filter_map(|clients| clients.rate).sum();
-    let arrivals = rate * (load.warm_up + load.lasts).as_secs_f64();
+    let arrival_count = rate * (load.warm_up + load.lasts).as_secs_f64();
     // Each arrival is an event.
-    ensure(arrivals.min(load.events_max as f64) <= ARRIVALS_MAX, || {
-        format!("{arrivals:.0} operations would arrive, and the limit is {ARRIVALS_MAX:.0}: lower the rates or the duration")
+    ensure(arrival_count.min(load.events_max as f64) <= ARRIVALS_MAX, || {
+        format!("{arrival_count:.0} operations would arrive, and the limit is {ARRIVALS_MAX:.0}: lower the rates or the duration")
     })?;
     ensure((0.0..=1.0).contains(&load.conflicting_clients), || "the share of conflicting clients must be from 0 to 1".into())?;
     ensure(load.keys.shared <= SHARED_KEYS_MAX, || {
@@ -54,6 +56,6 @@ pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
     Ok(initial_config)
 }
 
-fn ensure(is_valid: bool, what: impl FnOnce() -> String) -> Result<(), LoadError> {
-    if is_valid { Ok(()) } else { Err(LoadError::new(what())) }
+fn ensure(is_valid: bool, message: impl FnOnce() -> String) -> Result<(), LoadError> {
+    if is_valid { Ok(()) } else { Err(LoadError::new(message())) }
 }

@@ -13,41 +13,41 @@ use std::time::Duration;
 
 impl World<'_> {
     /// Sends a message to a member of the group, if the two nodes can connect.
-    pub(crate) fn send(&mut self, group: usize, from: usize, outgoing: OutgoingMessage) {
-        let Some(to) = self.groups[group].roster.machine(outgoing.to) else { return };
+    pub(crate) fn send_message(&mut self, group: usize, from: usize, outgoing: OutgoingMessage) {
+        let Some(to) = self.groups[group].membership.machine_of(outgoing.to) else { return };
         let Some(me) = self.nodes[from].groups[group].id else { return };
-        let log_durable = self.nodes[from].synced;
-        let disk_start = self.nodes[from].disk_start();
+        let durable_log_end = self.nodes[from].synced_end;
+        let disk_report = self.nodes[from].disk_report();
         if self.links.is_cut(from, to) || self.rejects_peer(to, from) {
             self.record_send(group, (from, to), &outgoing.bytes, None);
             return;
         }
-        let delivery = self.links.send(&self.schedule.network, from, to, &mut self.rng);
-        let other_version = self.nodes[from].other_version;
-        let level = self.nodes[from].level;
-        let id = self.record_send(group, (from, to), &outgoing.bytes, delivery.original);
+        let delivery = self.links.generate_delivery(&self.schedule.network, from, to, &mut self.rng);
+        let is_other_version = self.nodes[from].runs_other_version;
+        let feature_level = self.nodes[from].feature_level;
+        let id = self.record_send(group, (from, to), &outgoing.bytes, delivery.original_delay);
         let message = InflightMessage {
             to: outgoing.to,
             from: me,
             sender: from,
-            disk_start,
-            log_durable,
-            other_version,
-            level,
+            disk_report,
+            durable_log_end,
+            is_other_version,
+            feature_level,
             bytes: outgoing.bytes,
-            stale: false,
+            is_stale: false,
             id,
         };
-        if let Some(delay) = delivery.duplicate {
-            let id = self.record_send(group, (from, to), &message.bytes, delivery.duplicate);
-            let message = InflightMessage { stale: delivery.stale, id, ..message.clone() };
+        if let Some(delay) = delivery.duplicate_delay {
+            let id = self.record_send(group, (from, to), &message.bytes, delivery.duplicate_delay);
+            let message = InflightMessage { is_stale: delivery.is_stale, id, ..message.clone() };
             self.schedule_after(delay, Event::Message { node: to, message });
-            self.covered.insert(if delivery.stale { "stale message" } else { "message repeated" });
+            self.coverage.insert(if delivery.is_stale { "stale message" } else { "message repeated" });
         }
-        match delivery.original {
+        match delivery.original_delay {
             Some(delay) => self.schedule_after(delay, Event::Message { node: to, message }),
             None => {
-                self.covered.insert("message lost");
+                self.coverage.insert("message lost");
             }
         }
     }
@@ -55,67 +55,94 @@ impl World<'_> {
     /// Whether two nodes reject each other, because one has seen a later incarnation or state of the other's disk. A node that runs from an
     /// old copy of its disk communicates with no peer.
     fn rejects_peer(&self, node: usize, other: usize) -> bool {
-        let later = |a: usize, b: usize| {
-            let (a, start) = (&self.nodes[a], self.nodes[b].disk_start());
-            a.peer_disks.get(&b).is_some_and(|seen| seen.incarnation > start.incarnation || seen.verify(&start).is_err())
+        let has_seen_later_disk = |a: usize, b: usize| {
+            let (a, report) = (&self.nodes[a], self.nodes[b].disk_report());
+            a.peer_disks.get(&b).is_some_and(|record| record.incarnation > report.incarnation || record.verify(&report).is_err())
         };
-        self.nodes[node].has_old_disk || self.nodes[other].has_old_disk || later(node, other) || later(other, node)
+        self.nodes[node].has_old_disk
+            || self.nodes[other].has_old_disk
+            || has_seen_later_disk(node, other)
+            || has_seen_later_disk(other, node)
     }
 
     /// Whether a message to a node that is down is delayed, so that the node may receive replies to requests from before its restart.
     fn should_delay_until_restart(&mut self) -> bool {
-        !self.healed && self.schedule.late && self.rng.chance(600_000)
+        !self.is_healed && self.schedule.late && self.rng.chance(600_000)
     }
 
     pub(crate) fn handle_message(&mut self, node: usize, message: InflightMessage) -> Result<(), Violation> {
-        let InflightMessage { to, from, sender, disk_start, log_durable, other_version, level, bytes, stale, id } = message;
+        let InflightMessage { to, from, sender, disk_report, durable_log_end, is_other_version, feature_level, bytes, is_stale, id } =
+            message;
         let group = Envelope::group_of(&bytes).and_then(|id| (0..self.groups.len()).find(|&group| group_id(group) == id));
         let Some(group) = group else { return Err(Violation::new("envelope", format!("r{node} received a message for an unknown group"))) };
         // A machine that has since rejoined has a different member id, and a node on an old disk copy receives nothing.
-        if self.nodes[node].groups[group].id != Some(to) || self.nodes[node].has_old_disk || (!stale && self.links.is_cut(sender, node)) {
+        if self.nodes[node].groups[group].id != Some(to) || self.nodes[node].has_old_disk || (!is_stale && self.links.is_cut(sender, node))
+        {
             let reason = if self.links.is_cut(sender, node) { "the link is cut" } else { "the receiver was replaced" };
             self.record_arrival(group, id, Some(reason));
             return Ok(());
         }
         if self.nodes[node].process.is_none() && self.should_delay_until_restart() {
-            let election = self.schedule.tuning.election.as_nanos() as u64;
-            let later = Duration::from_nanos(self.rng.between(1, 2 * election));
-            self.covered.insert("message waits for a restart");
-            self.late_until = self.late_until.max(self.now + later);
-            let message = InflightMessage { to, from, sender, disk_start, log_durable, other_version, level, bytes, stale: true, id };
-            self.schedule_after(later, Event::Message { node, message });
+            let election_ns = self.schedule.tuning.election.as_nanos() as u64;
+            let delay = Duration::from_nanos(self.rng.between(1, 2 * election_ns));
+            self.coverage.insert("message waits for a restart");
+            self.last_delayed_arrival = self.last_delayed_arrival.max(self.now + delay);
+            let message = InflightMessage {
+                to,
+                from,
+                sender,
+                disk_report,
+                durable_log_end,
+                is_other_version,
+                feature_level,
+                bytes,
+                is_stale: true,
+                id,
+            };
+            self.schedule_after(delay, Event::Message { node, message });
             return Ok(());
         }
-        let unreadable = (other_version != self.nodes[node].other_version).then_some("the receiver runs another version");
-        self.record_arrival(group, id, if self.nodes[node].running(group).is_none() { Some("the receiver is down") } else { unreadable });
-        if unreadable.is_some() {
+        let version_mismatch = (is_other_version != self.nodes[node].runs_other_version).then_some("the receiver runs another version");
+        self.record_arrival(
+            group,
+            id,
+            if self.nodes[node].driver(group).is_none() { Some("the receiver is down") } else { version_mismatch },
+        );
+        if version_mismatch.is_some() {
             return self.handle_incompatible_message(group, node, from, &bytes);
         }
         if self.nodes[node].process.is_some() {
-            self.nodes[node].record_peer_disk(sender, &disk_start, log_durable);
+            self.nodes[node].record_peer_disk(sender, &disk_report, durable_log_end);
         }
-        self.report_feature_level(group, node, from, (disk_start.incarnation, disk_start.boot), level)?;
+        self.report_feature_level(group, node, from, (disk_report.incarnation, disk_report.boot_count), feature_level)?;
         self.trace_arrival(group, node, from, &bytes);
         self.offer(group, node, ReplicaEvent::Message { from, bytes })
     }
 
-    /// Simulates the handshake, in which each process run reports its release's feature level once.
-    fn report_feature_level(&mut self, group: usize, node: usize, from: ReplicaId, run: (u64, u64), level: u32) -> Result<(), Violation> {
-        if self.schedule.first_level() == FEATURE_LEVEL {
+    /// Simulates the handshake, in which each process reports its release's feature level once.
+    fn report_feature_level(
+        &mut self,
+        group: usize,
+        node: usize,
+        from: ReplicaId,
+        sender_boot: (u64, u64),
+        level: u32,
+    ) -> Result<(), Violation> {
+        if self.schedule.initial_feature_level() == FEATURE_LEVEL {
             return Ok(()); // The level is never raised in this run.
         }
-        let Some(running) = self.nodes[node].running_mut(group) else { return Ok(()) };
-        if running.level_reports.get(&from).is_some_and(|reported| *reported >= run) {
+        let Some(driver) = self.nodes[node].driver_mut(group) else { return Ok(()) };
+        if driver.level_reports.get(&from).is_some_and(|last_report| *last_report >= sender_boot) {
             return Ok(());
         }
-        running.level_reports.insert(from, run);
-        self.offer(group, node, ReplicaEvent::Level(from, level))
+        driver.level_reports.insert(from, sender_boot);
+        self.offer(group, node, ReplicaEvent::PeerFeatureLevel(from, level))
     }
 
     /// Delivers a message from an incompatible version. Real connections are rejected before any message is sent, but one that gets through
     /// anyway must not be decoded.
     fn handle_incompatible_message(&mut self, group: usize, node: usize, from: ReplicaId, bytes: &Bytes) -> Result<(), Violation> {
-        self.covered.insert("message of another version refused");
+        self.coverage.insert("message of another version refused");
         let mut bytes = bytes.to_vec();
         // The version is the first byte.
         bytes[0] ^= 0x80;
@@ -128,13 +155,13 @@ impl World<'_> {
     }
 
     /// Reports a peer's health to every group that both nodes are members of.
-    pub(crate) fn handle_peer_hint(&mut self, node: usize, about: usize, health: Health) -> Result<(), Violation> {
+    pub(crate) fn handle_peer_hint(&mut self, node: usize, peer: usize, health: Health) -> Result<(), Violation> {
         for group in 0..self.groups.len() {
-            let id = self.nodes[about].groups[group].id;
-            if let (Some(id), Some(running)) = (id, self.nodes[node].running_mut(group)) {
-                running.offer(ReplicaEvent::Peer(id, health));
+            let id = self.nodes[peer].groups[group].id;
+            if let (Some(id), Some(driver)) = (id, self.nodes[node].driver_mut(group)) {
+                driver.offer(ReplicaEvent::PeerHealth(id, health));
             }
         }
-        if self.nodes[about].is_member() { self.request_step(node) } else { Ok(()) }
+        if self.nodes[peer].is_member() { self.request_step(node) } else { Ok(()) }
     }
 }

@@ -6,7 +6,7 @@ use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::local_group::LocalGroup;
-use crate::world::roster::change_coverage_names;
+use crate::world::membership_history::change_coverage_names;
 use concur_core::{Health, ReplicaId};
 use concur_peers::{Change, Configuration, Member, Role};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ const EPOCHS_AFTER_HEAL_MAX: u64 = 40;
 impl World<'_> {
     /// Repairs the members whose disks were lost.
     pub(crate) fn maintain_members(&mut self, group: usize) -> Result<(), Violation> {
-        let latest = self.groups[group].roster.latest().clone();
-        if self.healed {
-            let healed_in = *self.groups[group].operator.healed_in.get_or_insert(latest.epoch);
-            if latest.epoch.0 > healed_in.0 + EPOCHS_AFTER_HEAL_MAX {
+        let latest = self.groups[group].membership.latest().clone();
+        if self.is_healed {
+            let epoch_at_heal = *self.groups[group].operator.epoch_at_heal.get_or_insert(latest.epoch);
+            if latest.epoch.0 > epoch_at_heal.0 + EPOCHS_AFTER_HEAL_MAX {
                 return Err(Violation::new("convergence", format!("new epochs keep starting after healing; the latest is {latest:?}")));
             }
         }
         for node in 0..self.nodes.len() {
-            self.nodes[node].groups[group].rebuilding |= self.votes_with_old_incarnation(group, node, &latest);
-            if self.nodes[node].groups[group].rebuilding {
+            self.nodes[node].groups[group].is_rebuilding |= self.votes_with_old_incarnation(group, node, &latest);
+            if self.nodes[node].groups[group].is_rebuilding {
                 self.repair_member(group, node, &latest);
             }
         }
@@ -39,14 +39,15 @@ impl World<'_> {
     /// loss.
     fn votes_with_old_incarnation(&self, group: usize, node: usize, latest: &Configuration) -> bool {
         let node = &self.nodes[node];
-        let other = |member: &Member| member.role == Role::Voter && ![0, node.disk_run.incarnation].contains(&member.incarnation);
-        !node.is_compromised_in(group) && node.groups[group].id.and_then(|id| latest.member(id)).is_some_and(other)
+        let has_other_incarnation =
+            |member: &Member| member.role == Role::Voter && ![0, node.disk_boot.incarnation].contains(&member.incarnation);
+        !node.is_compromised_in(group) && node.groups[group].id.and_then(|id| latest.member(id)).is_some_and(has_other_incarnation)
     }
 
     fn repair_member(&mut self, group: usize, node: usize, latest: &Configuration) {
         let member = self.nodes[node].groups[group].id.and_then(|id| latest.member(id));
-        let (Some(member), disk_run) = (member, self.nodes[node].disk_run) else {
-            self.nodes[node].groups[group].rebuilding = false;
+        let (Some(member), disk_run) = (member, self.nodes[node].disk_boot) else {
+            self.nodes[node].groups[group].is_rebuilding = false;
             return;
         };
         match member.role {
@@ -56,69 +57,72 @@ impl World<'_> {
             Role::Voter if member.incarnation != disk_run.incarnation => {
                 let task = self.groups[group].spec.wishes.len() + node;
                 let change = Change::Rebuild { id: member.id };
-                let others: Vec<ReplicaId> = latest.member_ids().without(member.id).iter().collect();
-                if self.groups[group].operator.tasks[task].busy || others.is_empty() || !self.is_change_safe(group, &change) {
+                let others: Vec<ReplicaId> = latest.replica_ids().without(member.id).iter().collect();
+                if self.groups[group].operator.tasks[task].is_awaiting_reply || others.is_empty() || !self.is_change_safe(group, &change) {
                     return;
                 }
                 let recipient = others[self.rng.below(others.len() as u64) as usize];
-                let recipient = self.groups[group].roster.machine(recipient).unwrap_or(node);
+                let recipient = self.groups[group].membership.machine_of(recipient).unwrap_or(node);
                 self.request_change(group, task, recipient, change);
             }
             role => {
-                self.covered.insert(if role == Role::Voter { "a lost disk votes again" } else { "a lost disk observes again" });
-                self.nodes[node].groups[group].rebuilding = false;
+                self.coverage.insert(if role == Role::Voter { "a lost disk votes again" } else { "a lost disk observes again" });
+                self.nodes[node].groups[group].is_rebuilding = false;
             }
         }
     }
 
     /// Whether all running members know the incarnation of a node's disk.
     fn is_incarnation_known(&self, group: usize, node: usize, id: ReplicaId) -> bool {
-        let disk_run = self.nodes[node].disk_run.incarnation;
-        let mut others = self.nodes.iter().enumerate().filter(|&(other, _)| other != node).filter_map(|(_, node)| node.running(group));
-        others.all(|running| running.replica.status().peers.iter().all(|(peer, status)| *peer != id || status.incarnation >= disk_run))
+        let incarnation = self.nodes[node].disk_boot.incarnation;
+        let mut peer_drivers = self.nodes.iter().enumerate().filter(|&(other, _)| other != node).filter_map(|(_, node)| node.driver(group));
+        peer_drivers
+            .all(|driver| driver.replica.status().peers.iter().all(|(peer, status)| *peer != id || status.incarnation >= incarnation))
     }
 
     /// Handles a configuration that a node has reached.
     pub(crate) fn handle_configuration(&mut self, group: usize, index: usize, configuration: &Arc<Configuration>) -> Result<(), Violation> {
-        let Group { roster, ledger, .. } = &mut self.groups[group];
-        let Some(before) = roster.record_configuration(ledger, configuration)? else { return Ok(()) };
+        let Group { membership, ledger, .. } = &mut self.groups[group];
+        let Some(previous) = membership.record_configuration(ledger, configuration)? else { return Ok(()) };
         self.groups[group].operator.changed_at = self.now;
-        for coverage_name in change_coverage_names(&before, configuration) {
-            self.covered.insert(coverage_name);
+        for coverage_name in change_coverage_names(&previous, configuration) {
+            self.coverage.insert(coverage_name);
             let fault = match coverage_name {
                 "strategy switched" => Fault::Switch,
                 "observer added" => Fault::Observer,
                 _ => Fault::Change,
             };
-            self.covered.insert(fault.name());
+            self.coverage.insert(fault.name());
         }
-        if configuration.strategy == self.groups[group].spec.strategy.traits.name && before.strategy != configuration.strategy {
-            self.covered.insert("strategy switched back");
+        if configuration.strategy == self.groups[group].spec.strategy.traits.name && previous.strategy != configuration.strategy {
+            self.coverage.insert("strategy switched back");
         }
         self.trace_note(index, || format!("is the first to reach {}", describe_configuration(configuration)));
-        for member in configuration.members.iter().filter(|member| before.member(member.id).is_none()) {
+        for member in configuration.members.iter().filter(|member| previous.member(member.id).is_none()) {
             self.handle_added_member(group, member.id, configuration)?;
         }
-        for member in before.members.iter().filter(|member| configuration.member(member.id).is_none()) {
-            let Some(node) = self.groups[group].roster.machine(member.id) else { continue };
-            let election = self.schedule.tuning.election.as_nanos() as u64;
-            let later = Duration::from_nanos(self.rng.between(election / 2, 6 * election));
-            self.schedule_after(later, Event::Retire { group, node, id: member.id });
+        for member in previous.members.iter().filter(|member| configuration.member(member.id).is_none()) {
+            let Some(node) = self.groups[group].membership.machine_of(member.id) else { continue };
+            let election_ns = self.schedule.tuning.election.as_nanos() as u64;
+            let delay = Duration::from_nanos(self.rng.between(election_ns / 2, 6 * election_ns));
+            self.schedule_after(delay, Event::Retire { group, node, id: member.id });
         }
         Ok(())
     }
 
     fn handle_added_member(&mut self, group: usize, id: ReplicaId, configuration: &Arc<Configuration>) -> Result<(), Violation> {
-        let node =
-            self.groups[group].roster.machine(id).filter(|&node| node < self.nodes.len() && self.nodes[node].groups[group].id.is_none());
+        let node = self.groups[group]
+            .membership
+            .machine_of(id)
+            .filter(|&node| node < self.nodes.len() && self.nodes[node].groups[group].id.is_none());
         let Some(node) = node else {
             return Err(Violation::new("configuration", format!("{id} was added although no operator requested it: {configuration:?}")));
         };
         (self.nodes[node].groups[group].id, self.nodes[node].groups[group].initial_config) = (Some(id), configuration.clone());
-        let election = self.schedule.tuning.election.as_nanos() as u64;
-        let most = if self.rng.chance(200_000) { 6 * election } else { election };
-        let later = Duration::from_nanos(self.rng.below(most));
-        self.schedule_after(later, Event::StartMember { group, node, id });
+        let election_ns = self.schedule.tuning.election.as_nanos() as u64;
+        let delay_max_ns = if self.rng.chance(200_000) { 6 * election_ns } else { election_ns };
+        let delay = Duration::from_nanos(self.rng.below(delay_max_ns));
+        self.schedule_after(delay, Event::StartMember { group, node, id });
         Ok(())
     }
 
@@ -131,7 +135,7 @@ impl World<'_> {
             return self.start_in_additional_group(group, node, id);
         }
         (self.nodes[node].groups[group].may_start, self.nodes[node].down_until) = (true, self.now);
-        self.start(node)?;
+        self.start_process(node)?;
         self.notify_peers(node, Health::Up, 900_000);
         Ok(())
     }
@@ -139,7 +143,7 @@ impl World<'_> {
     /// Starts this group's replica on a machine that already serves other groups: immediately if it is running, otherwise at its next
     /// start.
     fn start_in_additional_group(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
-        if self.nodes[node].paused {
+        if self.nodes[node].is_paused {
             self.schedule_after(self.schedule.tuning.election / 2, Event::StartMember { group, node, id });
             return Ok(());
         }
@@ -153,8 +157,8 @@ impl World<'_> {
         if self.nodes[node].groups[group].id != Some(id) || self.is_in_some_group(node) {
             return Ok(());
         }
-        let locals = self.nodes[node].groups.iter().enumerate();
-        let former_groups: Vec<usize> = locals.filter(|(_, local)| local.id.is_some()).map(|(group, _)| group).collect();
+        let local_groups = self.nodes[node].groups.iter().enumerate();
+        let former_groups: Vec<usize> = local_groups.filter(|(_, local_group)| local_group.id.is_some()).map(|(group, _)| group).collect();
         if !former_groups.iter().all(|&group| self.has_quorum_entered_epoch(group)) {
             self.schedule_after(self.schedule.tuning.election / 2, Event::Retire { group, node, id });
             return Ok(());
@@ -163,19 +167,19 @@ impl World<'_> {
         self.drop_held_requests(node);
         self.stop_process(node);
         self.notify_peers(node, Health::Down, 800_000);
-        let disk_run = self.next_incarnation();
+        let incarnation = self.next_incarnation();
         let node = &mut self.nodes[node];
-        node.wipe(disk_run);
+        node.wipe(incarnation);
         node.groups.iter_mut().for_each(LocalGroup::leave);
-        node.paused = false;
-        self.covered.insert("a removed machine stopped for good");
+        node.is_paused = false;
+        self.coverage.insert("a removed machine stopped for good");
         Ok(())
     }
 
     /// Whether the latest configuration of any group includes a machine.
     fn is_in_some_group(&self, node: usize) -> bool {
         let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
-        groups.any(|(local, group)| local.id.is_some_and(|id| group.roster.latest().member(id).is_some()))
+        groups.any(|(local_group, group)| local_group.id.is_some_and(|id| group.membership.latest().member(id).is_some()))
     }
 }
 
@@ -190,6 +194,6 @@ fn describe_configuration(configuration: &Configuration) -> String {
         format!("{} {}{role}{weight}", member.id, member.name)
     };
     let members: Vec<String> = configuration.members.iter().map(describe_member).collect();
-    let first = configuration.first.map_or(String::new(), |first| format!(", first leader {first}"));
-    format!("epoch {} of {}: {}{first}", configuration.epoch.0, configuration.strategy, members.join(", "))
+    let first_leader = configuration.first.map_or(String::new(), |first_leader| format!(", first leader {first_leader}"));
+    format!("epoch {} of {}: {}{first_leader}", configuration.epoch.0, configuration.strategy, members.join(", "))
 }

@@ -1,7 +1,7 @@
 //! Text scenarios that drive the protocol cores of a few replicas message by message and check expectations.
 //!
 //! Each file is one scenario, such as a figure or counter-example from a paper, and is named for what it tests. Nothing happens implicitly:
-//! a message stays in flight until it is delivered or lost, and a timer fires only when its replica is woken. The cores are the real ones
+//! a message stays in flight until it is delivered or lost, and a timer fires only when its replica is woken. The *cores* are real protocol instances
 //! from the registry, without a surrounding replica, batching or state machine. Every step also checks that no two replicas decide an
 //! instance differently.
 //!
@@ -36,10 +36,10 @@
 //! | `expect r0 > r1 Vote` | such a message is in flight; also `expect no r0 > r1 Vote` |
 //! | `expect a before b` | every replica that has decided both applies them in this order |
 
-mod parse;
+mod parser;
 mod player;
 
-pub use parse::Step;
+pub use parser::Step;
 
 #[doc(hidden)]
 pub use self::ScenarioError as Fails;
@@ -74,8 +74,8 @@ pub fn play(text: &str) -> Result<(), ScenarioError> {
         if step.is_empty() {
             continue;
         }
-        let error_at = |why: String| ScenarioError { line: index + 1, step: step.to_owned(), why };
-        match (parse::step(step).map_err(error_at)?, &mut player) {
+        let error_at = |reason: String| ScenarioError { line: index + 1, step: step.to_owned(), why: reason };
+        match (parser::parse_step(step).map_err(error_at)?, &mut player) {
             (Step::Strategy(name), _) => {
                 strategy = Some(concur_decision::find(&name).ok_or_else(|| error_at(format!("there is no strategy `{name}`")))?);
             }

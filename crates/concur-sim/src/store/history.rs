@@ -23,7 +23,7 @@ use concur_kv::{Answer, Config, Kv, Ordering, Reply, Revision};
 use std::collections::BTreeMap;
 
 /// The search-based checker runs on one seed in this many.
-const SEARCH_INTERVAL: u64 = 8;
+const SEARCH_SEED_INTERVAL: u64 = 8;
 
 /// An operation's position in a chain: commands have even positions, and reads the odd ones between them.
 pub(super) type ChainPosition = u64;
@@ -36,25 +36,25 @@ struct PositionedOp<'a> {
 }
 
 /// The values of each key along its chain.
-type Versions = BTreeMap<u8, Vec<(u64, Option<(Bytes, Revision)>)>>;
+type KeyVersions = BTreeMap<u8, Vec<(u64, Option<(Bytes, Revision)>)>>;
 
 pub(super) fn check(spec: &Group, history: &History<'_>) -> Verdict {
     let entries: Vec<&HistoryEntry> = history.entries().collect();
     if let Err(violation) = check_positions(spec, history, &entries).and_then(|positions| read_levels::check(history, &positions)) {
         return Verdict::Violated(violation);
     }
-    if history.seed.is_multiple_of(SEARCH_INTERVAL) { linearizability::check(spec, &entries) } else { Verdict::Valid }
+    if history.seed.is_multiple_of(SEARCH_SEED_INTERVAL) { linearizability::check(spec, &entries) } else { Verdict::Valid }
 }
 
 fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry]) -> Result<read_levels::OpPositions, Violation> {
     let versions = replay(spec, history)?;
     let mut positioned = Vec::with_capacity(entries.len());
     let mut eventual_reads = Vec::new();
-    let mut all = read_levels::OpPositions::new();
+    let mut positions_by_op = read_levels::OpPositions::new();
     for &entry in entries {
         if entry.operation.act.is_read() {
             let Some(positions) = check_read(spec, history, &versions, entry)? else { continue };
-            all.insert(entry.id, positions.clone());
+            positions_by_op.insert(entry.id, positions.clone());
             match entry.level {
                 Freshness::Strong => positioned.push(PositionedOp { entry, positions }),
                 Freshness::Eventual if !history.was_served_without_quorum(&entry.query) => {
@@ -62,15 +62,15 @@ fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry
                 }
                 _ => {}
             }
-        } else if let Some(applied) = history.applied_command(entry.id) {
-            let positions: Vec<_> = applied.positions.iter().map(|&(chain, count)| (chain, 2 * count)).collect();
-            all.insert(entry.id, positions.clone());
+        } else if let Some(command) = history.applied_command(entry.id) {
+            let positions: Vec<_> = command.positions.iter().map(|&(chain, count)| (chain, 2 * count)).collect();
+            positions_by_op.insert(entry.id, positions.clone());
             positioned.push(PositionedOp { entry, positions });
-        } else if entry.returned.is_some() {
+        } else if entry.returned_at.is_some() {
             return Err(Violation::new("lost", format!("{} was acknowledged but never applied", entry.id)));
         }
     }
-    positioned.sort_by_key(|positioned| (positioned.entry.invoked, positioned.entry.id));
+    positioned.sort_by_key(|positioned| (positioned.entry.invoked_at, positioned.entry.id));
     for chain in 0..=spec.keys {
         check_real_time("linearizability", &positioned, chain)?;
     }
@@ -78,23 +78,23 @@ fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry
     if spec.ordering == Ordering::PerKey {
         check_acyclic(&positioned)?;
     }
-    Ok(all)
+    Ok(positions_by_op)
 }
 
 /// Replays all commands on an empty store and compares the replies.
-fn replay(spec: &Group, history: &History<'_>) -> Result<Versions, Violation> {
+fn replay(spec: &Group, history: &History<'_>) -> Result<KeyVersions, Violation> {
     let mut kv = Kv::new(Config { ordering: spec.ordering, ..Config::default() });
-    let mut versions = Versions::new();
-    for applied in history.applied_commands() {
-        let reply = kv.apply(&applied.body, &ApplyContext { time_ms: 0 });
-        if reply != applied.reply {
-            let (first, now) = (Reply::from_bytes(&applied.reply), Reply::from_bytes(&reply));
-            let message = format!("{} returned {first:?}, but replaying it in order returns {now:?}", applied.op);
+    let mut versions = KeyVersions::new();
+    for command in history.applied_commands() {
+        let reply = kv.apply(&command.body, &ApplyContext { time_ms: 0 });
+        if reply != command.reply {
+            let (original_reply, now) = (Reply::from_bytes(&command.reply), Reply::from_bytes(&reply));
+            let message = format!("{} returned {original_reply:?}, but replaying it in order returns {now:?}", command.op);
             return Err(Violation::new("replay", message));
         }
         for number in 0..=spec.keys {
             let chain = chain_of(spec, number);
-            let Some(&(_, count)) = applied.positions.iter().find(|(id, _)| *id == chain) else { continue };
+            let Some(&(_, count)) = command.positions.iter().find(|(id, _)| *id == chain) else { continue };
             let now = kv.get(&key(number)).map(|kv| (kv.value, kv.mod_revision));
             let key_versions = versions.entry(number).or_default();
             if key_versions.last().map(|(_, last)| last) != Some(&now) {
@@ -113,41 +113,44 @@ fn chain_of(spec: &Group, number: u8) -> ChainId {
 fn check_read(
     spec: &Group,
     history: &History<'_>,
-    versions: &Versions,
+    versions: &KeyVersions,
     entry: &HistoryEntry,
 ) -> Result<Option<Vec<(ChainId, ChainPosition)>>, Violation> {
-    if entry.returned.is_none() {
+    if entry.returned_at.is_none() {
         return Ok(None);
     }
-    let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(&entry.answer) else {
-        return Err(Violation::new("read", format!("{} was answered with {:?}", entry.id, Reply::from_bytes(&entry.answer))));
+    let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(&entry.reply) else {
+        return Err(Violation::new(
+            "read",
+            format!("the read {} got the unexpected reply {:?}", entry.id, Reply::from_bytes(&entry.reply)),
+        ));
     };
-    let Some(seen) = history.observed_chains(&entry.query) else {
-        return Err(Violation::new("read", format!("{} was answered, but no replica served its query", entry.id)));
+    let Some(observed_chains) = history.observed_chains(&entry.query) else {
+        return Err(Violation::new("read", format!("{} got a reply, but no replica served its query", entry.id)));
     };
-    let count = |chain: ChainId| seen.iter().find(|(id, _)| *id == chain).map_or(0, |&(_, count)| count);
+    let chain_length = |chain: ChainId| observed_chains.iter().find(|(id, _)| *id == chain).map_or(0, |&(_, chain_length)| chain_length);
     let mut positions = Vec::new();
     let mut expected = Vec::new();
-    for number in workload::keys(&entry.operation, spec.keys) {
+    for number in workload::touched_keys(&entry.operation, spec.keys) {
         let chain = chain_of(spec, number);
         if !positions.iter().any(|(id, _)| *id == chain) {
-            positions.push((chain, 2 * count(chain) + 1));
+            positions.push((chain, 2 * chain_length(chain) + 1));
         }
         let key_versions = versions.get(&number).map_or(&[][..], |key_versions| &key_versions[..]);
-        let index = key_versions.partition_point(|&(at, _)| at <= count(chain));
+        let index = key_versions.partition_point(|&(at, _)| at <= chain_length(chain));
         if let Some((_, Some((value, revision)))) = index.checked_sub(1).map(|index| &key_versions[index]) {
             expected.push((key(number), value.clone(), *revision));
         }
     }
-    let found: Vec<_> = range.kvs.into_iter().map(|kv| (kv.key, kv.value, kv.mod_revision)).collect();
-    if found != expected {
-        let message = format!("{:?} {} at {positions:?} returned {found:?}, expected {expected:?}", entry.operation.act, entry.id);
+    let actual: Vec<_> = range.kvs.into_iter().map(|kv| (kv.key, kv.value, kv.mod_revision)).collect();
+    if actual != expected {
+        let message = format!("{:?} {} at {positions:?} returned {actual:?}, expected {expected:?}", entry.operation.act, entry.id);
         return Err(Violation::new("read", message));
     }
     Ok(Some(positions))
 }
 
-/// Checks that a request that reaches a member after it answered another is not ordered before that one, at any read level and for any
+/// Checks that a request that reaches a member after it replied to another is not ordered before that one, at any read level and for any
 /// client.
 fn check_member_monotonicity(
     spec: &Group,
@@ -156,13 +159,13 @@ fn check_member_monotonicity(
 ) -> Result<(), Violation> {
     let mut members: BTreeMap<ReplicaId, Vec<PositionedOp<'_>>> = BTreeMap::new();
     for positioned in eventual_reads {
-        members.entry(positioned.entry.answered_by).or_default().push(positioned);
+        members.entry(positioned.entry.replied_by).or_default().push(positioned);
     }
     for (member, mut ops) in members {
         ops.extend(
-            positioned.iter().filter(|positioned| positioned.entry.returned.is_some() && positioned.entry.answered_by == member).cloned(),
+            positioned.iter().filter(|positioned| positioned.entry.returned_at.is_some() && positioned.entry.replied_by == member).cloned(),
         );
-        ops.sort_by_key(|positioned| (positioned.entry.invoked, positioned.entry.id));
+        ops.sort_by_key(|positioned| (positioned.entry.invoked_at, positioned.entry.id));
         for chain in 0..=spec.keys {
             check_real_time("stale read", &ops, chain)?;
         }
@@ -176,12 +179,13 @@ fn check_real_time(invariant: &'static str, positioned: &[PositionedOp<'_>], cha
         |positioned: &PositionedOp<'_>| positioned.positions.iter().find(|(id, _)| *id == chain).map(|&(_, position)| position);
     let ops: Vec<(&HistoryEntry, ChainPosition)> =
         positioned.iter().filter_map(|positioned| Some((positioned.entry, position_of(positioned)?))).collect();
-    let mut returned: Vec<(&HistoryEntry, ChainPosition)> = ops.iter().copied().filter(|(entry, _)| entry.returned.is_some()).collect();
-    returned.sort_by_key(|(entry, _)| entry.returned);
-    let mut returned = returned.into_iter().peekable();
+    let mut completed_ops: Vec<(&HistoryEntry, ChainPosition)> =
+        ops.iter().copied().filter(|(entry, _)| entry.returned_at.is_some()).collect();
+    completed_ops.sort_by_key(|(entry, _)| entry.returned_at);
+    let mut completed_ops = completed_ops.into_iter().peekable();
     let mut latest: Option<(&HistoryEntry, ChainPosition)> = None;
     for (entry, position) in ops {
-        while let Some(before) = returned.next_if(|(before, _)| before.returned < Some(entry.invoked)) {
+        while let Some(before) = completed_ops.next_if(|(before, _)| before.returned_at < Some(entry.invoked_at)) {
             if latest.is_none_or(|(_, latest_position)| before.1 > latest_position) {
                 latest = Some(before);
             }
@@ -221,18 +225,19 @@ fn check_acyclic(positioned: &[PositionedOp<'_>]) -> Result<(), Violation> {
             barrier = Some(next);
         }
     }
-    let mut timeline: Vec<_> = positioned.iter().enumerate().map(|(index, positioned)| (positioned.entry.invoked, false, index)).collect();
-    timeline.extend(positioned.iter().enumerate().filter_map(|(index, positioned)| Some((positioned.entry.returned?, true, index))));
+    let mut timeline: Vec<_> =
+        positioned.iter().enumerate().map(|(index, positioned)| (positioned.entry.invoked_at, false, index)).collect();
+    timeline.extend(positioned.iter().enumerate().filter_map(|(index, positioned)| Some((positioned.entry.returned_at?, true, index))));
     timeline.sort_unstable();
-    let mut now = graph.add_node();
-    for (_, returns, index) in timeline {
-        if returns {
+    let mut time_node = graph.add_node();
+    for (_, is_response, index) in timeline {
+        if is_response {
             let next = graph.add_node();
-            graph.add_edge(now, next);
+            graph.add_edge(time_node, next);
             graph.add_edge(index, next);
-            now = next;
+            time_node = next;
         } else {
-            graph.add_edge(now, index);
+            graph.add_edge(time_node, index);
         }
     }
     match graph.find_cycle() {
@@ -248,37 +253,37 @@ fn check_acyclic(positioned: &[PositionedOp<'_>]) -> Result<(), Violation> {
 #[derive(Default)]
 struct Graph {
     edges: Vec<Vec<usize>>,
-    incoming: Vec<usize>,
+    in_degrees: Vec<usize>,
 }
 
 impl Graph {
     fn new(nodes: usize) -> Self {
-        Self { edges: vec![Vec::new(); nodes], incoming: vec![0; nodes] }
+        Self { edges: vec![Vec::new(); nodes], in_degrees: vec![0; nodes] }
     }
 
     fn add_node(&mut self) -> usize {
         self.edges.push(Vec::new());
-        self.incoming.push(0);
+        self.in_degrees.push(0);
         self.edges.len() - 1
     }
 
     fn add_edge(&mut self, from: usize, to: usize) {
         self.edges[from].push(to);
-        self.incoming[to] += 1;
+        self.in_degrees[to] += 1;
     }
 
     /// The nodes that remain after repeatedly removing those without a predecessor.
     fn find_cycle(mut self) -> Option<Vec<usize>> {
-        let mut free: Vec<usize> = (0..self.edges.len()).filter(|&node| self.incoming[node] == 0).collect();
-        while let Some(node) = free.pop() {
+        let mut source_nodes: Vec<usize> = (0..self.edges.len()).filter(|&node| self.in_degrees[node] == 0).collect();
+        while let Some(node) = source_nodes.pop() {
             for to in std::mem::take(&mut self.edges[node]) {
-                self.incoming[to] -= 1;
-                if self.incoming[to] == 0 {
-                    free.push(to);
+                self.in_degrees[to] -= 1;
+                if self.in_degrees[to] == 0 {
+                    source_nodes.push(to);
                 }
             }
         }
-        let remaining: Vec<usize> = (0..self.incoming.len()).filter(|&node| self.incoming[node] > 0).collect();
+        let remaining: Vec<usize> = (0..self.in_degrees.len()).filter(|&node| self.in_degrees[node] > 0).collect();
         (!remaining.is_empty()).then_some(remaining)
     }
 }

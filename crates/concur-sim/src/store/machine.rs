@@ -16,20 +16,20 @@ type RevisionHashes = Vec<(Revision, u64)>;
 pub(super) struct CheckedStore {
     kv: Kv,
     /// The changes of each applied command that the checker has not seen yet.
-    unchecked: RefCell<VecDeque<RevisionHashes>>,
+    unchecked_changes: RefCell<VecDeque<RevisionHashes>>,
 }
 
 /// A hash of a revision's changes.
-pub(super) fn hash_of(records: &[Record]) -> u64 {
+pub(super) fn hash_records(records: &[Record]) -> u64 {
     records.iter().fold(0, |hash, record| mix(hash, record.as_ref()))
 }
 
 impl CheckedStore {
     pub(super) fn new(ordering: Ordering) -> Self {
-        Self { kv: Kv::new(Config { ordering, ..Config::default() }), unchecked: RefCell::default() }
+        Self { kv: Kv::new(Config { ordering, ..Config::default() }), unchecked_changes: RefCell::default() }
     }
 
-    pub(super) fn of(machine: &dyn Machine) -> &Self {
+    pub(super) fn downcast(machine: &dyn Machine) -> &Self {
         machine.downcast_ref().expect("the store's checker gets the store's machine")
     }
 
@@ -39,7 +39,7 @@ impl CheckedStore {
 
     /// Removes and returns the changes of the oldest unchecked command.
     pub(super) fn take_oldest_changes(&self) -> RevisionHashes {
-        self.unchecked.borrow_mut().pop_front().expect("each applied command is checked once")
+        self.unchecked_changes.borrow_mut().pop_front().expect("each applied command is checked once")
     }
 }
 
@@ -51,7 +51,7 @@ impl StateMachine for CheckedStore {
     fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
         let reply = self.kv.apply(command, at);
         let changes = self.kv.applied().chunk_by(|a, b| a.revision() == b.revision());
-        self.unchecked.get_mut().push_back(changes.map(|records| (records[0].revision(), hash_of(records))).collect());
+        self.unchecked_changes.get_mut().push_back(changes.map(|records| (records[0].revision(), hash_records(records))).collect());
         reply
     }
 
@@ -63,12 +63,12 @@ impl StateMachine for CheckedStore {
         self.kv.awaits_time()
     }
 
-    fn deadline_allowance_ms(&self) -> Option<u64> {
-        self.kv.deadline_allowance_ms()
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
+        self.kv.deadline_tolerance_ms()
     }
 
-    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
-        self.kv.set_deadline_allowance_ms(allowance_ms);
+    fn set_deadline_tolerance_ms(&mut self, allowance_ms: u64) {
+        self.kv.set_deadline_tolerance_ms(allowance_ms);
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -87,7 +87,7 @@ impl StateMachine for CheckedStore {
         self.kv.load(entries)
     }
 
-    /// Also loads the whole stored state, and checks that both ways give the same store.
+    /// Also loads the whole stored state, and checks that resuming and loading give the same store.
     fn resume(&mut self, state: Arc<dyn StoredState>) -> Result<(), Corrupt> {
         let mut entries = Vec::new();
         state.scan(&[], &mut |key, value| {
@@ -95,10 +95,10 @@ impl StateMachine for CheckedStore {
             true
         })?;
         self.kv.load(&mut entries.into_iter())?;
-        let loaded = (self.kv.digest(), self.kv.answer(&Query::Status));
+        let fully_loaded = (self.kv.digest(), self.kv.answer(&Query::Status));
         self.kv.resume(state)?;
         assert_eq!(self.kv.started_from_index().err(), None, "a store accepts the index that it wrote");
-        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), loaded, "a resumed store equals a fully loaded one");
+        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), fully_loaded, "a resumed store equals a fully loaded one");
         Ok(())
     }
 

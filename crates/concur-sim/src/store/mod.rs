@@ -13,7 +13,7 @@ pub use concur_kv::Ordering;
 pub(crate) use workload::value_read;
 
 use crate::checkers::ledger::Violation;
-use crate::kind::{Checker, DrawnOperation, History, Kind, Machine, OperationMix, Workload};
+use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};
 use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
@@ -39,8 +39,8 @@ impl Kind for StoreKind {
         workload::key(number)
     }
 
-    fn draw_operation(&self, rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
-        workload::draw_operation(rng, mix)
+    fn generate_operation(&self, rng: &mut Rng, mix: &OperationMix) -> GeneratedOperation {
+        workload::generate_operation(rng, mix)
     }
 
     fn workload(&self, _group: &Group) -> Box<dyn Workload> {
@@ -48,14 +48,14 @@ impl Kind for StoreKind {
     }
 
     fn checker(&self, group: &Group) -> Box<dyn Checker> {
-        Box::new(StoreChecker { spec: group.clone(), watch: (group.ordering == Ordering::Total).then(WatchChecker::new) })
+        Box::new(StoreChecker { spec: group.clone(), watch_checker: (group.ordering == Ordering::Total).then(WatchChecker::new) })
     }
 }
 
 struct StoreChecker {
     spec: Group,
     /// `None` with per-key ordering, where the store has no history to watch.
-    watch: Option<WatchChecker>,
+    watch_checker: Option<WatchChecker>,
 }
 
 impl Checker for StoreChecker {
@@ -64,19 +64,19 @@ impl Checker for StoreChecker {
     }
 
     fn recovery_coverage(&self, machine: &dyn Machine) -> Option<&'static str> {
-        (CheckedStore::of(machine).kv().started_from_index() == Ok(true)).then_some("restarted from the stored index")
+        (CheckedStore::downcast(machine).kv().started_from_index() == Ok(true)).then_some("restarted from the stored index")
     }
 
     fn check_applied(&mut self, node: usize, machine: &dyn Machine) -> Result<(), Violation> {
-        let changes = CheckedStore::of(machine).take_oldest_changes();
-        self.watch.as_mut().map_or(Ok(()), |watch| watch.record_changes(node, &changes))
+        let changes = CheckedStore::downcast(machine).take_oldest_changes();
+        self.watch_checker.as_mut().map_or(Ok(()), |watch| watch.record_changes(node, &changes))
     }
 
     fn check_watch(&mut self, node: usize, machine: &dyn Machine) -> Result<(), Violation> {
-        self.watch.as_mut().map_or(Ok(()), |watch| watch.deliver_revisions(node, CheckedStore::of(machine).kv()))
+        self.watch_checker.as_mut().map_or(Ok(()), |watch| watch.deliver_revisions(node, CheckedStore::downcast(machine).kv()))
     }
 
     fn check_converged(&mut self, machines: &[(usize, &dyn Machine)]) -> Result<(), Violation> {
-        self.watch.as_mut().map_or(Ok(()), |watch| watch.drain(machines))
+        self.watch_checker.as_mut().map_or(Ok(()), |watch| watch.drain(machines))
     }
 }

@@ -15,7 +15,7 @@ use crate::kind::{ChainId, ClientHistory, History, HistoryEntry, OpId};
 use concur_core::{Freshness, Time};
 use std::collections::BTreeMap;
 
-/// The positions of the operations that were answered or applied.
+/// The positions of the operations that got a reply or were applied.
 pub(super) type OpPositions = BTreeMap<OpId, Vec<(ChainId, ChainPosition)>>;
 
 /// A lower bound on the position in each chain.
@@ -25,32 +25,32 @@ type MinPositions = BTreeMap<ChainId, ChainPosition>;
 #[derive(Debug, Clone, Default)]
 struct CausalPast {
     /// The client's reads, and the positions in tokens that other clients passed to it.
-    read: MinPositions,
-    /// The positions in `read`, and everything that those values' writers had observed or written.
-    seen: MinPositions,
-    written: MinPositions,
+    read_positions: MinPositions,
+    /// The positions in `read_positions`, and everything that those values' writers had observed or written.
+    observed_positions: MinPositions,
+    written_positions: MinPositions,
 }
 
-fn merge_max(floor: &mut MinPositions, positions: impl IntoIterator<Item = (ChainId, ChainPosition)>) {
+fn merge_max(min_positions: &mut MinPositions, positions: impl IntoIterator<Item = (ChainId, ChainPosition)>) {
     for (chain, position) in positions {
-        let known = floor.entry(chain).or_default();
-        *known = position.max(*known);
+        let current = min_positions.entry(chain).or_default();
+        *current = position.max(*current);
     }
 }
 
 impl CausalPast {
     /// Everything that the client has observed or written.
-    fn all(&self) -> MinPositions {
-        let mut all = self.seen.clone();
-        merge_max(&mut all, self.written.clone());
+    fn all_positions(&self) -> MinPositions {
+        let mut all = self.observed_positions.clone();
+        merge_max(&mut all, self.written_positions.clone());
         all
     }
 
     fn min_positions(&self, level: Freshness) -> MinPositions {
         match level {
-            Freshness::Causal => self.all(),
-            Freshness::Monotonic => self.read.clone(),
-            Freshness::ReadYourWrites => self.written.clone(),
+            Freshness::Causal => self.all_positions(),
+            Freshness::Monotonic => self.read_positions.clone(),
+            Freshness::ReadYourWrites => self.written_positions.clone(),
             _ => MinPositions::new(),
         }
     }
@@ -59,9 +59,9 @@ impl CausalPast {
 /// The causal past of a chain's writers, up to each of its commands.
 #[derive(Default)]
 struct WriterPasts {
-    chains: BTreeMap<ChainId, Vec<OpId>>,
+    ops_by_chain: BTreeMap<ChainId, Vec<OpId>>,
     pasts: BTreeMap<OpId, MinPositions>,
-    joined: BTreeMap<ChainId, Vec<MinPositions>>,
+    cumulative_pasts: BTreeMap<ChainId, Vec<MinPositions>>,
 }
 
 impl WriterPasts {
@@ -69,7 +69,7 @@ impl WriterPasts {
         let mut writers = Self::default();
         for command in history.applied_commands() {
             for &(chain, count) in &command.positions {
-                let ops = writers.chains.entry(chain).or_default();
+                let ops = writers.ops_by_chain.entry(chain).or_default();
                 assert_eq!(ops.len() as u64 + 1, count, "commands are recorded in chain order");
                 ops.push(command.op);
             }
@@ -77,9 +77,11 @@ impl WriterPasts {
         writers
     }
 
-    /// The causal past of the first `count` commands of a chain. A read that saw them was answered after they were sent.
+    /// The causal past of the first `count` commands of a chain. A read that saw them was served after they were sent.
     fn causal_past(&mut self, chain: ChainId, count: u64) -> MinPositions {
-        let (Some(ops), joined) = (self.chains.get(&chain), self.joined.entry(chain).or_default()) else { return MinPositions::new() };
+        let (Some(ops), joined) = (self.ops_by_chain.get(&chain), self.cumulative_pasts.entry(chain).or_default()) else {
+            return MinPositions::new();
+        };
         while (joined.len() as u64) < count {
             let mut next = joined.last().cloned().unwrap_or_default();
             merge_max(&mut next, self.pasts.get(&ops[joined.len()]).cloned().unwrap_or_default());
@@ -98,48 +100,48 @@ pub(super) fn check(history: &History<'_>, positions: &OpPositions) -> Result<()
 fn check_tokens(history: &History<'_>, positions: &OpPositions) -> Result<(), Violation> {
     let clients = &history.clients;
     let mut timeline: Vec<(Time, bool, usize, usize)> = Vec::new();
-    for (index, client) in clients.iter().enumerate() {
+    for (client_index, client) in clients.iter().enumerate() {
         for (number, entry) in client.entries.iter().enumerate() {
-            timeline.push((entry.invoked, true, index, number));
+            timeline.push((entry.invoked_at, true, client_index, number));
             // A command that the client did not wait for is in no token.
-            timeline.extend(entry.returned.filter(|_| entry.awaited).map(|at| (at, false, index, number)));
+            timeline.extend(entry.returned_at.filter(|_| entry.is_awaited).map(|at| (at, false, client_index, number)));
         }
     }
     timeline.sort_unstable();
     let mut writers = WriterPasts::new(history);
     // Each client's causal past after each of its operations.
-    let mut known: Vec<Vec<CausalPast>> = clients.iter().map(|_| vec![CausalPast::default()]).collect();
-    for (_, is_invocation, index, number) in timeline {
-        let entry = &clients[index].entries[number];
+    let mut client_pasts: Vec<Vec<CausalPast>> = clients.iter().map(|_| vec![CausalPast::default()]).collect();
+    for (_, is_invocation, client_index, number) in timeline {
+        let entry = &clients[client_index].entries[number];
         if is_invocation {
-            let mut past = known[index][number].clone();
-            if let Some((source_client, after)) = entry.received_token {
-                let inherited = known[source_client][after].all();
-                merge_max(&mut past.read, inherited.clone());
-                merge_max(&mut past.seen, inherited);
+            let mut past = client_pasts[client_index][number].clone();
+            if let Some((source_client, finished_count)) = entry.token_source {
+                let inherited_positions = client_pasts[source_client][finished_count].all_positions();
+                merge_max(&mut past.read_positions, inherited_positions.clone());
+                merge_max(&mut past.observed_positions, inherited_positions);
             }
-            if clients[index].freshness.uses_token() && entry.awaited && !entry.operation.act.is_read() {
-                writers.pasts.insert(entry.id, past.all());
+            if clients[client_index].weak_read_level.uses_token() && entry.is_awaited && !entry.operation.act.is_read() {
+                writers.pasts.insert(entry.id, past.all_positions());
             }
-            known[index].truncate(number + 1);
-            known[index][number] = past.clone();
-            known[index].push(past);
+            client_pasts[client_index].truncate(number + 1);
+            client_pasts[client_index][number] = past.clone();
+            client_pasts[client_index].push(past);
             continue;
         }
         let Some(positions) = positions.get(&entry.id) else { continue };
         if entry.operation.act.is_read() {
-            check_min_positions(entry, &known[index][number].min_positions(entry.level), positions)?;
+            check_min_positions(entry, &client_pasts[client_index][number].min_positions(entry.level), positions)?;
         }
         let mut dependencies = MinPositions::new();
         for &(chain, position) in positions.iter().filter(|_| entry.operation.act.is_read()) {
             merge_max(&mut dependencies, writers.causal_past(chain, position / 2));
         }
-        let past = &mut known[index][number + 1];
+        let past = &mut client_pasts[client_index][number + 1];
         if entry.operation.act.is_read() {
-            merge_max(&mut past.read, positions.iter().copied());
-            merge_max(&mut past.seen, positions.iter().copied().chain(dependencies));
+            merge_max(&mut past.read_positions, positions.iter().copied());
+            merge_max(&mut past.observed_positions, positions.iter().copied().chain(dependencies));
         } else {
-            merge_max(&mut past.written, positions.iter().copied());
+            merge_max(&mut past.written_positions, positions.iter().copied());
         }
     }
     Ok(())
@@ -148,30 +150,34 @@ fn check_tokens(history: &History<'_>, positions: &OpPositions) -> Result<(), Vi
 /// Checks that a bounded read sees every command that was acknowledged longer ago than its bound. The clock that measured the bound may run
 /// 10% slow.
 fn check_staleness_bounds(clients: &[ClientHistory<'_>], positions: &OpPositions) -> Result<(), Violation> {
-    let events = || clients.iter().flat_map(|client| client.entries);
-    let written = events().filter(|entry| !entry.operation.act.is_read());
-    let mut acknowledged: Vec<(Time, &HistoryEntry)> = written.filter_map(|entry| Some((entry.returned?, entry))).collect();
-    acknowledged.sort_unstable_by_key(|(at, entry)| (*at, entry.id));
+    let entries = || clients.iter().flat_map(|client| client.entries);
+    let writes = entries().filter(|entry| !entry.operation.act.is_read());
+    let mut acknowledged_writes: Vec<(Time, &HistoryEntry)> = writes.filter_map(|entry| Some((entry.returned_at?, entry))).collect();
+    acknowledged_writes.sort_unstable_by_key(|(at, entry)| (*at, entry.id));
     let mut reads: Vec<(Time, &HistoryEntry)> = Vec::new();
-    for entry in events().filter(|entry| entry.returned.is_some()) {
-        if let Freshness::Bounded(age) = entry.level {
-            reads.push((Time(entry.invoked.0.saturating_sub(age.as_nanos() as u64 * 10 / 9 + 1)), entry));
+    for entry in entries().filter(|entry| entry.returned_at.is_some()) {
+        if let Freshness::Bounded(bound) = entry.level {
+            reads.push((Time(entry.invoked_at.0.saturating_sub(bound.as_nanos() as u64 * 10 / 9 + 1)), entry));
         }
     }
-    reads.sort_unstable_by_key(|(since, entry)| (*since, entry.id));
-    let (mut floor, mut acknowledged) = (MinPositions::new(), acknowledged.into_iter().peekable());
-    for (since, entry) in reads {
-        while let Some((_, before)) = acknowledged.next_if(|(at, _)| *at < since) {
-            merge_max(&mut floor, positions.get(&before.id).into_iter().flatten().copied());
+    reads.sort_unstable_by_key(|(cutoff, entry)| (*cutoff, entry.id));
+    let (mut min_positions, mut acknowledged_writes) = (MinPositions::new(), acknowledged_writes.into_iter().peekable());
+    for (cutoff, entry) in reads {
+        while let Some((_, write)) = acknowledged_writes.next_if(|(at, _)| *at < cutoff) {
+            merge_max(&mut min_positions, positions.get(&write.id).into_iter().flatten().copied());
         }
-        check_min_positions(entry, &floor, positions.get(&entry.id).map_or(&[][..], |positions| positions))?;
+        check_min_positions(entry, &min_positions, positions.get(&entry.id).map_or(&[][..], |positions| positions))?;
     }
     Ok(())
 }
 
-fn check_min_positions(entry: &HistoryEntry, floor: &MinPositions, positions: &[(ChainId, ChainPosition)]) -> Result<(), Violation> {
+fn check_min_positions(
+    entry: &HistoryEntry,
+    min_positions: &MinPositions,
+    positions: &[(ChainId, ChainPosition)],
+) -> Result<(), Violation> {
     for (chain, position) in positions {
-        let minimum = floor.get(chain).copied().unwrap_or_default();
+        let minimum = min_positions.get(chain).copied().unwrap_or_default();
         if minimum > *position {
             let message = format!(
                 "the {} read {} is at position {position} of chain {chain}, but must see position {minimum}",

@@ -1,7 +1,7 @@
-//! The store's workload: it draws and encodes client operations, and decodes replies. Each operation has a unique encoding, so that applied
-//! commands can be traced back to their operations.
+//! The store's workload: it generates and encodes client operations, and decodes replies. Each operation has a unique encoding, so that
+//! applied commands can be traced back to their operations.
 
-use crate::kind::{DrawnOperation, OpId, OperationMix, ReadQuery, Workload};
+use crate::kind::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
 use concur_core::{Footprint, Rng, Span, Wire};
@@ -17,16 +17,16 @@ pub(super) struct StoreWorkload {
 
 impl Workload for StoreWorkload {
     fn command(&mut self, id: OpId, operation: &Operation, _rng: &mut Rng) -> Bytes {
-        command(id, operation, self.seen_revisions.get(&operation.key).copied().unwrap_or_default())
+        encode_command(id, operation, self.seen_revisions.get(&operation.key).copied().unwrap_or_default())
     }
 
     fn query(&self, id: OpId, attempt: u32, operation: &Operation, _rng: &mut Rng) -> ReadQuery {
-        ReadQuery { query: query(id, attempt, operation), footprint: footprint(operation) }
+        ReadQuery { query: encode_query(id, attempt, operation), footprint: read_footprint(operation) }
     }
 
     /// Records the key's revision from a reply, for the next compare-and-swap.
     fn record_reply(&mut self, operation: &Operation, reply: &Bytes) {
-        let seen = match Reply::from_bytes(reply) {
+        let seen_revision = match Reply::from_bytes(reply) {
             Ok(Reply::Put(put)) => put.revision,
             Ok(Reply::Read(Answer::Range(range))) if operation.act != OperationKind::GetAll => {
                 range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision)
@@ -38,22 +38,22 @@ impl Workload for StoreWorkload {
             },
             _ => return,
         };
-        self.seen_revisions.insert(operation.key, seen);
+        self.seen_revisions.insert(operation.key, seen_revision);
     }
 }
 
-pub(super) fn draw_operation(rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
+pub(super) fn generate_operation(rng: &mut Rng, mix: &OperationMix) -> GeneratedOperation {
     use OperationKind::{Delete, Get, GetAll, Peek, Put, PutTwo, Swap};
     let is_write = rng.below(100) < mix.write_percent;
-    let acts: &[OperationKind] = if is_write { &[Put, Put, Put, Put, Swap, Swap, PutTwo, Delete] } else { &[Get, Get, Get, GetAll, Peek] };
-    let act = acts[rng.below(acts.len() as u64) as usize];
-    let key = rng.below(u64::from(mix.keys)) as u8;
-    let padding = match act {
-        Put if mix.long_per_million == 0 => 100,
-        _ if rng.chance(mix.long_per_million) => rng.between(400, 1_500) as u16,
+    let kinds: &[OperationKind] = if is_write { &[Put, Put, Put, Put, Swap, Swap, PutTwo, Delete] } else { &[Get, Get, Get, GetAll, Peek] };
+    let kind = kinds[rng.below(kinds.len() as u64) as usize];
+    let key = rng.below(u64::from(mix.key_count)) as u8;
+    let padding = match kind {
+        Put if mix.long_values_per_million == 0 => 100,
+        _ if rng.chance(mix.long_values_per_million) => rng.between(400, 1_500) as u16,
         _ => 0,
     };
-    DrawnOperation { act, key, padding }
+    GeneratedOperation { kind, key, padding }
 }
 
 /// The name of a key.
@@ -63,23 +63,23 @@ pub(super) fn key(number: u8) -> Bytes {
 }
 
 /// The keys that an operation touches.
-pub(super) fn keys(operation: &Operation, keys: u8) -> std::ops::Range<u8> {
+pub(super) fn touched_keys(operation: &Operation, key_count: u8) -> std::ops::Range<u8> {
     match operation.act {
         OperationKind::PutTwo => operation.key..operation.key + 2,
-        OperationKind::GetAll => 0..keys + 1,
+        OperationKind::GetAll => 0..key_count + 1,
         _ => operation.key..operation.key + 1,
     }
 }
 
-/// The command of a write operation. `seen` is the key's revision as the client last saw it, or 0.
-fn command(id: OpId, operation: &Operation, seen: Revision) -> Bytes {
+/// The command of a write operation. `seen_revision` is the key's revision as the client last saw it, or 0.
+fn encode_command(id: OpId, operation: &Operation, seen_revision: Revision) -> Bytes {
     let value = Bytes::from(format!("{id}{:.<width$}", "", width = usize::from(operation.padding)));
     let put = |number: u8| Put { key: key(number), value: value.clone(), ..Put::default() };
     let compare = |relation, target| Compare { key: key(operation.key), range_end: Bytes::new(), relation, target };
     let command = match operation.act {
         OperationKind::Put => Command::Put(put(operation.key)),
         OperationKind::Swap => Command::Txn(Txn {
-            compare: vec![compare(Relation::Equal, Target::Mod(seen))],
+            compare: vec![compare(Relation::Equal, Target::Mod(seen_revision))],
             success: vec![Op::Put(put(operation.key))],
             failure: vec![
                 Op::Range(RangeQuery { key: key(operation.key), ..RangeQuery::default() }),
@@ -103,15 +103,15 @@ fn command(id: OpId, operation: &Operation, seen: Revision) -> Bytes {
 }
 
 /// The query of a read operation. Its limit is too large to take effect, and encodes the attempt.
-fn query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
+fn encode_query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
     let range_end = if operation.act == OperationKind::GetAll { Bytes::from_static(b"l") } else { Bytes::new() };
-    let first = if operation.act == OperationKind::GetAll { key(0) } else { key(operation.key) };
+    let first_key = if operation.act == OperationKind::GetAll { key(0) } else { key(operation.key) };
     let limit = 1 + ((i64::from(id.client) << 40) | (i64::from(id.number) << 16) | i64::from(attempt & 0xffff)) + (1 << 56);
-    Query::Range(RangeQuery { key: first, range_end, limit, ..RangeQuery::default() }).to_bytes()
+    Query::Range(RangeQuery { key: first_key, range_end, limit, ..RangeQuery::default() }).to_bytes()
 }
 
 /// The footprint of a read operation.
-fn footprint(operation: &Operation) -> Footprint {
+fn read_footprint(operation: &Operation) -> Footprint {
     match operation.act {
         OperationKind::GetAll => {
             Footprint::Spans { reads: vec![Span::Range { start: key(0), end: Bytes::from_static(b"l") }], writes: Vec::new() }
@@ -123,8 +123,8 @@ fn footprint(operation: &Operation) -> Footprint {
 /// The value in the reply to a single-key read, without its padding.
 pub(crate) fn value_read(body: &Bytes) -> Option<String> {
     let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(body) else { return None };
-    let [found] = &range.kvs[..] else { return None };
-    Some(String::from_utf8_lossy(&found.value).trim_end_matches('.').to_owned())
+    let [kv] = &range.kvs[..] else { return None };
+    Some(String::from_utf8_lossy(&kv.value).trim_end_matches('.').to_owned())
 }
 
 #[cfg(test)]
@@ -134,18 +134,18 @@ mod tests {
 
     #[test]
     fn operations_have_unique_encodings() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut encodings = std::collections::BTreeSet::new();
         for client in 0..3 {
             for number in 0..3 {
-                for act in [OperationKind::Put, OperationKind::Swap, OperationKind::PutTwo, OperationKind::Delete] {
-                    let operation = Operation { number, act, key: 1, think: Duration::ZERO, padding: 0 };
-                    assert!(seen.insert(command(OpId { client, number }, &operation, Revision(0))));
+                for kind in [OperationKind::Put, OperationKind::Swap, OperationKind::PutTwo, OperationKind::Delete] {
+                    let operation = Operation { number, act: kind, key: 1, think: Duration::ZERO, padding: 0 };
+                    assert!(encodings.insert(encode_command(OpId { client, number }, &operation, Revision(0))));
                 }
             }
         }
         for attempt in 0..4 {
             let operation = Operation { number: 0, act: OperationKind::Get, key: 1, think: Duration::ZERO, padding: 0 };
-            assert!(seen.insert(query(OpId { client: 0, number: 0 }, attempt, &operation)));
+            assert!(encodings.insert(encode_query(OpId { client: 0, number: 0 }, attempt, &operation)));
         }
     }
 }

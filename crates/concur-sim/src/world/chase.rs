@@ -1,4 +1,4 @@
-//! The state of the `chase` fault, which decides which node it strikes next.
+//! The state of the `chase` fault, which isolates (*strikes*) a node that has just made a rare transition.
 
 use concur_core::{Epoch, Time};
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct Chase {
     /// The number of active chase episodes.
-    pub(crate) episodes: u32,
+    pub(crate) active_episode_count: u32,
     /// For each group, the highest ballot whose leader was struck or is about to be.
-    pub(crate) ballots: BTreeMap<usize, (Epoch, u64)>,
+    pub(crate) highest_ballots: BTreeMap<usize, (Epoch, u64)>,
     /// The number of crashes injected during epoch changes and state transfers, with or without a chase.
-    pub(crate) reconfig_crashes: u32,
+    pub(crate) reconfig_crash_count: u32,
     /// How often each transition occurred.
     pub(crate) transition_counts: BTreeMap<&'static str, u64>,
-    /// The sum over all transitions.
+    /// The sum of `transition_counts`.
     pub(crate) transitions_total: u64,
     /// A pending strike: the node, the number of its syncs to wait for, and the kind of strike.
     pub(crate) strike_after_syncs: Option<(usize, u64, Strike)>,
@@ -23,10 +23,10 @@ pub(crate) struct Chase {
     /// The node that lost power and is due for a second strike.
     pub(crate) repeat_target: Option<usize>,
     /// Until then, only a new leader or the repeat target is struck.
-    pub(crate) quiet_until: Time,
+    pub(crate) cooldown_until: Time,
     /// The currently isolated node, and the number of that strike.
-    pub(crate) isolated: Option<(usize, u64)>,
-    pub(crate) strikes: u64,
+    pub(crate) isolated_node: Option<(usize, u64)>,
+    pub(crate) strike_count: u64,
 }
 
 /// The kind of a strike. Every kind isolates the node.

@@ -18,36 +18,36 @@ pub(crate) struct InflightRequest {
     pub(crate) attempt: u32,
     pub(crate) request: Request,
     /// Whether it may make the log grow.
-    pub(crate) writes: bool,
-    /// A query that the node's driver answers itself.
+    pub(crate) is_write: bool,
+    /// A query that the node's driver serves itself.
     pub(crate) query: Option<Bytes>,
 }
 
 pub(crate) struct Client {
     /// Its number among the clients of all groups.
     pub(crate) index: usize,
-    pub(crate) home: ReplicaId,
-    pub(crate) moves: bool,
+    pub(crate) home_node: ReplicaId,
+    pub(crate) switches_node: bool,
     pub(crate) wants_session: bool,
     pub(crate) session: Option<SessionId>,
-    pub(crate) sessions: u64,
+    pub(crate) session_count: u64,
     /// The number of the next command in the session.
-    pub(crate) sequence: u64,
+    pub(crate) next_sequence_number: u64,
     /// The number of operations that began before the session's first.
     pub(crate) session_start: usize,
     pub(crate) operations: Vec<Operation>,
-    pub(crate) next: usize,
+    pub(crate) next_operation: usize,
     pub(crate) history: Vec<HistoryEntry>,
-    pub(crate) pending: Option<PendingOp>,
+    pub(crate) pending_op: Option<PendingOp>,
     /// The pipelined commands by attempt, with their indexes in the history.
-    pub(crate) pipelined: BTreeMap<u32, usize>,
-    pub(crate) attempts: u32,
+    pub(crate) pipelined_attempts: BTreeMap<u32, usize>,
+    pub(crate) attempt_count: u32,
     /// The level of its weak reads.
-    pub(crate) freshness: Freshness,
+    pub(crate) weak_read_level: Freshness,
     /// The positions that it has read and written.
-    pub(crate) token: ReadToken,
+    pub(crate) read_token: ReadToken,
     pub(crate) workload: Box<dyn Workload>,
-    pub(crate) last_progress: Time,
+    pub(crate) last_progress_at: Time,
 }
 
 /// An operation in progress.
@@ -58,11 +58,11 @@ pub(crate) struct PendingOp {
     /// The bytes of the command, the same in every attempt.
     pub(crate) command: Option<Bytes>,
     pub(crate) attempt: u32,
-    pub(crate) failures: u32,
+    pub(crate) failure_count: u32,
     pub(crate) node: ReplicaId,
     pub(crate) opening_session: Option<SessionId>,
     /// Whether an earlier attempt may have been applied.
-    pub(crate) in_doubt: bool,
+    pub(crate) is_in_doubt: bool,
     pub(crate) query: Bytes,
 }
 
@@ -71,44 +71,52 @@ impl Client {
         index: usize,
         client: &schedule::Client,
         workload: Box<dyn Workload>,
-        keys: u8,
-        election: Duration,
-        freshness: Freshness,
+        key_count: u8,
+        election_timeout: Duration,
+        weak_read_level: Freshness,
     ) -> Self {
         let mut operations = client.operations.clone();
         // Every client ends with one more write and read, to exercise the healed system.
-        for (number, act) in [(1 << 20, OperationKind::Put), (1 << 20 | 1, OperationKind::Get)] {
-            operations.push(Operation { number, act, key: (index % usize::from(keys)) as u8, think: election, padding: 0 });
+        for (number, kind) in [(1 << 20, OperationKind::Put), (1 << 20 | 1, OperationKind::Get)] {
+            operations.push(Operation {
+                number,
+                act: kind,
+                key: (index % usize::from(key_count)) as u8,
+                think: election_timeout,
+                padding: 0,
+            });
         }
         Self {
             index,
-            home: client.home,
-            moves: client.moves,
+            home_node: client.home,
+            switches_node: client.moves,
             wants_session: client.session,
             session: None,
-            sessions: 0,
-            sequence: 0,
+            session_count: 0,
+            next_sequence_number: 0,
             session_start: 0,
             operations,
-            next: 0,
+            next_operation: 0,
             history: Vec::new(),
-            pending: None,
-            pipelined: BTreeMap::new(),
-            attempts: 0,
-            freshness,
-            token: ReadToken::default(),
+            pending_op: None,
+            pipelined_attempts: BTreeMap::new(),
+            attempt_count: 0,
+            weak_read_level,
+            read_token: ReadToken::default(),
             workload,
-            last_progress: Time(0),
+            last_progress_at: Time(0),
         }
     }
 
     /// The read level of an operation.
     pub(crate) fn level_of(&self, operation: &Operation) -> Freshness {
         match operation.act {
-            OperationKind::Peek => self.freshness,
+            OperationKind::Peek => self.weak_read_level,
             // A client with a level other than `Eventual` uses it for every second `Get`, and so mixes weak and strong reads.
-            OperationKind::Get if self.freshness != Freshness::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 => {
-                self.freshness
+            OperationKind::Get
+                if self.weak_read_level != Freshness::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 =>
+            {
+                self.weak_read_level
             }
             _ => Freshness::Strong,
         }
@@ -116,42 +124,42 @@ impl Client {
 
     /// The number of its operations that have ended.
     pub(crate) fn finished_count(&self) -> usize {
-        self.history.len() - usize::from(self.pending.is_some())
+        self.history.len() - usize::from(self.pending_op.is_some())
     }
 
     pub(crate) fn first_think_time(&self) -> Duration {
         self.operations[0].think
     }
 
-    pub(crate) fn completed(&self) -> u64 {
-        self.history.iter().filter(|entry| entry.returned.is_some()).count() as u64
+    pub(crate) fn completed_count(&self) -> u64 {
+        self.history.iter().filter(|entry| entry.returned_at.is_some()).count() as u64
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.next >= self.operations.len() && self.pending.is_none()
+        self.next_operation >= self.operations.len() && self.pending_op.is_none()
     }
 
-    pub(crate) fn expect_progress(&mut self, now: Time) {
-        self.last_progress = now;
+    pub(crate) fn reset_progress_timer(&mut self, now: Time) {
+        self.last_progress_at = now;
     }
 
     /// The time of its last progress and its current activity, unless it is done.
     pub(crate) fn stalled_since(&self) -> Option<(Time, String)> {
         (!self.is_done()).then(|| {
             let activity = self
-                .pending
+                .pending_op
                 .as_ref()
                 .map_or("thinks".to_owned(), |pending| format!("{:?} {} at {}", pending.operation.act, pending.id, pending.node));
-            (self.last_progress, activity)
+            (self.last_progress_at, activity)
         })
     }
 
     /// The command that an attempt belongs to, if that is the pending operation or a pipelined one.
     pub(crate) fn command_of(&self, attempt: u32) -> Option<OpId> {
-        if let Some(&index) = self.pipelined.get(&attempt) {
+        if let Some(&index) = self.pipelined_attempts.get(&attempt) {
             return Some(self.history[index].id);
         }
-        let pending = self.pending.as_ref()?;
+        let pending = self.pending_op.as_ref()?;
         (pending.attempt == attempt && pending.opening_session.is_none() && !pending.operation.act.is_read()).then_some(pending.id)
     }
 

@@ -25,7 +25,7 @@ impl EngineState {
     }
 
     pub(crate) fn entries(&self) -> MutexGuard<'_, BTreeMap<Bytes, Bytes>> {
-        self.entries.lock().expect("a run ends with its first panic")
+        self.entries.lock().expect("the lock is not poisoned, because a run ends with its first panic")
     }
 }
 

@@ -14,7 +14,7 @@ use std::collections::BinaryHeap;
 /// Scheduled events in order of time, with ties in insertion order.
 #[derive(Debug)]
 pub(crate) struct Queue<T = Event> {
-    entries: BinaryHeap<Entry>,
+    entries: BinaryHeap<HeapEntry>,
     sequence: u64,
     /// The events are kept outside the heap, so that sifting moves only small entries.
     events: Slab<T>,
@@ -29,7 +29,7 @@ impl<T> Default for Queue<T> {
 impl<T> Queue<T> {
     pub(crate) fn push(&mut self, at: Time, event: T) {
         self.sequence += 1;
-        self.entries.push(Entry { at, sequence: self.sequence, slot: self.events.insert(event) });
+        self.entries.push(HeapEntry { at, sequence: self.sequence, slot: self.events.insert(event) });
     }
 
     /// The time of the earliest event.
@@ -38,20 +38,20 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn pop(&mut self) -> Option<(Time, T)> {
-        let Entry { at, slot, .. } = self.entries.pop()?;
+        let HeapEntry { at, slot, .. } = self.entries.pop()?;
         Some((at, self.events.remove(slot)))
     }
 }
 
 /// An event's time, and the index of its slot in the queue.
 #[derive(Debug)]
-struct Entry {
+struct HeapEntry {
     at: Time,
     sequence: u64,
     slot: usize,
 }
 
-/// A scheduled event.
+/// A scheduled event. `boot` is the node's boot count when the event was scheduled; the event is ignored if that process has ended.
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
     /// A message arrives.
@@ -66,12 +66,12 @@ pub(crate) enum Event {
     RetryWrite { node: usize, boot: u64 },
     /// The engine finished a job.
     Stored { node: usize, boot: u64 },
-    /// A part of a view of the engine's state was read.
+    /// A chunk of a view of the engine's state was read.
     ViewRead { group: usize, node: usize, boot: u64, view: u64 },
     /// A client's request arrives.
-    Request { node: usize, sent: Box<InflightRequest> },
+    Request { node: usize, inflight: Box<InflightRequest> },
     /// A reply arrives at a client, or at the operator.
-    Reply { group: usize, to: Requester, attempt: u32, result: Result<Reply, Refused>, applied: Frontier },
+    Reply { group: usize, to: Requester, attempt: u32, result: Result<Reply, Refused>, applied_frontier: Frontier },
     /// A client's request times out.
     ClientTimeout { group: usize, client: usize, attempt: u32 },
     /// The operator's request times out.
@@ -86,9 +86,9 @@ pub(crate) enum Event {
     Retire { group: usize, node: usize, id: ReplicaId },
     /// A machine whose disk was lost gets an empty one with a new incarnation.
     ReplaceDisk { node: usize },
-    /// A node that was seen changing epoch or transferring state loses power, if it still runs.
+    /// A node that was seen changing epoch or transferring a snapshot loses power, if it still runs.
     ReconfigCrash { node: usize, boot: u64 },
-    /// A client continues.
+    /// A client retries its operation or begins the next.
     AdvanceClient { group: usize, client: usize },
     /// An episode begins.
     BeginEpisode(usize),
@@ -99,13 +99,13 @@ pub(crate) enum Event {
     /// The chase strikes a node.
     Strike { node: usize, strike: Strike },
     /// A strike's isolation ends.
-    EndStrike { strike: u64 },
+    EndStrike { strike_number: u64 },
     /// A node is started if it is down.
     Restart { node: usize },
-    /// A process that was asked to stop ends.
+    /// A process completes its graceful shutdown.
     Exit { node: usize, boot: u64 },
     /// A connection reports a peer's health.
-    PeerHint { node: usize, about: usize, health: Health },
+    PeerHint { node: usize, peer: usize, health: Health },
     /// All faults are healed.
     Heal,
     /// The periodic checks run.
@@ -118,17 +118,17 @@ pub(crate) struct InflightMessage {
     /// The member ids of the receiver and the sender.
     pub(crate) to: ReplicaId,
     pub(crate) from: ReplicaId,
-    /// The sending machine, its disk's incarnation and start, and the durable end of its log.
+    /// The sending machine, its disk's incarnation and boot count, and the durable end of its log.
     pub(crate) sender: usize,
-    pub(crate) disk_start: DiskReport,
-    pub(crate) log_durable: u64,
+    pub(crate) disk_report: DiskReport,
+    pub(crate) durable_log_end: u64,
     /// Whether the sender ran the incompatible version.
-    pub(crate) other_version: bool,
+    pub(crate) is_other_version: bool,
     /// The feature level of the sender's release.
-    pub(crate) level: u32,
+    pub(crate) feature_level: u32,
     pub(crate) bytes: Bytes,
     /// Whether it is delivered even if the link is cut.
-    pub(crate) stale: bool,
+    pub(crate) is_stale: bool,
     /// Its number in the recording; 0 if the run is not recorded.
     pub(crate) id: u64,
 }
@@ -152,22 +152,22 @@ impl Event {
     }
 }
 
-impl Ord for Entry {
+impl Ord for HeapEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 
-impl PartialOrd for Entry {
+impl PartialOrd for HeapEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Entry {
+impl PartialEq for HeapEntry {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Entry {}
+impl Eq for HeapEntry {}

@@ -5,14 +5,14 @@ use crate::kind::{Checker, Kind};
 use crate::schedule;
 use crate::schedule::{CLIENTS_MAX, Schedule};
 use crate::world::client::Client;
+use crate::world::membership_history::MembershipHistory;
 use crate::world::operator::Operator;
-use crate::world::roster::Roster;
 use crate::world::stable_leader::StableLeader;
 
 /// The state of a group that is independent of any one machine.
 pub(crate) struct Group {
     pub(crate) spec: schedule::Group,
-    pub(crate) roster: Roster,
+    pub(crate) membership: MembershipHistory,
     pub(crate) operator: Operator,
     pub(crate) clients: Vec<Client>,
     pub(crate) ledger: Ledger,
@@ -30,8 +30,8 @@ impl Group {
             Client::new(index, client, kind.workload(&spec), spec.keys, schedule.tuning.election, schedule.freshness(index))
         };
         Self {
-            roster: Roster::new(schedule, &spec),
-            operator: Operator::new(spec.wishes.len() + schedule.machines()),
+            membership: MembershipHistory::new(schedule, &spec),
+            operator: Operator::new(spec.wishes.len() + schedule.machine_count()),
             clients: spec.clients.iter().enumerate().map(client).collect(),
             ledger: Ledger::default(),
             checker: kind.checker(&spec),

@@ -8,57 +8,64 @@ use std::time::Duration;
 /// The state of all links.
 #[derive(Debug)]
 pub(crate) struct Links {
-    size: usize,
+    node_count: usize,
     /// The number of episodes that cut each link, indexed by from × to.
-    cuts_link: Vec<u16>,
+    cut_counts: Vec<u16>,
     /// The number of episodes that partition each node from its clients.
-    client_cuts: Vec<u16>,
+    client_cut_counts: Vec<u16>,
     /// The active episodes that lose, duplicate or delay messages.
     message_faults: Vec<Episode>,
     /// Flapping partitions that are cut at this moment.
-    flapping: Vec<usize>,
+    flapping_episodes: Vec<usize>,
     loss_per_million: u32,
 }
 
 /// The delays after which a message and its duplicate arrive, if they do.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Delivery {
-    pub(crate) original: Option<Duration>,
-    pub(crate) duplicate: Option<Duration>,
+    pub(crate) original_delay: Option<Duration>,
+    pub(crate) duplicate_delay: Option<Duration>,
     /// Whether the duplicate is delivered even if the link is cut by then.
-    pub(crate) stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 impl Links {
-    pub(crate) fn new(size: usize, network: &Network) -> Self {
-        let (cuts_link, client_cuts) = (vec![0; size * size], vec![0; size]);
-        Self { size, cuts_link, client_cuts, message_faults: Vec::new(), flapping: Vec::new(), loss_per_million: network.loss_per_million }
+    pub(crate) fn new(node_count: usize, network: &Network) -> Self {
+        let (cut_counts, client_cut_counts) = (vec![0; node_count * node_count], vec![0; node_count]);
+        Self {
+            node_count,
+            cut_counts,
+            client_cut_counts,
+            message_faults: Vec::new(),
+            flapping_episodes: Vec::new(),
+            loss_per_million: network.loss_per_million,
+        }
     }
 
     fn cut_count_mut(&mut self, from: usize, to: usize) -> &mut u16 {
-        &mut self.cuts_link[from * self.size + to]
+        &mut self.cut_counts[from * self.node_count + to]
     }
 
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cuts_link[from * self.size + to] > 0
+        self.cut_counts[from * self.node_count + to] > 0
     }
 
     pub(crate) fn is_client_cut(&self, node: usize) -> bool {
-        self.client_cuts[node] > 0
+        self.client_cut_counts[node] > 0
     }
 
     /// Removes all link faults permanently.
     pub(crate) fn heal(&mut self) {
-        self.cuts_link.fill(0);
-        self.client_cuts.fill(0);
+        self.cut_counts.fill(0);
+        self.client_cut_counts.fill(0);
         self.message_faults.clear();
-        self.flapping.clear();
+        self.flapping_episodes.clear();
         self.loss_per_million = 0;
     }
 
     /// Begins or ends an episode that loses, duplicates or delays messages.
-    pub(crate) fn set_message_faults(&mut self, episode: &Episode, on: bool) {
-        if on {
+    pub(crate) fn set_message_faults(&mut self, episode: &Episode, is_active: bool) {
+        if is_active {
             self.message_faults.push(episode.clone());
         } else if let Some(index) = self.message_faults.iter().position(|other| other == episode) {
             self.message_faults.remove(index);
@@ -66,44 +73,44 @@ impl Links {
     }
 
     /// Begins or ends a partition. `positions` maps each machine to its position among the members.
-    pub(crate) fn cut(&mut self, episode: &Episode, positions: &[usize], on: bool) {
-        for from in 0..self.size {
-            for to in 0..self.size {
+    pub(crate) fn set_partition(&mut self, episode: &Episode, positions: &[usize], is_active: bool) {
+        for from in 0..self.node_count {
+            for to in 0..self.node_count {
                 if from == to || !cuts_link(episode, positions, from, to) {
                     continue;
                 }
-                let cut = self.cut_count_mut(from, to);
-                *cut = if on { *cut + 1 } else { cut.saturating_sub(1) };
+                let cut_count = self.cut_count_mut(from, to);
+                *cut_count = if is_active { *cut_count + 1 } else { cut_count.saturating_sub(1) };
             }
         }
     }
 
     /// Starts or heals a flapping partition.
-    pub(crate) fn flap(&mut self, index: usize, episode: &Episode, positions: &[usize], on: bool) {
-        if on == self.flapping.contains(&index) {
+    pub(crate) fn set_flapping_partition(&mut self, episode_index: usize, episode: &Episode, positions: &[usize], is_active: bool) {
+        if is_active == self.flapping_episodes.contains(&episode_index) {
             return;
         }
-        self.flapping.retain(|&other| other != index);
-        self.flapping.extend(on.then_some(index));
-        self.cut(episode, positions, on);
+        self.flapping_episodes.retain(|&other| other != episode_index);
+        self.flapping_episodes.extend(is_active.then_some(episode_index));
+        self.set_partition(episode, positions, is_active);
     }
 
     /// Begins or ends a partition between clients and these nodes.
-    pub(crate) fn cut_clients(&mut self, nodes: ReplicaSet, on: bool) {
+    pub(crate) fn set_client_partition(&mut self, nodes: ReplicaSet, is_active: bool) {
         for node in nodes.iter() {
-            let cut = &mut self.client_cuts[usize::from(node.0)];
-            *cut = if on { *cut + 1 } else { cut.saturating_sub(1) };
+            let cut_count = &mut self.client_cut_counts[usize::from(node.0)];
+            *cut_count = if is_active { *cut_count + 1 } else { cut_count.saturating_sub(1) };
         }
     }
 
-    /// Draws the delivery of a message over a link that is not cut.
-    pub(crate) fn send(&self, network: &Network, from: usize, to: usize, rng: &mut Rng) -> Delivery {
-        let base = network.one_way[from][to];
+    /// Generates the delivery of a message over a link that is not cut.
+    pub(crate) fn generate_delivery(&self, network: &Network, from: usize, to: usize, rng: &mut Rng) -> Delivery {
+        let base_delay = network.one_way[from][to];
         let jitter = network.jitter.as_nanos() as u64;
-        let delay = if jitter == 0 { base } else { base + Duration::from_nanos(rng.below(jitter)) };
-        let mut delivery = Delivery { original: Some(delay), ..Delivery::default() };
+        let delay = if jitter == 0 { base_delay } else { base_delay + Duration::from_nanos(rng.below(jitter)) };
+        let mut delivery = Delivery { original_delay: Some(delay), ..Delivery::default() };
         if self.loss_per_million > 0 && rng.chance(self.loss_per_million) {
-            delivery.original = None;
+            delivery.original_delay = None;
         }
         for episode in &self.message_faults {
             if episode.nodes.contains(ReplicaId(from as u8)) || episode.nodes.contains(ReplicaId(to as u8)) {
@@ -117,21 +124,23 @@ impl Links {
 fn apply_message_fault(episode: &Episode, delivery: &mut Delivery, delay: Duration, rng: &mut Rng) {
     let strength = episode.strength;
     match episode.fault {
-        Fault::Loss if rng.chance(strength * 6_000) => delivery.original = None,
-        Fault::Duplicate if rng.chance(strength * 5_000) => delivery.duplicate = Some(delay + Duration::from_micros(rng.below(30_000))),
+        Fault::Loss if rng.chance(strength * 6_000) => delivery.original_delay = None,
+        Fault::Duplicate if rng.chance(strength * 5_000) => {
+            delivery.duplicate_delay = Some(delay + Duration::from_micros(rng.below(30_000)))
+        }
         Fault::Reorder if rng.chance(300_000) => {
-            let later = Duration::from_micros(rng.below(u64::from(strength) * 1_000));
-            delivery.original = delivery.original.map(|first| first + later);
+            let extra_delay = Duration::from_micros(rng.below(u64::from(strength) * 1_000));
+            delivery.original_delay = delivery.original_delay.map(|original_delay| original_delay + extra_delay);
         }
         // From 1 ms to 10 s, with each power of ten equally likely.
         Fault::Delay if rng.chance(300_000) => {
-            let most = 10_u64.pow(3 + rng.below(1 + u64::from(strength) * 4 / 100) as u32);
-            let later = Duration::from_micros(rng.between(1_000, most.max(1_001)));
-            delivery.original = delivery.original.map(|first| first + later);
+            let delay_max_us = 10_u64.pow(3 + rng.below(1 + u64::from(strength) * 4 / 100) as u32);
+            let extra_delay = Duration::from_micros(rng.between(1_000, delay_max_us.max(1_001)));
+            delivery.original_delay = delivery.original_delay.map(|original_delay| original_delay + extra_delay);
         }
         Fault::Stale if rng.chance(strength * 300) => {
-            delivery.duplicate = Some(Duration::from_millis(rng.between(300, 10_000)));
-            delivery.stale = true;
+            delivery.duplicate_delay = Some(Duration::from_millis(rng.between(300, 10_000)));
+            delivery.is_stale = true;
         }
         _ => {}
     }
@@ -139,14 +148,14 @@ fn apply_message_fault(episode: &Episode, delivery: &mut Delivery, delay: Durati
 
 /// Whether an episode cuts the link `from` → `to`.
 fn cuts_link(episode: &Episode, positions: &[usize], from: usize, to: usize) -> bool {
-    let inside = |node: usize| episode.nodes.contains(ReplicaId(node as u8));
+    let is_inside = |node: usize| episode.nodes.contains(ReplicaId(node as u8));
     let size = positions.iter().max().map_or(1, |last| last + 1);
     let first = episode.nodes.iter().next().map_or(0, |id| positions[usize::from(id.0)]);
     // Positions are relative to the episode's first node.
     let position = |node: usize| (positions[node] + size - first) % size;
     match episode.fault {
-        Fault::Split | Fault::Flap => inside(from) != inside(to),
-        Fault::OneWay => inside(from) && !inside(to),
+        Fault::Split | Fault::Flap => is_inside(from) != is_inside(to),
+        Fault::OneWay => is_inside(from) && !is_inside(to),
         Fault::Bridge => {
             let side = |node: usize| position(node) <= size / 2;
             position(from) != 0 && position(to) != 0 && side(from) != side(to)
@@ -179,11 +188,11 @@ mod tests {
             (Fault::Chain, &[0], (0, 2), (1, 2)),
         ] {
             let mut links = Links::new(5, &network());
-            links.cut(&episode(fault, nodes), &[0, 1, 2, 3, 4], true);
+            links.set_partition(&episode(fault, nodes), &[0, 1, 2, 3, 4], true);
             assert!(links.is_cut(cut.0, cut.1), "{fault}");
             assert!(!links.is_cut(open.0, open.1), "{fault}");
-            links.cut(&episode(fault, nodes), &[0, 1, 2, 3, 4], false);
-            assert!(links.cuts_link.iter().all(|&cut| cut == 0));
+            links.set_partition(&episode(fault, nodes), &[0, 1, 2, 3, 4], false);
+            assert!(links.cut_counts.iter().all(|&cut| cut == 0));
         }
     }
 }

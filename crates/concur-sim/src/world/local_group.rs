@@ -16,78 +16,78 @@ pub(crate) struct LocalGroup {
     pub(crate) id: Option<ReplicaId>,
     /// The configuration that its replica starts with, and whether it joined after the group began.
     pub(crate) initial_config: Arc<Configuration>,
-    pub(crate) joins: bool,
+    pub(crate) joined_existing: bool,
     /// Whether the replica was started and has not been retired. A spare does not start by itself.
     pub(crate) may_start: bool,
     /// The group's durable state in the engine.
     pub(crate) stored_state: StateEntries,
     /// The stored index of that state.
-    pub(crate) index: StateEntries,
+    pub(crate) stored_index: StateEntries,
     /// The latest epoch whose start the engine has stored.
     pub(crate) stored_epoch: Epoch,
     /// The epoch and ballot that its voter made durable.
-    pub(crate) ballot: (Epoch, u64),
+    pub(crate) durable_ballot: (Epoch, u64),
     /// Whether the disk was lost and the member does not vote with its new incarnation yet.
-    pub(crate) rebuilding: bool,
+    pub(crate) is_rebuilding: bool,
 }
 
 /// A group's key-value entries in the engine.
 pub(crate) type StateEntries = BTreeMap<Bytes, Bytes>;
 
 impl LocalGroup {
-    /// The state of a founding member with this id, or of a spare.
+    /// The state of an initial member with this id, or of a spare.
     pub(crate) fn new(id: Option<ReplicaId>, initial_config: Arc<Configuration>) -> Self {
         Self {
             id,
             initial_config,
-            joins: id.is_none(),
+            joined_existing: id.is_none(),
             may_start: id.is_some(),
             stored_state: StateEntries::new(),
-            index: StateEntries::new(),
+            stored_index: StateEntries::new(),
             stored_epoch: Epoch(0),
-            ballot: (Epoch(0), 0),
-            rebuilding: false,
+            durable_ballot: (Epoch(0), 0),
+            is_rebuilding: false,
         }
     }
 
     /// Replaces the engine's state, clears the index, and returns the previous state.
     pub(crate) fn replace_state(&mut self, state: StateEntries) -> StateEntries {
-        self.index.clear();
+        self.stored_index.clear();
         std::mem::replace(&mut self.stored_state, state)
     }
 
     /// Erases all durable state.
     pub(crate) fn wipe(&mut self) {
         self.replace_state(StateEntries::new());
-        (self.joins, self.stored_epoch, self.ballot) = (true, Epoch(0), (Epoch(0), 0));
+        (self.joined_existing, self.stored_epoch, self.durable_ballot) = (true, Epoch(0), (Epoch(0), 0));
     }
 
     /// Takes the machine out of the group.
     pub(crate) fn leave(&mut self) {
-        (self.id, self.may_start, self.rebuilding) = (None, false, false);
+        (self.id, self.may_start, self.is_rebuilding) = (None, false, false);
     }
 }
 
-/// A running replica and its driver's state.
-pub(crate) struct RunningReplica {
+/// Drives a running replica, and holds the state that this needs.
+pub(crate) struct ReplicaDriver {
     pub(crate) replica: Replica<InstrumentedMachine>,
     /// Whether input was offered since its last step.
     has_input: bool,
     /// The tickets of the last appended record, and of the last record in the latest sync.
-    pub(crate) appended: Ticket,
-    pub(crate) syncing: Ticket,
+    pub(crate) last_appended: Ticket,
+    pub(crate) last_syncing: Ticket,
     /// Where its last checkpoint begins in the log, and how much it logged since.
-    pub(crate) checkpoint_at: u64,
+    pub(crate) checkpoint_position: u64,
     pub(crate) logged_bytes: u64,
     /// The sizes of the last three checkpoints. The state may have shrunk since they were taken, and the second-to-last is released only
     /// when the next write is durable.
-    pub(crate) checkpoints_bytes: [u64; 3],
+    pub(crate) checkpoint_sizes: [u64; 3],
     /// The unread entries of each open view.
     pub(crate) views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
-    /// The parts of an incoming snapshot received so far.
-    pub(crate) snapshot_parts: SnapshotCollector,
+    /// The chunks of an incoming snapshot received so far.
+    pub(crate) snapshot_chunks: SnapshotCollector,
     /// The stored state from which its state machine reads uncached values, if it does.
-    pub(crate) stored: Option<Arc<EngineState>>,
+    pub(crate) engine_state: Option<Arc<EngineState>>,
     /// Requests that wait for a reply.
     pub(crate) pending_requests: BTreeMap<u64, PendingRequest>,
     pub(crate) next_token: u64,
@@ -95,29 +95,30 @@ pub(crate) struct RunningReplica {
     pub(crate) epoch: Epoch,
     /// The protocol of its epoch after its last step; `None` before the first step.
     pub(crate) last_protocol: Option<&'static str>,
-    /// The incarnation and run in which each peer last reported its feature level.
+    /// The incarnation and boot count with which each peer last reported its feature level.
     pub(crate) level_reports: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
-impl RunningReplica {
-    /// Wraps a replica that was recovered from `records_bytes` of records. The part of the log that it may need begins at `checkpoint_at`.
+impl ReplicaDriver {
+    /// Wraps a replica that was recovered from `records_bytes` of records. The part of the log that it may need begins at
+    /// `checkpoint_position`.
     pub(crate) fn new(
         replica: Replica<InstrumentedMachine>,
-        stored: Option<Arc<EngineState>>,
+        engine_state: Option<Arc<EngineState>>,
         records_bytes: u64,
-        checkpoint_at: u64,
+        checkpoint_position: u64,
     ) -> Self {
         Self {
             replica,
             has_input: false,
-            appended: Ticket(0),
-            syncing: Ticket(0),
-            checkpoint_at,
+            last_appended: Ticket(0),
+            last_syncing: Ticket(0),
+            checkpoint_position,
             logged_bytes: records_bytes,
-            checkpoints_bytes: [records_bytes; 3],
+            checkpoint_sizes: [records_bytes; 3],
             views: BTreeMap::new(),
-            snapshot_parts: SnapshotCollector::default(),
-            stored,
+            snapshot_chunks: SnapshotCollector::default(),
+            engine_state,
             pending_requests: BTreeMap::new(),
             next_token: 0,
             epoch: Epoch(0),
@@ -132,17 +133,17 @@ impl RunningReplica {
     }
 
     /// Whether it has work at this time of its machine's clock.
-    pub(crate) fn is_due(&self, local: Time) -> bool {
-        self.has_input || self.replica.wake_at() <= local
+    pub(crate) fn is_due(&self, local_time: Time) -> bool {
+        self.has_input || self.replica.wake_at() <= local_time
     }
 
-    pub(crate) fn step(&mut self, local: Time, wall_ms: u64, out: &mut Output) {
+    pub(crate) fn step(&mut self, local_time: Time, wall_ms: u64, out: &mut Output) {
         self.has_input = false;
-        self.replica.step(local, wall_ms, out);
+        self.replica.step(local_time, wall_ms, out);
     }
 }
 
-impl std::fmt::Debug for RunningReplica {
+impl std::fmt::Debug for ReplicaDriver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.replica.fmt(f)
     }
@@ -162,7 +163,7 @@ pub(crate) enum Requester {
 pub(crate) struct PendingRequest {
     pub(crate) requester: Requester,
     pub(crate) attempt: u32,
-    /// A query that the node answers itself once the read is granted.
+    /// A query that the node serves itself once the read is granted.
     pub(crate) query: Option<Bytes>,
 }
 
@@ -170,28 +171,28 @@ pub(crate) struct PendingRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct EngineJob {
     pub(crate) group: usize,
-    pub(crate) replace: bool,
+    pub(crate) replaces_state: bool,
     pub(crate) changes: Vec<Change>,
     pub(crate) index_changes: Vec<Change>,
     pub(crate) frontier: Frontier,
     /// Where the state machine sees these changes once they are written.
-    pub(crate) stored: Option<Arc<EngineState>>,
+    pub(crate) engine_state: Option<Arc<EngineState>>,
 }
 
 impl EngineJob {
     /// Applies the job to a group's state entries.
     pub(crate) fn apply(self, state: &mut StateEntries) {
-        write(state, self.replace, self.changes);
+        apply_changes(state, self.replaces_state, self.changes);
     }
 
     /// Applies the job to a stored index.
     pub(crate) fn apply_to_index(&self, index: &mut StateEntries) {
-        write(index, self.replace, self.index_changes.iter().cloned());
+        apply_changes(index, self.replaces_state, self.index_changes.iter().cloned());
     }
 }
 
-fn write(map: &mut StateEntries, replace: bool, changes: impl IntoIterator<Item = Change>) {
-    if replace {
+fn apply_changes(map: &mut StateEntries, replaces_state: bool, changes: impl IntoIterator<Item = Change>) {
+    if replaces_state {
         map.clear();
     }
     for Change { key, value } in changes {

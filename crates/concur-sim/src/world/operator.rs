@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 pub(crate) struct Operator {
     /// One task for each planned change, then one repair task for each machine.
     pub(crate) tasks: Vec<Task>,
-    /// Unanswered changes that may still be committed, by task and attempt.
+    /// Changes without a reply, which may still be committed, by task and attempt.
     pub(crate) pending_changes: BTreeMap<(usize, u32), PendingChange>,
     /// When the latest epoch began.
     pub(crate) changed_at: Time,
     /// The latest epoch at the time when all faults were healed.
-    pub(crate) healed_in: Option<Epoch>,
+    pub(crate) epoch_at_heal: Option<Epoch>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Task {
     pub(crate) attempt: u32,
-    pub(crate) tries: u32,
+    pub(crate) try_count: u32,
     /// Whether it is waiting for a reply.
-    pub(crate) busy: bool,
-    pub(crate) finished: bool,
+    pub(crate) is_awaiting_reply: bool,
+    pub(crate) is_finished: bool,
     /// The machine that it adds.
-    pub(crate) newcomer: Option<usize>,
+    pub(crate) new_machine: Option<usize>,
     pub(crate) keeps_reservation: bool,
 }
 
@@ -33,12 +33,12 @@ pub(crate) struct PendingChange {
     /// An address that only this change introduces.
     pub(crate) address: Option<String>,
     /// The latest epoch when the request reached a replica; `None` while it is in flight.
-    pub(crate) delivered_in: Option<Epoch>,
+    pub(crate) delivery_epoch: Option<Epoch>,
 }
 
 impl Operator {
-    pub(crate) fn new(slots: usize) -> Self {
-        let tasks = (0..slots).map(|_| Task::default()).collect();
-        Self { tasks, pending_changes: BTreeMap::new(), changed_at: Time(0), healed_in: None }
+    pub(crate) fn new(task_count: usize) -> Self {
+        let tasks = (0..task_count).map(|_| Task::default()).collect();
+        Self { tasks, pending_changes: BTreeMap::new(), changed_at: Time(0), epoch_at_heal: None }
     }
 }

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 pub(crate) struct Recorder {
     pub(crate) observations: Vec<Observation>,
     /// How many messages were sent.
-    pub(crate) messages: u64,
-    /// By machine and group.
+    pub(crate) message_count: u64,
+    /// The last recorded state of each replica, by machine and group.
     pub(crate) views: BTreeMap<(usize, usize), ReplicaView>,
-    pub(crate) machines: BTreeMap<usize, MachineStatus>,
+    pub(crate) machine_statuses: BTreeMap<usize, MachineStatus>,
     /// The cut links, and the machines that clients cannot reach.
     pub(crate) partition: (Vec<(usize, usize)>, Vec<usize>),
     /// The indexes of the active episodes.
-    pub(crate) episodes: Vec<usize>,
-    /// The operation of each unanswered request, by group, client and attempt.
+    pub(crate) active_episodes: Vec<usize>,
+    /// The operation of each request that awaits its reply, by group, client and attempt.
     pub(crate) requests: BTreeMap<(usize, usize, u32), OpId>,
     /// Requested commands that no committed batch has contained yet, by group and operation.
     pub(crate) commands: BTreeMap<(usize, OpId), Bytes>,

@@ -9,9 +9,9 @@ pub(crate) struct StableLeader {
     pub(crate) epoch: Epoch,
     pub(crate) ballot: u64,
     /// The leader, and the nodes that have been connected to it both ways ever since.
-    pub(crate) connected: ReplicaSet,
+    pub(crate) connected_nodes: ReplicaSet,
     /// The number of consecutive checks for which this has held.
-    pub(crate) checks: u32,
+    pub(crate) check_count: u32,
     /// The number of starts of each node.
-    pub(crate) boots: Vec<u64>,
+    pub(crate) boot_counts: Vec<u64>,
 }

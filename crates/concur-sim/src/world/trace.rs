@@ -28,42 +28,42 @@ impl Trace {
 
     /// Renders the last events as a diagram. A message that repeats the previous one of its kind on its link, such as an idle heartbeat or
     /// its reply, is omitted.
-    pub fn picture(&self, replicas: usize, lines_max: usize) -> String {
+    pub fn render_diagram(&self, replica_count: usize, lines_max: usize) -> String {
         let mut last_message: BTreeMap<(ReplicaId, ReplicaId, &str), &str> = BTreeMap::new();
         let mut lines: Vec<String> = Vec::new();
-        let mut omitted = 0;
+        let mut omitted_count = 0;
         for event in &self.events {
             if let TraceEventKind::Received { from, message } = &event.what {
                 let name = message.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
                 if last_message.insert((*from, event.replica, name), message) == Some(message) {
-                    omitted += 1;
+                    omitted_count += 1;
                     continue;
                 }
             }
-            if omitted > 0 {
-                lines.push(format!("{:>15} {}⋮ {omitted} repeated messages", "", "  ".repeat(replicas)));
-                omitted = 0;
+            if omitted_count > 0 {
+                lines.push(format!("{:>15} {}⋮ {omitted_count} repeated messages", "", "  ".repeat(replica_count)));
+                omitted_count = 0;
             }
-            lines.push(format_line(event, replicas));
+            lines.push(format_line(event, replica_count));
         }
-        let skip = lines.len().saturating_sub(lines_max);
-        let mut out = String::new();
-        for line in &lines[skip..] {
-            let _ = writeln!(out, "{line}");
+        let skipped_count = lines.len().saturating_sub(lines_max);
+        let mut diagram = String::new();
+        for line in &lines[skipped_count..] {
+            let _ = writeln!(diagram, "{line}");
         }
-        out
+        diagram
     }
 }
 
-fn format_line(event: &TraceEvent, replicas: usize) -> String {
-    let ms = event.at.0 as f64 / 1e6 - 1_000.0;
+fn format_line(event: &TraceEvent, replica_count: usize) -> String {
+    let time_ms = event.at.0 as f64 / 1e6 - 1_000.0;
     let mut columns = String::new();
     let peer = match &event.what {
         TraceEventKind::Received { from, .. } => Some(*from),
         TraceEventKind::Sent { to, .. } => Some(*to),
         _ => None,
     };
-    for index in 0..replicas {
+    for index in 0..replica_count {
         let id = ReplicaId(index as u8);
         columns.push(if id == event.replica {
             match event.what {
@@ -82,5 +82,5 @@ fn format_line(event: &TraceEvent, replicas: usize) -> String {
     let text = event.to_string();
     let text = text.split_once(" ms  ").map_or(&text[..], |(_, rest)| rest);
     let text: String = if text.chars().count() > 180 { text.chars().take(179).chain(['…']).collect() } else { text.to_owned() };
-    format!("{ms:>12.3} ms {columns} {text}")
+    format!("{time_ms:>12.3} ms {columns} {text}")
 }

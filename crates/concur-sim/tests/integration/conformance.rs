@@ -1,6 +1,6 @@
 //! Every protocol of the registry passes the same conformance suite as protocols outside it.
 
-macro_rules! examine {
+macro_rules! check_protocols {
     ($($folder:ident::$protocol:ident),+) => {
         $(mod $folder {
             concur_sim::check_strategy!(concur_decision::$folder::$protocol);
@@ -8,4 +8,4 @@ macro_rules! examine {
     };
 }
 
-concur_decision::each_protocol!(examine);
+concur_decision::each_protocol!(check_protocols);

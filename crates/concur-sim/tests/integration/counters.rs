@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use concur_core::{ApplyContext, Corrupt, Footprint, Freshness, Rng, StateMachine, Wire};
-use concur_sim::kind::{Checker, DrawnOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
+use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
 use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ enum Defect {
     /// Every replica makes the same mistake, so only the kind's checker can find it.
     WrapsAround,
     /// Loading a stored state loses the counters, so replicas diverge.
-    ForgetsOnLoad,
+    LosesStateOnLoad,
 }
 
 /// A request: the counter, the amount to add, and the client, operation and attempt that make its bytes unique.
@@ -25,7 +25,7 @@ fn encode(id: OpId, attempt: u32, counter: u8, amount: u64) -> Bytes {
 }
 
 fn decode(request: &[u8]) -> (u8, u64) {
-    let (counter, amount, _) = Request::from_bytes(&Bytes::copy_from_slice(request)).expect("the workload encoded it");
+    let (counter, amount, _) = Request::from_bytes(&Bytes::copy_from_slice(request)).expect("the workload encoded this request");
     (counter, amount)
 }
 
@@ -65,7 +65,7 @@ impl StateMachine for Counters {
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.sums = entries.map(|(key, sum)| Ok((key[1], u64::from_bytes(&sum)?))).collect::<Result<_, Corrupt>>()?;
-        if self.defect == Some(Defect::ForgetsOnLoad) {
+        if self.defect == Some(Defect::LosesStateOnLoad) {
             self.sums.clear();
         }
         Ok(())
@@ -91,13 +91,13 @@ impl Kind for CountersKind {
         key(number)
     }
 
-    fn draw_operation(&self, rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
-        let act = if rng.below(100) < mix.write_percent { OperationKind::Put } else { OperationKind::Get };
-        DrawnOperation { act, key: rng.below(mix.keys.into()) as u8, padding: 0 }
+    fn generate_operation(&self, rng: &mut Rng, mix: &OperationMix) -> GeneratedOperation {
+        let kind = if rng.below(100) < mix.write_percent { OperationKind::Put } else { OperationKind::Get };
+        GeneratedOperation { kind, key: rng.below(mix.key_count.into()) as u8, padding: 0 }
     }
 
     fn workload(&self, _group: &Group) -> Box<dyn Workload> {
-        Box::new(Additions)
+        Box::new(AdditionWorkload)
     }
 
     fn checker(&self, _group: &Group) -> Box<dyn Checker> {
@@ -105,9 +105,9 @@ impl Kind for CountersKind {
     }
 }
 
-struct Additions;
+struct AdditionWorkload;
 
-impl Workload for Additions {
+impl Workload for AdditionWorkload {
     fn command(&mut self, id: OpId, operation: &Operation, rng: &mut Rng) -> Bytes {
         encode(id, 0, operation.key, rng.between(1, 200))
     }
@@ -117,34 +117,36 @@ impl Workload for Additions {
     }
 }
 
-/// Checks that each reply is a sum that its counter had, and that no strong operation sees less than one that completed before it began.
+/// Checks that each reply is a sum that its counter had, and that no strong operation sees a smaller sum than an operation that completed
+/// before it began.
 struct SumChecker;
 
 impl Checker for SumChecker {
     fn check_history(&self, history: &History<'_>) -> Verdict {
-        let violated = |invariant, message: String| Verdict::Violated(Violation::new(invariant, message));
+        let violation_verdict = |invariant, message: String| Verdict::Violated(Violation::new(invariant, message));
         let mut sums: BTreeMap<u8, Vec<u64>> = BTreeMap::new();
         for command in history.applied_commands() {
             let (counter, amount) = decode(&command.body);
             let sums = sums.entry(counter).or_default();
             let expected = sums.last().unwrap_or(&0) + amount;
             if command.reply != expected.to_bytes() {
-                return violated("sum", format!("{} should have returned {expected}", command.op));
+                return violation_verdict("sum", format!("{} should have returned {expected}", command.op));
             }
             sums.push(expected);
         }
-        let answered = history.entries().filter(|entry| entry.returned.is_some());
-        let answered: Vec<_> = answered.map(|entry| (entry, u64::from_bytes(&entry.answer).expect("a reply is a sum"))).collect();
-        for &(entry, sum) in &answered {
+        let completed_ops = history.entries().filter(|entry| entry.returned_at.is_some());
+        let completed_ops: Vec<_> = completed_ops.map(|entry| (entry, u64::from_bytes(&entry.reply).expect("a reply is a sum"))).collect();
+        for &(entry, sum) in &completed_ops {
             if sum != 0 && !sums.get(&entry.operation.key).is_some_and(|sums| sums.contains(&sum)) {
-                return violated("sum", format!("{} returned {sum}, which its counter never held", entry.id));
+                return violation_verdict("sum", format!("{} returned {sum}, which its counter never held", entry.id));
             }
-            let mut earlier =
-                answered.iter().filter(|(other, _)| other.operation.key == entry.operation.key && other.returned < Some(entry.invoked));
+            let mut earlier_ops = completed_ops
+                .iter()
+                .filter(|(other, _)| other.operation.key == entry.operation.key && other.returned_at < Some(entry.invoked_at));
             if entry.level == Freshness::Strong
-                && let Some((other, larger)) = earlier.find(|&&(_, other_sum)| other_sum > sum)
+                && let Some((other, larger_sum)) = earlier_ops.find(|&&(_, other_sum)| other_sum > sum)
             {
-                return violated("stale sum", format!("{} returned {sum} after {} had returned {larger}", entry.id, other.id));
+                return violation_verdict("stale sum", format!("{} returned {sum} after {} had returned {larger_sum}", entry.id, other.id));
             }
         }
         Verdict::Valid
@@ -180,16 +182,20 @@ fn checker_of_a_kind_reports_wrong_replies() {
 #[test]
 fn failing_run_of_a_kind_shrinks() {
     let simulator = Simulator::new(&CountersKind(Some(Defect::WrapsAround)));
-    let schedule = simulator.draw(&Options { faults: Vec::new(), ..options("raft") }, 0);
-    let shrunk = simulator.shrink(&schedule, Duration::from_secs(60)).expect("the run fails");
-    assert!(matches!(&shrunk.outcome.verdict, Verdict::Violated(violation) if violation.kind == "sum"), "{:?}", shrunk.outcome.verdict);
-    assert!(shrunk.schedule.operations() < schedule.operations() / 4, "{}", shrunk.schedule);
+    let schedule = simulator.generate(&Options { faults: Vec::new(), ..options("raft") }, 0);
+    let shrink_result = simulator.shrink(&schedule, Duration::from_secs(60)).expect("the run fails");
+    assert!(
+        matches!(&shrink_result.outcome.verdict, Verdict::Violated(violation) if violation.kind == "sum"),
+        "{:?}",
+        shrink_result.outcome.verdict
+    );
+    assert!(shrink_result.schedule.operation_count() < schedule.operation_count() / 4, "{}", shrink_result.schedule);
 }
 
 #[test]
 fn simulator_reports_diverging_replicas_of_any_kind() {
     let config = SweepConfig { failures_max: 1, threads: 1, ..SweepConfig::new(options("raft"), 0, 6) };
-    let failures = Simulator::new(&CountersKind(Some(Defect::ForgetsOnLoad))).sweep(&config, |_| {}).failures;
+    let failures = Simulator::new(&CountersKind(Some(Defect::LosesStateOnLoad))).sweep(&config, |_| {}).failures;
     let invariant = failures.first().and_then(|failure| failure.violation.as_ref()).map(|violation| violation.kind);
     assert!(matches!(invariant, Some("order" | "state")), "{failures:?}");
 }

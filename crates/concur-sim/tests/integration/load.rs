@@ -3,7 +3,7 @@
 use concur_core::{Level, Rng, Strategy};
 use concur_decision::{find, registry};
 use concur_kv::Ordering;
-use concur_sim::latency::{PUBLISHED, Topology, quorums};
+use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
 use concur_sim::load::{Answer, Bench, Clients, Cost, FittedCost, Keys, Load, LoadFault, LoadResult, run};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const fn ms(millis: u64) -> Duration {
 }
 
 fn strategy(name: &str) -> Strategy {
-    find(name).expect("a registered strategy")
+    find(name).expect("the strategy is registered")
 }
 
 /// The round trips between `places` equidistant places.
@@ -35,9 +35,10 @@ fn closed_form(load: &Load, place: usize) -> Duration {
     let places = &load.replicas;
     let rtt = places.iter().map(|&a| places.iter().map(|&b| load.round_trips[a][b]).collect()).collect();
     let topology = Topology { sites: places.iter().map(usize::to_string).collect(), rtt };
-    let near = (0..places.len()).min_by_key(|&replica| load.round_trips[place][places[replica]]).expect("there are replicas");
+    let nearest_replica = (0..places.len()).min_by_key(|&replica| load.round_trips[place][places[replica]]).expect("there are replicas");
     let leader = load.leader.unwrap_or_default();
-    load.round_trips[place][places[near]] + topology.lone(load.strategy.traits.delay, &quorums(&load.strategy, &topology), leader, near)
+    load.round_trips[place][places[nearest_replica]]
+        + topology.uncontended_latency(load.strategy.traits.delay, &quorums(&load.strategy, &topology), leader, nearest_replica)
 }
 
 /// The round trips between random points in a plane.
@@ -50,7 +51,7 @@ fn random_topology(places: u64, rng: &mut Rng) -> Vec<Vec<Duration>> {
 #[test]
 fn latency_without_load_equals_the_closed_form() {
     let mut rng = Rng::new(7);
-    let published = PUBLISHED.iter().map(|(_, csv)| Topology::parse(csv).expect("a published table").rtt);
+    let published = PUBLISHED_TOPOLOGIES.iter().map(|(_, csv)| Topology::parse(csv).expect("a published topology parses").rtt);
     let mut tables: Vec<(Vec<Vec<Duration>>, usize)> = published.flat_map(|table| [(table.clone(), table.len()), (table, 3)]).collect();
     tables.extend((0..12).map(|index| (random_topology(9, &mut rng), [3, 5, 7][index % 3])));
     for (round_trips, count) in tables {
@@ -96,21 +97,26 @@ fn overloaded_open_loop_terminates() {
     let clients = |rate| vec![Clients { rate: Some(rate), ..Clients::at(0, 10) }];
     let cost = Cost { request: 1_000_000, ..Cost::default() };
     let load = |rate| Load { clients: clients(rate), cost, lasts: ms(2_000), ..Load::new(strategy("raft"), equidistant(3, ms(1))) };
-    let served = measure(&load(300.0));
-    assert!((250.0..350.0).contains(&served.throughput) && served.unanswered < 10, "{} {}", served.throughput, served.unanswered);
-    let overloaded = measure(&load(4_000.0));
+    let light_result = measure(&load(300.0));
     assert!(
-        (900.0..1_100.0).contains(&overloaded.throughput) && overloaded.unanswered > 4_000,
+        (250.0..350.0).contains(&light_result.throughput) && light_result.unanswered < 10,
         "{} {}",
-        overloaded.throughput,
-        overloaded.unanswered
+        light_result.throughput,
+        light_result.unanswered
+    );
+    let overloaded_result = measure(&load(4_000.0));
+    assert!(
+        (900.0..1_100.0).contains(&overloaded_result.throughput) && overloaded_result.unanswered > 4_000,
+        "{} {}",
+        overloaded_result.throughput,
+        overloaded_result.unanswered
     );
 }
 
 #[test]
 fn faults_take_effect_only_while_active() {
     let (from, lasts) = (ms(4_000), ms(4_000));
-    let plain = Load {
+    let base_load = Load {
         leader: Some(0),
         clients: (0..4).map(|place| Clients::at(place, 2)).collect(),
         replicas: vec![0, 1, 2],
@@ -121,22 +127,22 @@ fn faults_take_effect_only_while_active() {
         lasts: ms(11_000),
         ..Load::new(strategy("raft"), equidistant(4, ms(10)))
     };
-    let during = |fault: LoadFault| {
-        let measured = measure(&Load { troubles: vec![fault], ..plain.clone() });
+    let run_with_fault = |fault: LoadFault| {
+        let result = measure(&Load { troubles: vec![fault], ..base_load.clone() });
         let between =
-            |from, until| measured.answers.iter().filter(move |answer| (from..until).contains(&answer.asked)).copied().collect::<Vec<_>>();
-        (between(ms(1_000), ms(3_900)), between(ms(4_000), ms(8_000)), between(ms(9_000), ms(12_000)), measured.leader)
+            |from, until| result.answers.iter().filter(move |answer| (from..until).contains(&answer.asked)).copied().collect::<Vec<_>>();
+        (between(ms(1_000), ms(3_900)), between(ms(4_000), ms(8_000)), between(ms(9_000), ms(12_000)), result.leader)
     };
-    let (before, in_fault, after, leader) = during(LoadFault::Down { replicas: vec![0], from, lasts });
-    let longest = in_fault.iter().map(|answer| answer.took).max().expect("the other replicas keep serving");
+    let (before, in_fault, after, leader) = run_with_fault(LoadFault::Down { replicas: vec![0], from, lasts });
+    let longest_latency = in_fault.iter().map(|answer| answer.took).max().expect("the other replicas keep serving");
     assert!(leader.is_some_and(|leader| leader != 0), "{leader:?}");
-    assert!(longest > ms(500) && longest < ms(3_000), "{longest:?}");
+    assert!(longest_latency > ms(500) && longest_latency < ms(3_000), "{longest_latency:?}");
     assert!(in_fault.iter().all(|answer| answer.by != 0) && after.iter().any(|answer| answer.by == 0));
     assert!(before.len() / 2 < in_fault.len() && before.len() / 2 < after.len(), "{} {} {}", before.len(), in_fault.len(), after.len());
 
     // A follower's slow disk delays only its own clients; a slow leader delays all.
     let is_slower = |fault: LoadFault, place: usize| {
-        let (before, in_fault, after, _) = during(fault);
+        let (before, in_fault, after, _) = run_with_fault(fault);
         let [before, in_fault, after] = [before, in_fault, after].map(|mut answers| {
             answers.retain(|answer| answer.place == place);
             quantile(&answers, 0.5)
@@ -149,7 +155,7 @@ fn faults_take_effect_only_while_active() {
     let processor = LoadFault::SlowProcessor { replica: 0, factor: 200, from, lasts };
     assert!(is_slower(processor.clone(), 1) && is_slower(processor, 2));
     // Both followers are near their clients, and one of them is near the client without a replica.
-    let (_, in_fault, ..) = during(LoadFault::Cut { places: (0, 1), from, lasts });
+    let (_, in_fault, ..) = run_with_fault(LoadFault::Cut { places: (0, 1), from, lasts });
     assert!(in_fault.iter().filter(|answer| answer.place == 1).count() < in_fault.iter().filter(|answer| answer.place == 2).count());
 }
 
@@ -164,8 +170,8 @@ fn replicas_on_one_machine_share_its_cores_and_disk() {
         ..Load::new(strategy("epaxos"), equidistant(1, Duration::ZERO))
     };
     let throughput = |one_machine| measure(&Load { one_machine, ..load.clone() }).throughput;
-    let (one, two, separate) = (throughput(Some(1)), throughput(Some(2)), throughput(None));
-    assert!(one * 1.1 < two && two * 1.1 < separate, "{one} {two} {separate}");
+    let (one, two, separate_machines) = (throughput(Some(1)), throughput(Some(2)), throughput(None));
+    assert!(one * 1.1 < two && two * 1.1 < separate_machines, "{one} {two} {separate_machines}");
 }
 
 #[test]
@@ -179,16 +185,17 @@ fn recorded_messages_and_bytes_match_a_write() {
         record: true,
         ..Load::new(strategy("multipaxos"), equidistant(4, ms(10)))
     };
-    let measured = measure(&load);
-    let answer = measured.answers[3];
+    let result = measure(&load);
+    let answer = result.answers[3];
     assert_eq!((answer.place, answer.by, answer.took), (3, 0, ms(30)));
-    let belongs_to_write = |sent: &&concur_sim::load::MessageRecord| {
-        sent.left >= answer.asked && sent.arrived <= answer.asked + answer.took && sent.bytes > 1_000
+    let belongs_to_write = |message: &&concur_sim::load::MessageRecord| {
+        message.left >= answer.asked && message.arrived <= answer.asked + answer.took && message.bytes > 1_000
     };
-    let path: Vec<_> = measured.messages.iter().filter(belongs_to_write).map(|sent| (sent.what.as_str(), sent.from, sent.to)).collect();
+    let path: Vec<_> =
+        result.messages.iter().filter(belongs_to_write).map(|message| (message.what.as_str(), message.from, message.to)).collect();
     assert_eq!(path, [("Forward", 0, 1), ("Accept", 1, 0), ("Accept", 1, 2)]);
-    let writes = measured.answers.len() as u64;
-    assert!((1_000..1_200).contains(&(measured.bytes[3][0] / writes)), "{:?}", measured.bytes);
+    let writes = result.answers.len() as u64;
+    assert!((1_000..1_200).contains(&(result.bytes[3][0] / writes)), "{:?}", result.bytes);
 }
 
 #[test]
@@ -205,20 +212,20 @@ fn read_latency_depends_on_the_level() {
 
 #[test]
 fn load_errors_name_the_remedy() {
-    let valid = Load::new(strategy("raft"), equidistant(3, ms(10)));
-    let check = |load: Load, part: &str| {
-        let error = run(&load).expect_err(part).to_string();
-        assert!(error.contains(part), "{error}");
+    let valid_load = Load::new(strategy("raft"), equidistant(3, ms(10)));
+    let check = |load: Load, fragment: &str| {
+        let error = run(&load).expect_err(fragment).to_string();
+        assert!(error.contains(fragment), "{error}");
     };
-    check(Load { replicas: vec![0, 3], ..valid.clone() }, "there is no place 3");
-    check(Load { replicas: vec![0; 14], ..valid.clone() }, "choose 1 to 13");
-    check(Load { leader: Some(3), ..valid.clone() }, "there is no replica 3");
-    check(Load { quorums: Some((1, 1, 3)), ..valid.clone() }, "do not intersect");
-    check(Load { heartbeat: ms(9_000), ..valid.clone() }, "shorter than the election timeout");
-    check(Load { clients: vec![Clients { rate: Some(1e9), ..Clients::at(0, 1) }], ..valid.clone() }, "lower the rates");
-    check(Load { replicas: vec![0], clients: vec![Clients::at(0, 1)], ..valid.clone() }, "time stands still");
-    let total = Load { ordering: Ordering::Total, ..valid };
-    assert!(run(&total).is_ok());
+    check(Load { replicas: vec![0, 3], ..valid_load.clone() }, "there is no place 3");
+    check(Load { replicas: vec![0; 14], ..valid_load.clone() }, "choose 1 to 13");
+    check(Load { leader: Some(3), ..valid_load.clone() }, "there is no replica 3");
+    check(Load { quorums: Some((1, 1, 3)), ..valid_load.clone() }, "do not intersect");
+    check(Load { heartbeat: ms(9_000), ..valid_load.clone() }, "shorter than the election timeout");
+    check(Load { clients: vec![Clients { rate: Some(1e9), ..Clients::at(0, 1) }], ..valid_load.clone() }, "lower the rates");
+    check(Load { replicas: vec![0], clients: vec![Clients::at(0, 1)], ..valid_load.clone() }, "virtual time does not advance");
+    let total_order_load = Load { ordering: Ordering::Total, ..valid_load };
+    assert!(run(&total_order_load).is_ok());
 }
 
 #[test]
@@ -226,11 +233,11 @@ fn cost_file_round_trips() {
     let fitted =
         FittedCost { machine: "2 cores".into(), date: "2026-12-31".into(), cost: Cost { step: 1, client: 12_000, ..Cost::machine() } };
     assert_eq!(FittedCost::parse(&fitted.to_string()), Ok(fitted));
-    for (text, part) in
-        [("step = 1\nstep 2", "line 2: write"), ("stop = 1", "`stop` is none of"), ("step = 1.5", "`1.5` is no whole number")]
+    for (text, fragment) in
+        [("step = 1\nstep 2", "line 2: write"), ("stop = 1", "`stop` is not a valid key"), ("step = 1.5", "`1.5` is not a whole number")]
     {
         let error = FittedCost::parse(text).expect_err(text).to_string();
-        assert!(error.contains(part), "{error}");
+        assert!(error.contains(fragment), "{error}");
     }
 }
 

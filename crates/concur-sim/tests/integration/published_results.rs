@@ -1,30 +1,30 @@
 //! Compares published measurements with a [`Load`] of the same set-up. `docs/benchmarks.md` has the table.
 
-use concur_sim::latency::{PUBLISHED, Topology};
+use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
 use concur_sim::load::{Clients, Cost, Keys, Load, LoadResult, run};
 use std::time::Duration;
 
 /// A row of the table.
 struct Row {
     source: &'static str,
-    what: &'static str,
+    description: &'static str,
     /// The published results: one range for each measurement, or one for all of them.
-    published: Vec<(f64, f64)>,
-    measured: Vec<f64>,
+    published_ranges: Vec<(f64, f64)>,
+    measurements: Vec<f64>,
     /// The allowed deviation, in percent.
-    tolerance: f64,
+    tolerance_percent: f64,
     /// The reason for a larger deviation.
     exception: Option<&'static str>,
 }
 
 impl Row {
     fn is_within_tolerance(&self) -> bool {
-        let deviation = self.tolerance / 100.0;
-        let ranges = self.published.iter().cycle();
-        self.measured
+        let deviation = self.tolerance_percent / 100.0;
+        let ranges = self.published_ranges.iter().cycle();
+        self.measurements
             .iter()
             .zip(ranges)
-            .all(|(measured, (least, most))| (least * (1.0 - deviation)..=most * (1.0 + deviation)).contains(measured))
+            .all(|(measured, (low, high))| (low * (1.0 - deviation)..=high * (1.0 + deviation)).contains(measured))
     }
 
     fn to_markdown(&self) -> String {
@@ -33,12 +33,11 @@ impl Row {
             10.0..1_000.0 => format!("{number:.0}"),
             _ => format!("{:.0},{:03.0}", (number / 1_000.0).floor(), number % 1_000.0),
         };
-        let range =
-            |&(least, most): &(f64, f64)| if least == most { number(least) } else { format!("{}–{}", number(least), number(most)) };
-        let published: Vec<String> = self.published.iter().map(range).collect();
-        let measured: Vec<String> = self.measured.iter().copied().map(number).collect();
-        let within = self.exception.map_or(format!("{:.0} %", self.tolerance), str::to_owned);
-        format!("| {} | {} | {} | {} | {within} |", self.source, self.what, published.join(" "), measured.join(" "))
+        let range = |&(low, high): &(f64, f64)| if low == high { number(low) } else { format!("{}–{}", number(low), number(high)) };
+        let published: Vec<String> = self.published_ranges.iter().map(range).collect();
+        let measured: Vec<String> = self.measurements.iter().copied().map(number).collect();
+        let tolerance_cell = self.exception.map_or(format!("{:.0} %", self.tolerance_percent), str::to_owned);
+        format!("| {} | {} | {} | {} | {tolerance_cell} |", self.source, self.description, published.join(" "), measured.join(" "))
     }
 }
 
@@ -67,8 +66,8 @@ fn medians(load: &Load) -> Vec<f64> {
 
 /// Replicas in one data centre, with the constants of Ailijiang, Charapko and Demirbas 2019: 13 µs per incoming message, 2 µs per outgoing
 /// one, and so 15 µs for a request with its reply. Each command is its own batch, as in the papers' measurements. That holds for up to 64
-/// clients: a leader with more unanswered messages puts several commands into the next one.
-fn processor_bound(strategy: &str, replicas: usize, clients: Clients) -> Load {
+/// clients: a leader with more unacknowledged messages puts several commands into the next one.
+fn cpu_bound_load(strategy: &str, replicas: usize, clients: Clients) -> Load {
     Load {
         replicas: vec![0; replicas],
         leader: Some(0),
@@ -83,8 +82,8 @@ fn processor_bound(strategy: &str, replicas: usize, clients: Clients) -> Load {
 }
 
 /// Ten clients at each site write one key, and nothing is batched.
-fn contended(strategy: &str, table: &str) -> Vec<f64> {
-    let (_, csv) = PUBLISHED.iter().find(|(name, _)| *name == table).expect("a published table");
+fn contended_medians(strategy: &str, table: &str) -> Vec<f64> {
+    let (_, csv) = PUBLISHED_TOPOLOGIES.iter().find(|(name, _)| *name == table).expect("the topology is published");
     let round_trips = Topology::parse(csv).expect("the table is valid").rtt;
     medians(&Load {
         clients: (0..round_trips.len()).map(|place| Clients::at(place, 10)).collect(),
@@ -98,77 +97,77 @@ fn contended(strategy: &str, table: &str) -> Vec<f64> {
 
 fn rows() -> Vec<Row> {
     let at_leader = |count| Clients { via: Some(0), ..Clients::at(0, count) };
-    let ceiling = |replicas| measure(&processor_bound("multipaxos", replicas, at_leader(64))).throughput;
-    let busy = measure(&processor_bound("multipaxos", 3, Clients::at(0, 60))).busy;
-    let ratio = measure(&processor_bound("epaxos", 3, Clients::at(0, 50))).throughput
-        / measure(&processor_bound("multipaxos", 3, at_leader(50))).throughput;
+    let throughput_max = |replicas| measure(&cpu_bound_load("multipaxos", replicas, at_leader(64))).throughput;
+    let utilisation = measure(&cpu_bound_load("multipaxos", 3, Clients::at(0, 60))).busy;
+    let ratio = measure(&cpu_bound_load("epaxos", 3, Clients::at(0, 50))).throughput
+        / measure(&cpu_bound_load("multipaxos", 3, at_leader(50))).throughput;
     // us-west2, us-east4, us-west1, asia-northeast1 and europe-west2 on 2 June 2020, as fantoch has them.
-    let cloud = [
+    let cloud_rtts = [
         [0.0, 60.2, 25.0, 98.2, 128.8],
         [60.2, 0.0, 62.0, 146.4, 75.6],
         [25.0, 62.0, 0.0, 88.3, 126.0],
         [98.2, 146.4, 88.3, 0.0, 214.7],
         [128.8, 75.6, 126.0, 214.7, 0.0],
     ];
-    let cloud = cloud.iter().map(|row| row.iter().map(|millis| Duration::from_secs_f64(millis / 1e3)).collect()).collect();
+    let cloud_rtts = cloud_rtts.iter().map(|row| row.iter().map(|millis| Duration::from_secs_f64(millis / 1e3)).collect()).collect();
     let exact = |values: &[f64]| values.iter().map(|&value| (value, value)).collect();
     vec![
         Row {
             source: "Paxi, SIGMOD 2019",
-            what: "writes a second that a Multi-Paxos leader carries, with 3, 5, 7 and 9 replicas",
-            published: exact(&[23_256.0, 14_493.0, 10_526.0, 8_264.0]),
-            measured: [3, 5, 7, 9].map(ceiling).to_vec(),
-            tolerance: 10.0,
+            description: "writes a second that a Multi-Paxos leader carries, with 3, 5, 7 and 9 replicas",
+            published_ranges: exact(&[23_256.0, 14_493.0, 10_526.0, 8_264.0]),
+            measurements: [3, 5, 7, 9].map(throughput_max).to_vec(),
+            tolerance_percent: 10.0,
             exception: None,
         },
         Row {
             source: "Mencius, OSDI 2008",
-            what: "how busy three replicas are that saturate Multi-Paxos, the leader first, in percent",
-            published: exact(&[100.0, 50.0, 50.0]),
-            measured: busy.iter().map(|share| share * 100.0).collect(),
-            tolerance: 15.0,
+            description: "how busy three replicas are that saturate Multi-Paxos, the leader first, in percent",
+            published_ranges: exact(&[100.0, 50.0, 50.0]),
+            measurements: utilisation.iter().map(|share| share * 100.0).collect(),
+            tolerance_percent: 15.0,
             exception: None,
         },
         Row {
             source: "frankenpaxos",
-            what: "throughput of EPaxos by that of Multi-Paxos, three replicas, 50 clients",
-            published: vec![(1.17, 1.27)],
-            measured: vec![ratio],
-            tolerance: 15.0,
+            description: "throughput of EPaxos by that of Multi-Paxos, three replicas, 50 clients",
+            published_ranges: vec![(1.17, 1.27)],
+            measurements: vec![ratio],
+            tolerance_percent: 15.0,
             exception: None,
         },
         Row {
             source: "EPaxos Revisited, NSDI 2021",
-            what: "Multi-Paxos led from CA, clients in CA, VA, OR, JP and EU, ms",
-            published: exact(&[64.0, 128.0, 90.0, 162.0, 201.0]),
-            measured: medians(&Load { leader: Some(0), ..load("multipaxos", cloud) }),
-            tolerance: 6.0,
+            description: "Multi-Paxos led from CA, clients in CA, VA, OR, JP and EU, ms",
+            published_ranges: exact(&[64.0, 128.0, 90.0, 162.0, 201.0]),
+            measurements: medians(&Load { leader: Some(0), ..load("multipaxos", cloud_rtts) }),
+            tolerance_percent: 6.0,
             exception: None,
         },
         Row {
             source: "EPaxos, SOSP 2013",
-            what: "EPaxos, five sites, every command conflicts, until it is executed, ms",
-            published: vec![(304.0, 319.0)],
-            measured: contended("epaxos", "sosp13-5"),
-            tolerance: 5.0,
+            description: "EPaxos, five sites, every command conflicts, until it is executed, ms",
+            published_ranges: vec![(304.0, 319.0)],
+            measurements: contended_medians("epaxos", "sosp13-5"),
+            tolerance_percent: 5.0,
             exception: None,
         },
         Row {
             source: "EPaxos, SOSP 2013",
-            what: "the same with three sites",
-            published: vec![(125.0, 139.0)],
-            measured: contended("epaxos", "sosp13-3"),
-            tolerance: 5.0,
+            description: "the same with three sites",
+            published_ranges: vec![(125.0, 139.0)],
+            measurements: contended_medians("epaxos", "sosp13-3"),
+            tolerance_percent: 5.0,
             exception: Some(
                 "the paper's three replicas always commit after one round trip; the corrected protocol takes a second one if a voter adds a dependency",
             ),
         },
         Row {
             source: "EPaxos, SOSP 2013",
-            what: "Mencius, five sites, every command conflicts, until it is executed, ms",
-            published: vec![(274.0, 296.0)],
-            measured: contended("mencius", "sosp13-5"),
-            tolerance: 5.0,
+            description: "Mencius, five sites, every command conflicts, until it is executed, ms",
+            published_ranges: vec![(274.0, 296.0)],
+            measurements: contended_medians("mencius", "sosp13-5"),
+            tolerance_percent: 5.0,
             exception: Some(
                 "the paper's program announces a commit only when its owner has heard of every slot before it, Concur's as soon as a majority has voted; with the paper's rule Concur takes 264–278 ms too",
             ),

@@ -1,7 +1,7 @@
 //! Runs are deterministic, and the simulator catches a broken protocol, shrinks the failing run and replays it.
 
 use concur_core::{
-    Boot, Context, Corrupt, Delay, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
+    Boot, CommitPath, Context, Corrupt, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
     Value, wire_enum,
 };
 use concur_sim::{Fault, Options, Schedule, SweepConfig, Verdict, run, run_traced, shrink, sweep};
@@ -18,26 +18,26 @@ fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
 fn same_seed_gives_same_trace() {
     for &strategy in concur_decision::registry() {
         let options = Options::new(strategy);
-        let run_seed = |seed| run(&Schedule::draw(&options, seed));
+        let run_seed = |seed| run(&Schedule::generate(&options, seed));
         assert_eq!(run_seed(7).fingerprint, run_seed(7).fingerprint);
         assert_ne!(run_seed(7).fingerprint, run_seed(8).fingerprint);
-        let schedule = Schedule::draw(&options, 7);
+        let schedule = Schedule::generate(&options, 7);
         assert_eq!(run_traced(&schedule).0.fingerprint, run(&schedule).fingerprint, "tracing does not change a run");
     }
 }
 
 #[test]
-fn history_with_many_unanswered_writes_to_one_key_gets_a_verdict() {
+fn history_with_many_indeterminate_writes_to_one_key_gets_a_verdict() {
     let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("paxos").expect("the strategy is registered")) };
-    let verdict = run(&Schedule::draw(&options, 1_002_648)).verdict;
+    let verdict = run(&Schedule::generate(&options, 1_002_648)).verdict;
     assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
 }
 
-/// In this run a torn write leaves old bytes in a frame's padding, and the fault draws one of them.
+/// In this run a torn write leaves old bytes in a frame's padding, and the fault picks one of them.
 #[test]
 fn flipped_byte_is_never_in_frame_padding() {
     let options = Options { replicas: Some(5), ..Options::new(concur_decision::find("epaxos").expect("registered")) };
-    let outcome = run(&Schedule::draw(&options, 1_008_357));
+    let outcome = run(&Schedule::generate(&options, 1_008_357));
     assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
     assert_eq!(outcome.met.contains("byte flipped"), outcome.met.contains("damage refused at restart"));
 }
@@ -47,7 +47,7 @@ fn flipped_byte_is_never_in_frame_padding() {
 fn old_copy_never_starts_as_a_quorum_by_itself() {
     let faults = Fault::parse("old-copy,recent-copy,slow-engine,switch,change").expect("the fault names are valid");
     let options = Options { replicas: Some(3), faults, ..Options::new(concur_decision::find("mencius").expect("registered")) };
-    let outcome = run(&Schedule::draw(&options, 70));
+    let outcome = run(&Schedule::generate(&options, 70));
     assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
 }
 
@@ -57,29 +57,31 @@ fn protocol_without_quorums_is_caught_and_shrunk() {
     let result = short_sweep(options.clone(), 4);
     assert_eq!(result.failures.len(), 4, "in every seed two replicas decide at once");
     let seed = result.failures[0].seed;
-    let line = format!("concur_sim::check of hasty, with the flags --seed {seed} --replicas 3 --faults none");
-    assert_eq!(result.failures[0].replay, line, "the CLI does not know this protocol");
+    let replay_command = format!("concur_sim::check of hasty, with the flags --seed {seed} --replicas 3 --faults none");
+    assert_eq!(result.failures[0].replay, replay_command, "the CLI does not know this protocol");
 
-    let schedule = Schedule::draw(&options, seed);
-    let shrunk = shrink(&schedule, Duration::from_secs(20)).expect("the schedule fails");
-    assert!(shrunk.schedule.operations() <= 6, "{}", shrunk.schedule);
-    let (Verdict::Violated(first), Verdict::Violated(small)) = (run(&schedule).verdict, shrunk.outcome.verdict) else {
+    let schedule = Schedule::generate(&options, seed);
+    let shrink_result = shrink(&schedule, Duration::from_secs(20)).expect("the schedule fails");
+    assert!(shrink_result.schedule.operation_count() <= 6, "{}", shrink_result.schedule);
+    let (Verdict::Violated(original_violation), Verdict::Violated(shrunk_violation)) =
+        (run(&schedule).verdict, shrink_result.outcome.verdict)
+    else {
         panic!("both runs have a violation")
     };
-    assert_eq!(first.kind, small.kind);
-    assert!(shrunk.trace.picture(3, 100).contains("executed 0.0"), "{}", shrunk.trace.picture(3, 100));
+    assert_eq!(original_violation.kind, shrunk_violation.kind);
+    assert!(shrink_result.trace.render_diagram(3, 100).contains("executed 0.0"), "{}", shrink_result.trace.render_diagram(3, 100));
 }
 
 #[test]
-fn drawn_schedules_meet_the_minimum_requirements() {
+fn generated_schedules_meet_the_minimum_requirements() {
     let options = Options::new(concur_decision::registry()[0]);
     for seed in 0..200 {
-        let schedule = Schedule::draw(&options, seed);
+        let schedule = Schedule::generate(&options, seed);
         let mut kinds: Vec<Fault> = schedule.episodes.iter().map(|episode| episode.fault).collect();
         kinds.sort_unstable();
         kinds.dedup();
         assert!((3..=7).contains(&schedule.replicas));
-        assert!(schedule.operations() >= 200, "seed {seed} has {} operations", schedule.operations());
+        assert!(schedule.operation_count() >= 200, "seed {seed} has {} operations", schedule.operation_count());
         assert!(kinds.len() >= 3, "seed {seed} has {kinds:?}");
         assert!(schedule.clients.len() >= 3);
     }
@@ -124,7 +126,7 @@ impl Protocol for NoQuorum {
         floor: Floor::Local,
         has_leader: false,
         one_ballot: false,
-        delay: Delay::Turns,
+        delay: CommitPath::Turns,
         delays: "none",
         quorums: "none",
         reads: "local state",

@@ -1,15 +1,15 @@
 //! Between regions, write latency follows from the round trips, whatever the number of clients. On a LAN, one batch is in flight at a time.
 
-use concur_core::{Delay, Ordering, Strategy};
-use concur_sim::latency::{PUBLISHED, Topology, quorums};
+use concur_core::{CommitPath, Ordering, Strategy};
+use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
 use concur_sim::load::{Clients, Cost, Load, LoadResult, run};
 use std::time::Duration;
 
 /// The number of closed-loop writers in each region, each with private keys.
-const CLIENTS: usize = 4;
+const CLIENTS_PER_REGION: usize = 4;
 
 fn load(strategy: Strategy, round_trips: Vec<Vec<Duration>>) -> Load {
-    let clients = (0..round_trips.len()).map(|place| Clients::at(place, CLIENTS)).collect();
+    let clients = (0..round_trips.len()).map(|place| Clients::at(place, CLIENTS_PER_REGION)).collect();
     Load { leader: Some(0), clients, ..Load::new(strategy, round_trips) }
 }
 
@@ -17,8 +17,8 @@ fn measure(load: &Load) -> LoadResult {
     run(load).expect("the load is valid")
 }
 
-fn median(measured: &LoadResult, place: usize) -> Duration {
-    let mut latencies: Vec<Duration> = measured.answers.iter().filter(|answer| answer.place == place).map(|answer| answer.took).collect();
+fn median(result: &LoadResult, place: usize) -> Duration {
+    let mut latencies: Vec<Duration> = result.answers.iter().filter(|answer| answer.place == place).map(|answer| answer.took).collect();
     latencies.sort_unstable();
     latencies[latencies.len() / 2]
 }
@@ -28,11 +28,11 @@ fn closed_form(strategy: &Strategy, topology: &Topology, site: usize) -> Duratio
     let quorums = quorums(strategy, topology);
     match (strategy.traits.delay, strategy.traits.order) {
         // Values of several sites collide in every slot of a total order, so a coordinator chooses the slots.
-        (Delay::Fast, Ordering::Total) => topology.through_leader(&quorums, 0, site),
+        (CommitPath::Fast, Ordering::Total) => topology.leader_commit_latency(&quorums, 0, site),
         // A write is applied after the earlier slots, which belong to other sites.
-        (delay @ (Delay::Turns | Delay::TwoRounds), _) => {
-            let learned = |other: usize| delay.min_latency(&quorums, &topology.rtt, other, other) + topology.rtt[other][site] / 2;
-            (0..topology.sites.len()).map(learned).max().unwrap_or_default()
+        (delay @ (CommitPath::Turns | CommitPath::TwoRounds), _) => {
+            let learn_latency = |other: usize| delay.min_latency(&quorums, &topology.rtt, other, other) + topology.rtt[other][site] / 2;
+            (0..topology.sites.len()).map(learn_latency).max().unwrap_or_default()
         }
         (delay, _) => delay.min_latency(&quorums, &topology.rtt, 0, site),
     }
@@ -40,16 +40,18 @@ fn closed_form(strategy: &Strategy, topology: &Topology, site: usize) -> Duratio
 
 #[test]
 fn median_write_latency_between_regions_matches_closed_form() {
-    for (table, topology) in PUBLISHED.iter().map(|&(name, csv)| (name, Topology::parse(csv).expect("a published table"))) {
+    for (table, topology) in
+        PUBLISHED_TOPOLOGIES.iter().map(|&(name, csv)| (name, Topology::parse(csv).expect("a published topology parses")))
+    {
         for &strategy in concur_decision::registry() {
-            let measured = measure(&load(strategy, topology.rtt.clone()));
+            let result = measure(&load(strategy, topology.rtt.clone()));
             for site in 0..topology.sites.len() {
-                let (median, expected) = (median(&measured, site), closed_form(&strategy, &topology, site));
+                let (median, expected) = (median(&result, site), closed_form(&strategy, &topology, site));
                 let context = format!("{} in {table}: {median:?} at {site}, expected {expected:?}", strategy.traits.name);
                 match strategy.traits.delay {
                     // The closed form does not include contention between proposers.
-                    Delay::TwoRounds | Delay::Turns => assert!(median < expected * 8 / 5, "{context}"),
-                    Delay::Leader | Delay::Fast => assert_eq!(median, expected, "{context}"),
+                    CommitPath::TwoRounds | CommitPath::Turns => assert!(median < expected * 8 / 5, "{context}"),
+                    CommitPath::Leader | CommitPath::Fast => assert_eq!(median, expected, "{context}"),
                 }
             }
         }
@@ -62,9 +64,9 @@ fn lan_has_one_batch_in_flight_at_a_time() {
     for &strategy in concur_decision::registry() {
         let round_trips = (0..3).map(|a| (0..3).map(|b| Duration::from_micros(if a == b { 0 } else { 400 })).collect()).collect();
         let load = Load { cost, lasts: Duration::from_millis(500), ..load(strategy, round_trips) };
-        let measured = measure(&load);
-        assert!(measured.answers.len() > 1_000, "{}: {}", strategy.traits.name, measured.answers.len());
+        let result = measure(&load);
+        assert!(result.answers.len() > 1_000, "{}: {}", strategy.traits.name, result.answers.len());
         let single_batch = measure(&Load { batches_in_flight_max: Some(1), ..load });
-        assert!(measured == single_batch, "{}: a larger window changes nothing", strategy.traits.name);
+        assert!(result == single_batch, "{}: a larger window changes nothing", strategy.traits.name);
     }
 }

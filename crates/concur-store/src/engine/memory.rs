@@ -12,7 +12,7 @@ use super::{Engine, EngineError, EngineReader, GroupWrite, StateView, WriteBatch
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
     groups: Arc<Groups>,
-    installs: BTreeMap<GroupId, BTreeMap<Bytes, Bytes>>,
+    staged_states: BTreeMap<GroupId, BTreeMap<Bytes, Bytes>>,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ fn apply_batch(table: &mut BTreeMap<Bytes, Bytes>, batch: &WriteBatch) {
 }
 
 impl Engine for MemoryEngine {
-    fn apply(&mut self, writes: &[GroupWrite], _durable: bool) -> Result<(), EngineError> {
+    fn apply(&mut self, writes: &[GroupWrite], _is_durable: bool) -> Result<(), EngineError> {
         let mut groups = self.groups.lock();
         for write in writes {
             let group = groups.entry(write.group).or_default();
@@ -59,22 +59,22 @@ impl Engine for MemoryEngine {
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        self.installs.insert(group, BTreeMap::new());
+        self.staged_states.insert(group, BTreeMap::new());
         Ok(())
     }
 
     fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
-        apply_batch(self.installs.entry(group).or_default(), batch);
+        apply_batch(self.staged_states.entry(group).or_default(), batch);
         Ok(())
     }
 
     fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        self.installs.remove(&group);
+        self.staged_states.remove(&group);
         Ok(())
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
-        let table = self.installs.remove(&group).unwrap_or_default();
+        let table = self.staged_states.remove(&group).unwrap_or_default();
         self.groups.lock().insert(group, GroupState { mark: mark.clone(), table });
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! flushed in offset order, adjacent ones in a single write, when a commit must be durable or the buffer is large.
 //!
 //! One large flush would delay every other sync on the disk: those of this node's log, and those of other nodes. So the file is synced
-//! every [`STEP_BYTES`], followed by a pause as long as the sync took. In *urgent* mode, such as while a member installs a snapshot, the
+//! every [`FLUSH_STEP_BYTES`], followed by a pause as long as the sync took. In *urgent* mode, such as while a member installs a snapshot, the
 //! steps are larger and there are no pauses. Atomicity is unaffected: a transaction commits when its header is written, after all its other
 //! pages.
 //!
@@ -26,9 +26,9 @@ use redb::{BackendError, DatabaseError, StorageBackend};
 
 const PAGE_BYTES: usize = 4096;
 /// How many bytes are written before a sync.
-const STEP_BYTES: usize = 512 << 10;
+const FLUSH_STEP_BYTES: usize = 512 << 10;
 /// The step size in urgent mode.
-const URGENT_STEP_BYTES: usize = 1 << 20;
+const URGENT_FLUSH_STEP_BYTES: usize = 1 << 20;
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Buffer thresholds: start a background flush; block after each transaction; block even a single write.
@@ -38,23 +38,23 @@ const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
 /// The engine's file. See the [module documentation](self).
 #[derive(Debug, Clone)]
-pub(super) struct PacedFile(Arc<Shared>);
+pub(super) struct PacedFile(Arc<SharedFile>);
 
 #[derive(Debug)]
-struct Shared {
+struct SharedFile {
     file: FileBackend,
     buffer: Mutex<PageBuffer>,
     /// The same file, locked while it is modified.
     write_lock: Mutex<File>,
     /// Whether to flush without pauses.
-    urgent: AtomicBool,
+    is_urgent: AtomicBool,
     /// Whether redb has extended the file and written nothing since.
-    just_extended: AtomicBool,
+    was_just_extended: AtomicBool,
     /// Whether the file was opened read-only, and whether its reads have since been disabled.
-    read_only: bool,
-    reads_disabled: AtomicBool,
+    is_read_only: bool,
+    are_reads_disabled: AtomicBool,
     /// Whether a background flush is running.
-    flushing: AtomicBool,
+    is_flushing: AtomicBool,
     /// The longest sync since it was last taken, in nanoseconds; 0 if there was none.
     slowest_sync_ns: AtomicU64,
     failure: OnceLock<io::Error>,
@@ -76,45 +76,45 @@ impl PacedFile {
     }
 
     /// Wraps a file that is neither written nor locked. redb's writes stay in memory.
-    pub(super) fn read_only(file: File) -> Result<Self, DatabaseError> {
+    pub(super) fn open_read_only(file: File) -> Result<Self, DatabaseError> {
         Self::with_mode(file, true)
     }
 
     /// Makes all further reads of a read-only file fail. redb reads its own tables on close, and they may be corrupt or overwritten.
     pub(super) fn disable_reads(&self) {
-        self.0.reads_disabled.store(self.0.read_only, Ordering::Relaxed);
+        self.0.are_reads_disabled.store(self.0.is_read_only, Ordering::Relaxed);
     }
 
     pub(super) fn is_read_only(&self) -> bool {
-        self.0.read_only
+        self.0.is_read_only
     }
 
     fn is_writable(&self) -> bool {
-        !self.0.read_only && self.failure().is_none()
+        !self.0.is_read_only && self.failure().is_none()
     }
 
     fn lock_backend(&self) -> Result<&FileBackend, BackendError> {
-        if self.0.read_only { Err(BackendError::Unsupported) } else { Ok(&self.0.file) }
+        if self.0.is_read_only { Err(BackendError::Unsupported) } else { Ok(&self.0.file) }
     }
 
-    fn with_mode(file: File, read_only: bool) -> Result<Self, DatabaseError> {
+    fn with_mode(file: File, is_read_only: bool) -> Result<Self, DatabaseError> {
         let logical_bytes = file.metadata()?.len();
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(SharedFile {
             file: FileBackend::new(file.try_clone()?)?,
             buffer: Mutex::new(PageBuffer { pages: BTreeMap::new(), logical_bytes, file_bytes: logical_bytes }),
             write_lock: Mutex::new(file),
-            urgent: AtomicBool::new(true),
-            just_extended: AtomicBool::new(false),
-            read_only,
-            reads_disabled: AtomicBool::new(false),
-            flushing: AtomicBool::new(false),
+            is_urgent: AtomicBool::new(true),
+            was_just_extended: AtomicBool::new(false),
+            is_read_only,
+            are_reads_disabled: AtomicBool::new(false),
+            is_flushing: AtomicBool::new(false),
             slowest_sync_ns: AtomicU64::new(0),
             failure: OnceLock::new(),
         })))
     }
 
-    pub(super) fn set_urgent(&self, urgent: bool) {
-        self.0.urgent.store(urgent, Ordering::Relaxed);
+    pub(super) fn set_urgent(&self, is_urgent: bool) {
+        self.0.is_urgent.store(is_urgent, Ordering::Relaxed);
     }
 
     pub(super) fn take_slowest_sync(&self) -> Option<Duration> {
@@ -127,23 +127,23 @@ impl PacedFile {
     }
 
     /// Marks the file as failed. The first error is kept.
-    pub(super) fn fail(&self, error: io::Error) {
+    pub(super) fn mark_failed(&self, error: io::Error) {
         drop(self.0.failure.set(error));
     }
 
     /// Flushes pages if the buffer is large. Call this after each transaction.
     pub(super) fn flush_if_needed(&self) {
-        let bytes = self.buffered_bytes();
-        if bytes >= BLOCKING_FLUSH_BYTES {
+        let buffered_bytes = self.buffered_bytes();
+        if buffered_bytes >= BLOCKING_FLUSH_BYTES {
             self.flush_down_to(BACKGROUND_FLUSH_BYTES);
-        } else if bytes >= BACKGROUND_FLUSH_BYTES && self.failure().is_none() && !self.0.flushing.swap(true, Ordering::AcqRel) {
+        } else if buffered_bytes >= BACKGROUND_FLUSH_BYTES && self.failure().is_none() && !self.0.is_flushing.swap(true, Ordering::AcqRel) {
             let file = self.clone();
-            let write = move || {
-                file.flush_down_to(STEP_BYTES);
-                file.0.flushing.store(false, Ordering::Release);
+            let flush_in_background = move || {
+                file.flush_down_to(FLUSH_STEP_BYTES);
+                file.0.is_flushing.store(false, Ordering::Release);
             };
-            if thread::Builder::new().name("engine-file".into()).spawn(write).is_err() {
-                self.0.flushing.store(false, Ordering::Release);
+            if thread::Builder::new().name("engine-file".into()).spawn(flush_in_background).is_err() {
+                self.0.is_flushing.store(false, Ordering::Release);
             }
         }
     }
@@ -160,11 +160,11 @@ impl PacedFile {
     fn flush_down_to(&self, target_bytes: usize) {
         let file = lock(&self.0.write_lock);
         while self.is_writable() {
-            let urgent = self.0.urgent.load(Ordering::Relaxed);
-            match self.flush_step(if urgent { URGENT_STEP_BYTES } else { STEP_BYTES }, &file) {
-                Err(error) => self.fail(error),
+            let is_urgent = self.0.is_urgent.load(Ordering::Relaxed);
+            match self.flush_step(if is_urgent { URGENT_FLUSH_STEP_BYTES } else { FLUSH_STEP_BYTES }, &file) {
+                Err(error) => self.mark_failed(error),
                 Ok(_) if self.buffered_bytes() <= target_bytes => return,
-                Ok(_) if urgent => {}
+                Ok(_) if is_urgent => {}
                 Ok(elapsed) => thread::sleep(elapsed.min(PAUSE_MAX)),
             }
         }
@@ -186,17 +186,22 @@ impl PacedFile {
         let pages: Vec<_> =
             lock(&self.0.buffer).pages.iter().take(bytes / PAGE_BYTES).map(|(page_offset, page)| (*page_offset, page.clone())).collect();
         self.extend_file()?;
-        for contiguous in pages.chunk_by(|(before, _), (page_offset, _)| before + PAGE_BYTES as u64 == *page_offset) {
-            write_all_at(file, &mut contiguous.iter().map(|(_, page)| IoSlice::new(page)).collect::<Vec<_>>(), contiguous[0].0)?;
+        for contiguous_pages in pages.chunk_by(|(previous_offset, _), (page_offset, _)| previous_offset + PAGE_BYTES as u64 == *page_offset)
+        {
+            write_all_at(
+                file,
+                &mut contiguous_pages.iter().map(|(_, page)| IoSlice::new(page)).collect::<Vec<_>>(),
+                contiguous_pages[0].0,
+            )?;
         }
-        let started = Instant::now();
+        let started_at = Instant::now();
         self.0.file.sync_data()?;
-        let elapsed = started.elapsed();
+        let elapsed = started_at.elapsed();
         self.0.slowest_sync_ns.fetch_max(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
         let mut buffer = lock(&self.0.buffer);
         for (page_offset, page) in &pages {
             // A reader that evicts from redb's cache may have rewritten the page.
-            if buffer.pages.get(page_offset).is_some_and(|current| Arc::ptr_eq(current, page)) {
+            if buffer.pages.get(page_offset).is_some_and(|current_page| Arc::ptr_eq(current_page, page)) {
                 buffer.pages.remove(page_offset);
             }
         }
@@ -211,19 +216,19 @@ impl StorageBackend for PacedFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let (buffer, end) = (lock(&self.0.buffer), offset.saturating_add(out.len() as u64));
-        if end > buffer.logical_bytes || self.0.reads_disabled.load(Ordering::Relaxed) {
+        if end > buffer.logical_bytes || self.0.are_reads_disabled.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let buffered: Vec<_> =
+        let buffered_pages: Vec<_> =
             buffer.pages.range(page_start(offset)..end).map(|(page_offset, page)| (*page_offset, page.clone())).collect();
-        let (in_file, beyond) = out.split_at_mut((buffer.file_bytes.clamp(offset, end) - offset) as usize);
+        let (file_bytes_out, padding_out) = out.split_at_mut((buffer.file_bytes.clamp(offset, end) - offset) as usize);
         drop(buffer);
-        if ((buffered.len() * PAGE_BYTES) as u64) < end - page_start(offset) {
-            self.0.file.read(offset, in_file)?;
-            beyond.fill(0);
+        if ((buffered_pages.len() * PAGE_BYTES) as u64) < end - page_start(offset) {
+            self.0.file.read(offset, file_bytes_out)?;
+            padding_out.fill(0);
         }
-        for (page_offset, page) in buffered {
-            let (page_range, out_range) = overlap(page_offset, offset..end);
+        for (page_offset, page) in buffered_pages {
+            let (page_range, out_range) = page_overlap(page_offset, offset..end);
             out[out_range].copy_from_slice(&page[page_range]);
         }
         Ok(())
@@ -232,13 +237,13 @@ impl StorageBackend for PacedFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         if len > self.len()? {
             lock(&self.0.buffer).logical_bytes = len;
-            self.0.just_extended.store(true, Ordering::Relaxed);
+            self.0.was_just_extended.store(true, Ordering::Relaxed);
             return Ok(());
         }
-        let _writing = lock(&self.0.write_lock);
-        let shrinks = self.is_writable() && len < lock(&self.0.buffer).file_bytes;
-        if shrinks && let Err(error) = self.0.file.set_len(len) {
-            self.fail(error);
+        let _write_guard = lock(&self.0.write_lock);
+        let is_shrinking = self.is_writable() && len < lock(&self.0.buffer).file_bytes;
+        if is_shrinking && let Err(error) = self.0.file.set_len(len) {
+            self.mark_failed(error);
         }
         let mut buffer = lock(&self.0.buffer);
         drop(buffer.pages.split_off(&len));
@@ -248,17 +253,17 @@ impl StorageBackend for PacedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         // redb syncs right after extending the file, and readers wait for that, so skip it. A commit's syncs always follow a header write.
-        if !self.0.just_extended.swap(false, Ordering::Relaxed) {
+        if !self.0.was_just_extended.swap(false, Ordering::Relaxed) {
             self.flush();
         }
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.just_extended.store(false, Ordering::Relaxed);
-        let (end, mut pages) = (offset + data.len() as u64, 0);
+        self.0.was_just_extended.store(false, Ordering::Relaxed);
+        let (end, mut page_count) = (offset + data.len() as u64, 0);
         for page_offset in (page_start(offset)..end).step_by(PAGE_BYTES) {
-            let (page_range, data_range) = overlap(page_offset, offset..end);
+            let (page_range, data_range) = page_overlap(page_offset, offset..end);
             let page = if page_range.len() == PAGE_BYTES {
                 Arc::from(&data[data_range])
             } else {
@@ -269,10 +274,10 @@ impl StorageBackend for PacedFile {
             };
             let mut buffer = lock(&self.0.buffer);
             buffer.pages.insert(page_offset, page);
-            pages = buffer.pages.len();
+            page_count = buffer.pages.len();
         }
-        if pages * PAGE_BYTES >= BUFFERED_BYTES_MAX {
-            self.flush_down_to(BUFFERED_BYTES_MAX - STEP_BYTES);
+        if page_count * PAGE_BYTES >= BUFFERED_BYTES_MAX {
+            self.flush_down_to(BUFFERED_BYTES_MAX - FLUSH_STEP_BYTES);
         }
         Ok(())
     }
@@ -314,12 +319,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn write_all_at(file: &File, mut pages: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     while !pages.is_empty() {
-        let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, pages, offset))?;
-        if written == 0 {
+        let written_bytes = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, pages, offset))?;
+        if written_bytes == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        IoSlice::advance_slices(&mut pages, written);
-        offset += written as u64;
+        IoSlice::advance_slices(&mut pages, written_bytes);
+        offset += written_bytes as u64;
     }
     Ok(())
 }
@@ -329,7 +334,7 @@ fn page_start(offset: u64) -> u64 {
 }
 
 /// The intersection of a page and a span of the file, as offsets into each.
-fn overlap(page: u64, span: Range<u64>) -> (Range<usize>, Range<usize>) {
+fn page_overlap(page: u64, span: Range<u64>) -> (Range<usize>, Range<usize>) {
     let (start, end) = (page.max(span.start), (page + PAGE_BYTES as u64).min(span.end));
     ((start - page) as usize..(end - page) as usize, (start - span.start) as usize..(end - span.start) as usize)
 }
@@ -343,32 +348,32 @@ mod tests {
     fn reads_see_every_write_and_a_failed_file_never_changes() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("file");
-        let file = PacedFile::new(File::create_new(&path).expect("creates")).expect("opens");
-        let (mut model, mut durable, mut rng) = (Vec::new(), Vec::new(), Rng::new(5));
+        let file = PacedFile::new(File::create_new(&path).expect("the path can be created")).expect("the file opens");
+        let (mut model, mut durable_contents, mut rng) = (Vec::new(), Vec::new(), Rng::new(5));
         file.set_urgent(false);
         for round in 0..12 {
             if round == 6 {
-                file.fail(io::ErrorKind::StorageFull.into());
+                file.mark_failed(io::ErrorKind::StorageFull.into());
             }
             model.resize(PAGE_BYTES * rng.between(200, 400) as usize, 0);
-            file.set_len(model.len() as u64).expect("resizes");
-            file.sync_data().expect("syncs");
+            file.set_len(model.len() as u64).expect("the file is resized");
+            file.sync_data().expect("the sync succeeds");
             for byte in 1..100 {
-                let [written, read] = [(); 2].map(|()| {
+                let [write_range, read_range] = [(); 2].map(|()| {
                     let start = rng.below(model.len() as u64) as usize;
                     start..model.len().min(start + rng.below(30_000) as usize)
                 });
-                model[written.clone()].fill(byte);
-                file.write(written.start as u64, &model[written]).expect("writes");
-                let mut found = vec![0xff; read.len()];
-                file.read(read.start as u64, &mut found).expect("reads");
-                assert!(found == model[read], "round {round}");
+                model[write_range.clone()].fill(byte);
+                file.write(write_range.start as u64, &model[write_range]).expect("the write succeeds");
+                let mut actual_bytes = vec![0xff; read_range.len()];
+                file.read(read_range.start as u64, &mut actual_bytes).expect("the read succeeds");
+                assert!(actual_bytes == model[read_range], "round {round}");
             }
-            file.sync_data().expect("syncs");
+            file.sync_data().expect("the sync succeeds");
             if round < 6 {
-                durable.clone_from(&model);
+                durable_contents.clone_from(&model);
             }
-            assert!(std::fs::read(&path).expect("reads") == durable, "round {round}");
+            assert!(std::fs::read(&path).expect("the read succeeds") == durable_contents, "round {round}");
         }
     }
 
@@ -376,7 +381,8 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn failed_sync_marks_the_file_as_failed() {
         // `/dev/null` accepts writes but fails to sync.
-        let file = PacedFile::new(File::options().read(true).write(true).open("/dev/null").expect("/dev/null exists")).expect("opens");
+        let file =
+            PacedFile::new(File::options().read(true).write(true).open("/dev/null").expect("/dev/null exists")).expect("the file opens");
         file.write(0, &[1; PAGE_BYTES]).expect("the write is buffered");
         assert!(file.failure().is_none());
         file.flush();

@@ -48,16 +48,16 @@ use crate::files::{is_out_of_space, sync_directory};
 /// An install syncs after this many bytes, so that its final sync does not grow with the state.
 const INSTALL_SYNC_BYTES: usize = 128 << 20;
 /// How many bytes one transaction packs.
-const PACK_BYTES: usize = 1 << 20;
+const PACK_STEP_BYTES: usize = 1 << 20;
 
 /// The on-disk [`Engine`]. See the [module documentation](self).
 #[derive(Debug)]
 pub struct RedbEngine {
     shared: Arc<SharedState>,
     /// The generations that are being installed.
-    installs: BTreeMap<GroupId, PendingInstall>,
+    pending_installs: BTreeMap<GroupId, PendingInstall>,
     /// The last generation started for each group. A process never reuses one, so a [`RedbStoredState`] never shows another state.
-    last_generation: BTreeMap<GroupId, u64>,
+    last_generations: BTreeMap<GroupId, u64>,
     format: u64,
     file: PacedFile,
     path: PathBuf,
@@ -83,20 +83,20 @@ impl RedbEngine {
     /// states](Self::stored_state) can be read at once, and verify each value as it is read. Writes and views need [`Engine::verify`]
     /// first.
     pub fn open_lazily(path: &Path, cache_bytes: usize, verified_bytes_max: u64) -> Result<RedbEngine, EngineError> {
-        let bytes = fs::metadata(path).map_or(0, |metadata| metadata.len());
-        if bytes == 0 {
+        let file_bytes = fs::metadata(path).map_or(0, |metadata| metadata.len());
+        if file_bytes == 0 {
             return Self::create(path, cache_bytes, |_| Ok(()));
         }
         // An interrupted rewrite may have left a large file. If it cannot be removed, the next rewrite reports the error.
         drop(fs::remove_file(path.with_extension("new")));
-        if bytes > verified_bytes_max
+        if file_bytes > verified_bytes_max
             && let Some(preview) = verification::open_preview(path, cache_bytes)
         {
             return Ok(Self::from_database(preview, path, cache_bytes));
         }
         let mut engine =
             Self::from_database(verification::open_verified(path, cache_bytes).map_err(engine_error("open"))?, path, cache_bytes);
-        engine.prepare()?;
+        engine.finish_opening()?;
         engine.file.set_urgent(false);
         Ok(engine)
     }
@@ -118,50 +118,52 @@ impl RedbEngine {
 
     fn from_database((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
         let (shared, path) = (Arc::new(SharedState::new(database, file.clone(), path)), path.to_owned());
-        Self { shared, installs: BTreeMap::new(), last_generation: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
+        Self { shared, pending_installs: BTreeMap::new(), last_generations: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
     /// Creates and fills a new file, which atomically replaces any existing one. After an error the old file remains.
     fn create(path: &Path, cache_bytes: usize, fill: impl FnOnce(&mut Self) -> Result<(), EngineError>) -> Result<Self, EngineError> {
-        let temporary = path.with_extension("new");
-        match fs::remove_file(&temporary) {
+        let temporary_path = path.with_extension("new");
+        match fs::remove_file(&temporary_path) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 return Err(engine_error("remove a leftover temporary file")(cause));
             }
             _ => {}
         }
-        let created = verification::open_verified(&temporary, cache_bytes).map_err(engine_error("create")).and_then(|opened| {
-            let mut engine = Self::from_database(opened, path, cache_bytes);
-            engine.prepare()?;
-            fill(&mut engine)?;
-            fs::rename(&temporary, path).map_err(engine_error("create"))?;
-            Ok(engine)
-        });
+        let create_result =
+            verification::open_verified(&temporary_path, cache_bytes).map_err(engine_error("create")).and_then(|database_and_file| {
+                let mut engine = Self::from_database(database_and_file, path, cache_bytes);
+                engine.finish_opening()?;
+                fill(&mut engine)?;
+                fs::rename(&temporary_path, path).map_err(engine_error("create"))?;
+                Ok(engine)
+            });
         // Frees the space. If the file cannot be removed, the next attempt removes it.
-        let engine = created.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        let engine = create_result.inspect_err(|_| drop(fs::remove_file(&temporary_path)))?;
         if let Err(error) = sync_directory(path.parent().unwrap_or(Path::new("."))) {
-            engine.file.fail(error);
+            engine.file.mark_failed(error);
         }
         engine.file.set_urgent(false);
         Ok(engine)
     }
 
     /// Durably copies every state, including staged ones, into an empty engine.
-    fn copy_to(&self, other: &mut Self) -> Result<(), EngineError> {
+    fn copy_to(&self, target_engine: &mut Self) -> Result<(), EngineError> {
         if self.format > PLAIN_FORMAT {
-            other.pack()?;
+            target_engine.pack()?;
         }
         let source = self.shared.database().begin_read().map_err(engine_error("read"))?;
         for (map, _) in list_maps(source.list_tables().map_err(engine_error("read"))?) {
-            let (mut from, mut more) = (Vec::new(), true);
-            while more {
-                let chunk = self.shared.guard_read(|| map_reader::read_chunk(&source, &map, &mut from)).map_err(engine_error("read"))?;
+            let (mut start_key, mut has_more) = (Vec::new(), true);
+            while has_more {
+                let chunk =
+                    self.shared.guard_read(|| map_reader::read_chunk(&source, &map, &mut start_key)).map_err(engine_error("read"))?;
                 let batch: WriteBatch = chunk.into_iter().map(|(key, value)| (key, Some(value))).collect();
-                other.transact(false, |transaction| other.put(transaction, &map, &batch))?;
-                more = !batch.is_empty();
+                target_engine.run_transaction(false, |transaction| target_engine.write_batch_to_map(transaction, &map, &batch))?;
+                has_more = !batch.is_empty();
             }
         }
-        other.transact(true, |transaction| {
+        target_engine.run_transaction(true, |transaction| {
             for group in source.open_table(GROUPS)?.iter()? {
                 let (group, state) = group?;
                 transaction.open_table(GROUPS)?.insert(group.value(), state.value())?;
@@ -172,31 +174,31 @@ impl RedbEngine {
 
     /// Switches to another database.
     fn switch_database(&mut self, database: Arc<Database>, file: PacedFile) {
-        let old = std::mem::replace(&mut *self.shared.database_mut(), database);
+        let old_database = std::mem::replace(&mut *self.shared.database_mut(), database);
         *self.shared.file.lock().unwrap_or_else(PoisonError::into_inner) = file.clone();
         std::mem::replace(&mut self.file, file).disable_reads();
         // Closing is slow, so it happens outside the lock, where it does not block readers.
-        drop(old);
+        drop(old_database);
     }
 
     /// Removes a file whose creation was interrupted: it lacks the magic number, which is written last. Call this only if nothing can have
     /// been stored; otherwise such a file is damaged.
     pub fn discard_unfinished(path: &Path) -> io::Result<bool> {
         let mut magic = [0; 9];
-        let unfinished = match File::open(path).and_then(|mut file| file.read_exact(&mut magic)) {
+        let is_unfinished = match File::open(path).and_then(|mut file| file.read_exact(&mut magic)) {
             Ok(()) => magic == [0; 9],
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Err(error) => return Err(error),
         };
-        if unfinished {
+        if is_unfinished {
             fs::remove_file(path)?;
         }
-        Ok(unfinished)
+        Ok(is_unfinished)
     }
 
     /// Checks the format of a verified file, and drops the remains of interrupted installs.
-    fn prepare(&mut self) -> Result<(), EngineError> {
+    fn finish_opening(&mut self) -> Result<(), EngineError> {
         let transaction = self.begin_write(true)?;
         let format = || Ok::<_, Error>(transaction.open_table(META)?.entry("format")?.or_insert(PLAIN_FORMAT)?.value());
         self.format = format().map_err(engine_error("open"))?;
@@ -209,11 +211,11 @@ impl RedbEngine {
             maps.iter().filter(|(map, _)| is_orphaned(map, &states)).try_for_each(|(map, _)| map.delete(&transaction))
         };
         clean_up().map_err(engine_error("open"))?;
-        drop(self.shared.verified.set(Ok(())));
+        drop(self.shared.verification_result.set(Ok(())));
         self.commit(transaction)
     }
 
-    fn put(&self, transaction: &WriteTransaction, map: &MapTables, batch: &WriteBatch) -> Result<(), Error> {
+    fn write_batch_to_map(&self, transaction: &WriteTransaction, map: &MapTables, batch: &WriteBatch) -> Result<(), Error> {
         map_writer::put(transaction, map, self.map_layout(transaction, map)?, batch.iter().map(|(key, value)| (&key[..], value.as_deref())))
     }
 
@@ -237,33 +239,33 @@ impl RedbEngine {
     /// Accounts for `bytes` more of an install. Returns the staged map, whether this transaction must be durable, and the pipeline of
     /// pending parts.
     fn advance_install(&mut self, group: GroupId, bytes: usize) -> Result<(MapTables, bool, &mut BlockPipeline), EngineError> {
-        let install = self.installs.get_mut(&group).ok_or_else(no_install_error)?;
+        let install = self.pending_installs.get_mut(&group).ok_or_else(no_install_error)?;
         install.unsynced_bytes += bytes;
-        let durable = install.unsynced_bytes >= INSTALL_SYNC_BYTES;
-        if durable {
+        let is_durable = install.unsynced_bytes >= INSTALL_SYNC_BYTES;
+        if is_durable {
             install.unsynced_bytes = 0;
         }
-        Ok((MapTables::state(group, install.generation), durable, &mut install.pipeline))
+        Ok((MapTables::for_state(group, install.generation), is_durable, &mut install.pipeline))
     }
 
     /// Simulates a full disk.
     #[cfg(test)]
     pub(super) fn inject_disk_full(&self) {
-        self.file.fail(io::ErrorKind::StorageFull.into());
+        self.file.mark_failed(io::ErrorKind::StorageFull.into());
     }
 
-    fn transact(&self, durable: bool, change: impl FnOnce(&WriteTransaction) -> Result<(), Error>) -> Result<(), EngineError> {
-        let unverified = || EngineError { operation: "write", full: false, message: "its file is not verified yet".into() };
-        self.shared.verified.get().ok_or_else(unverified)?.clone()?;
-        let transaction = self.begin_write(durable)?;
-        self.shared.guard_read(|| change(&transaction)).map_err(engine_error("write"))?;
+    fn run_transaction(&self, is_durable: bool, modify: impl FnOnce(&WriteTransaction) -> Result<(), Error>) -> Result<(), EngineError> {
+        let unverified_error = || EngineError { operation: "write", full: false, message: "its file is not verified yet".into() };
+        self.shared.verification_result.get().ok_or_else(unverified_error)?.clone()?;
+        let transaction = self.begin_write(is_durable)?;
+        self.shared.guard_read(|| modify(&transaction)).map_err(engine_error("write"))?;
         self.commit(transaction)
     }
 
-    fn begin_write(&self, durable: bool) -> Result<WriteTransaction, EngineError> {
+    fn begin_write(&self, is_durable: bool) -> Result<WriteTransaction, EngineError> {
         let mut transaction = self.shared.database().begin_write().map_err(engine_error("begin a transaction"))?;
-        transaction.set_quick_repair(durable);
-        let durability = if durable { Durability::Immediate } else { Durability::None };
+        transaction.set_quick_repair(is_durable);
+        let durability = if is_durable { Durability::Immediate } else { Durability::None };
         transaction.set_durability(durability).map_err(engine_error("begin a transaction"))?;
         Ok(transaction)
     }
@@ -277,8 +279,8 @@ impl RedbEngine {
 
 impl Drop for RedbEngine {
     fn drop(&mut self) {
-        let closed = || Err(EngineError { operation: "read", full: false, message: "it is closed".into() });
-        if self.shared.verified.get_or_init(closed).is_err() && self.file.is_read_only() {
+        let closed_error = || Err(EngineError { operation: "read", full: false, message: "the engine is closed".into() });
+        if self.shared.verification_result.get_or_init(closed_error).is_err() && self.file.is_read_only() {
             // Closing commits, which can panic on a corrupt file. A preview holds no lock and has nothing to write, so it is leaked.
             std::mem::forget(self.shared.database().clone());
         }
@@ -287,24 +289,25 @@ impl Drop for RedbEngine {
 
 impl Engine for RedbEngine {
     fn verify(&mut self) -> Result<(), EngineError> {
-        if let Some(verified) = self.shared.verified.get() {
-            return verified.clone();
+        if let Some(verification_result) = self.shared.verification_result.get() {
+            return verification_result.clone();
         }
-        let unreadable = |source| EngineError { operation: EngineError::READ_OPERATION, ..engine_error("open")(source) };
-        let verified = verification::open_verified(&self.path, self.cache_bytes).map_err(unreadable).and_then(|(database, file)| {
-            self.switch_database(Arc::new(database), file);
-            self.prepare()
-        });
-        drop(self.shared.verified.set(verified.clone()));
-        verified
+        let read_error = |source| EngineError { operation: EngineError::READ_OPERATION, ..engine_error("open")(source) };
+        let verification_result =
+            verification::open_verified(&self.path, self.cache_bytes).map_err(read_error).and_then(|(database, file)| {
+                self.switch_database(Arc::new(database), file);
+                self.finish_opening()
+            });
+        drop(self.shared.verification_result.set(verification_result.clone()));
+        verification_result
     }
 
-    fn apply(&mut self, writes: &[GroupWrite], durable: bool) -> Result<(), EngineError> {
-        self.transact(durable, |transaction| {
+    fn apply(&mut self, writes: &[GroupWrite], is_durable: bool) -> Result<(), EngineError> {
+        self.run_transaction(is_durable, |transaction| {
             let mut groups = transaction.open_table(GROUPS)?;
             for write in writes {
                 let generation = generation(&groups, write.group)?;
-                self.put(transaction, &MapTables::state(write.group, generation), &write.batch)?;
+                self.write_batch_to_map(transaction, &MapTables::for_state(write.group, generation), &write.batch)?;
                 groups.insert(write.group.0, (generation, &write.mark[..]))?;
             }
             Ok(())
@@ -312,14 +315,14 @@ impl Engine for RedbEngine {
     }
 
     fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError> {
-        let map = MapTables::state(write.group, self.generation(write.group)?);
+        let map = MapTables::for_state(write.group, self.generation(write.group)?);
         let batch = self.shared.read(|transaction| diff_state(transaction, &map, &write.batch)).map_err(engine_error("read"))?;
         self.apply(&[GroupWrite { group: write.group, batch, mark: write.mark.clone() }], false)
     }
 
     fn write_index(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
-        let index = MapTables::state(group, self.generation(group)?).index();
-        self.transact(false, |transaction| self.put(transaction, &index, batch))
+        let index = MapTables::for_state(group, self.generation(group)?).index();
+        self.run_transaction(false, |transaction| self.write_batch_to_map(transaction, &index, batch))
     }
 
     fn pack(&mut self) -> Result<(), EngineError> {
@@ -327,53 +330,59 @@ impl Engine for RedbEngine {
             return Ok(());
         }
         self.format = ENGINE_FORMAT_VERSION;
-        self.transact(false, |transaction| {
+        self.run_transaction(false, |transaction| {
             transaction.open_table(META)?.insert("format", self.format)?;
-            let mut plain = list_maps(transaction.list_tables()?).into_iter().filter(|(_, is_plain)| *is_plain);
-            let is_done = plain.next().map_or(Ok(true), |(map, _)| map_writer::pack(transaction, &map, PACK_BYTES))?;
-            self.shared.is_packed.store(is_done && plain.next().is_none(), Ordering::Relaxed);
+            let mut plain_maps = list_maps(transaction.list_tables()?).into_iter().filter(|(_, is_plain)| *is_plain);
+            let is_done = plain_maps.next().map_or(Ok(true), |(map, _)| map_writer::pack(transaction, &map, PACK_STEP_BYTES))?;
+            self.shared.is_packed.store(is_done && plain_maps.next().is_none(), Ordering::Relaxed);
             Ok(())
         })
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        let next = self.generation(group)?.max(self.last_generation.get(&group).copied().unwrap_or(0)) + 1;
-        self.last_generation.insert(group, next);
-        let aborted = self.installs.insert(group, PendingInstall { generation: next, unsynced_bytes: 0, pipeline: BlockPipeline::start() });
+        let next_generation = self.generation(group)?.max(self.last_generations.get(&group).copied().unwrap_or(0)) + 1;
+        self.last_generations.insert(group, next_generation);
+        let aborted_install = self
+            .pending_installs
+            .insert(group, PendingInstall { generation: next_generation, unsynced_bytes: 0, pipeline: BlockPipeline::start() });
         self.file.set_urgent(true);
-        self.transact(false, |transaction| {
-            aborted.map_or(Ok(()), |aborted| MapTables::state(group, aborted.generation).delete(transaction))?;
-            self.put(transaction, &MapTables::state(group, next), &WriteBatch::new())
+        self.run_transaction(false, |transaction| {
+            aborted_install
+                .map_or(Ok(()), |aborted_install| MapTables::for_state(group, aborted_install.generation).delete(transaction))?;
+            self.write_batch_to_map(transaction, &MapTables::for_state(group, next_generation), &WriteBatch::new())
         })
     }
 
     fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
-        let (map, durable, pipeline) = self.advance_install(group, batch_bytes(batch))?;
+        let (map, is_durable, pipeline) = self.advance_install(group, batch_bytes(batch))?;
         let earlier: Vec<SnapshotPart> = pipeline.collect();
-        self.transact(durable, |transaction| self.put_parts(transaction, &map, earlier).and_then(|()| self.put(transaction, &map, batch)))
+        self.run_transaction(is_durable, |transaction| {
+            self.put_parts(transaction, &map, earlier).and_then(|()| self.write_batch_to_map(transaction, &map, batch))
+        })
     }
 
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
-        let (map, durable, pipeline) = self.advance_install(group, entries.size_bytes())?;
+        let (map, is_durable, pipeline) = self.advance_install(group, entries.size_bytes())?;
         let oldest = pipeline.push(entries);
-        self.transact(durable, |transaction| self.put_parts(transaction, &map, oldest))
+        self.run_transaction(is_durable, |transaction| self.put_parts(transaction, &map, oldest))
     }
 
     fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        let Some(aborted) = self.installs.remove(&group) else { return Ok(()) };
-        self.transact(false, |transaction| MapTables::state(group, aborted.generation).delete(transaction))
+        let Some(aborted_install) = self.pending_installs.remove(&group) else { return Ok(()) };
+        self.run_transaction(false, |transaction| MapTables::for_state(group, aborted_install.generation).delete(transaction))
             .inspect(|()| self.set_urgent(false))
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
-        let PendingInstall { generation: next, pipeline, .. } = self.installs.remove(&group).ok_or_else(no_install_error)?;
-        let current = MapTables::state(group, self.generation(group)?);
+        let PendingInstall { generation: next_generation, pipeline, .. } =
+            self.pending_installs.remove(&group).ok_or_else(no_install_error)?;
+        let current_map = MapTables::for_state(group, self.generation(group)?);
         let finish = |transaction: &WriteTransaction| {
-            self.put_parts(transaction, &MapTables::state(group, next), pipeline)?;
-            transaction.open_table(GROUPS)?.insert(group.0, (next, &mark[..]))?;
-            current.delete(transaction)
+            self.put_parts(transaction, &MapTables::for_state(group, next_generation), pipeline)?;
+            transaction.open_table(GROUPS)?.insert(group.0, (next_generation, &mark[..]))?;
+            current_map.delete(transaction)
         };
-        self.transact(true, finish).inspect(|()| self.set_urgent(false))
+        self.run_transaction(true, finish).inspect(|()| self.set_urgent(false))
     }
 
     fn compact(&mut self) -> Result<bool, EngineError> {
@@ -391,13 +400,13 @@ impl Engine for RedbEngine {
         self.verify()?;
         let stats = self.begin_write(false)?.stats().map_err(engine_error("read"))?;
         // Allow for partly filled pages.
-        let needed = (stats.stored_bytes() + stats.metadata_bytes()) * 3 / 2 + (2 << 20);
-        if needed > free_bytes {
-            let message = format!("it needs {needed} bytes, but only {free_bytes} are free");
+        let needed_bytes = (stats.stored_bytes() + stats.metadata_bytes()) * 3 / 2 + (2 << 20);
+        if needed_bytes > free_bytes {
+            let message = format!("it needs {needed_bytes} bytes, but only {free_bytes} are free");
             return Err(EngineError { operation: "write a new file", full: true, message });
         }
-        let new = Self::create(&self.path, self.cache_bytes, |new| self.copy_to(new))?;
-        self.switch_database(new.shared.database().clone(), new.file.clone());
+        let new_engine = Self::create(&self.path, self.cache_bytes, |new_engine| self.copy_to(new_engine))?;
+        self.switch_database(new_engine.shared.database().clone(), new_engine.file.clone());
         self.stall_error().map_or(Ok(()), Err)
     }
 
@@ -409,8 +418,8 @@ impl Engine for RedbEngine {
         self.file.failure().map(|cause| EngineError { operation: "write", full: is_out_of_space(cause), message: cause.to_string() })
     }
 
-    fn set_urgent(&mut self, urgent: bool) {
-        self.file.set_urgent(urgent || !self.installs.is_empty());
+    fn set_urgent(&mut self, is_urgent: bool) {
+        self.file.set_urgent(is_urgent || !self.pending_installs.is_empty());
     }
 
     fn take_slowest_sync(&mut self) -> Option<Duration> {
@@ -425,20 +434,20 @@ impl Engine for RedbEngine {
 /// The changes that make a map equal to `target`.
 fn diff_state(transaction: &ReadTransaction, map: &MapTables, target: &WriteBatch) -> Result<WriteBatch, Error> {
     let mut target: BTreeMap<&[u8], &Option<Bytes>> = target.iter().map(|(key, value)| (&key[..], value)).collect();
-    let mut removed = Vec::new();
+    let mut removals = Vec::new();
     map_reader::scan(transaction, map, &[], |key, value| {
         match target.get(key) {
-            Some(Some(unchanged)) if unchanged == value => drop(target.remove(key)),
+            Some(Some(target_value)) if target_value == value => drop(target.remove(key)),
             Some(_) => {}
-            None => removed.push((Bytes::copy_from_slice(key), None)),
+            None => removals.push((Bytes::copy_from_slice(key), None)),
         }
         true
     })?;
-    Ok(removed.into_iter().chain(target.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))).collect())
+    Ok(removals.into_iter().chain(target.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))).collect())
 }
 
-fn newer_format_error(found: u64) -> EngineError {
-    let message = format!("its format is {found}, but this release reads formats up to {ENGINE_FORMAT_VERSION}; start a newer concur");
+fn newer_format_error(format: u64) -> EngineError {
+    let message = format!("its format is {format}, but this release reads formats up to {ENGINE_FORMAT_VERSION}; start a newer concur");
     EngineError { operation: "open", full: false, message }
 }
 

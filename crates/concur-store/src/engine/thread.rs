@@ -24,13 +24,13 @@ use super::{Engine, EngineError, EngineReader, GroupWrite, WriteBatch};
 const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// Above this backlog the engine stops pausing between writes, because an epoch change or a joining member waits for it to catch up.
-const BACKLOG_BYTES: usize = 1 << 20;
+const URGENT_BACKLOG_BYTES: usize = 1 << 20;
 
 /// Limits and intervals of an [`EngineThread`].
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
     /// The maximum number of queued commands.
-    pub queue_max: usize,
+    pub queue_commands_max: usize,
     /// The maximum queued bytes of keys, values and marks. A single larger command is accepted if the queue is empty.
     pub queue_bytes_max: usize,
     /// The size at which a transaction stops coalescing queued writes.
@@ -44,7 +44,7 @@ pub struct EngineOptions {
 impl Default for EngineOptions {
     fn default() -> Self {
         EngineOptions {
-            queue_max: 1024,
+            queue_commands_max: 1024,
             queue_bytes_max: 32 << 20,
             transaction_bytes_max: 1 << 20,
             sync_bytes: 16 << 20,
@@ -80,7 +80,7 @@ pub enum EngineCommand {
     Barrier(u64),
     /// Return unused space to the file system, and report whether that succeeded. Blocks readers meanwhile.
     Compact(u64),
-    /// Like `Compact`, but writes a new file without blocking readers, if it fits. The fields are the id and the free bytes.
+    /// Like `Compact`, but writes a new file without blocking readers, if it fits. The fields are the id and the free disk space in bytes.
     Defragment(u64, u64),
     /// End a stall by writing a new file, if it fits into this many free bytes.
     Rewrite(u64),
@@ -109,7 +109,7 @@ pub enum EngineEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubmitError {
     /// The queue is full; the command is returned.
-    Busy(EngineCommand),
+    QueueFull(EngineCommand),
     /// The engine failed.
     Failed(EngineError),
 }
@@ -119,8 +119,8 @@ pub struct EngineThread {
     queue: Option<SyncSender<EngineCommand>>,
     queued_bytes: Arc<AtomicUsize>,
     queue_bytes_max: usize,
-    sync_awaited: Arc<AtomicBool>,
-    failed: Arc<OnceLock<EngineError>>,
+    is_sync_awaited: Arc<AtomicBool>,
+    failure: Arc<OnceLock<EngineError>>,
     reader: Arc<dyn EngineReader>,
     thread: Option<JoinHandle<()>>,
 }
@@ -130,55 +130,55 @@ impl EngineThread {
     pub fn spawn(
         engine: impl Engine + 'static,
         options: EngineOptions,
-        report: impl FnMut(EngineEvent) + Send + 'static,
+        on_event: impl FnMut(EngineEvent) + Send + 'static,
     ) -> io::Result<EngineThread> {
-        let (queue, commands) = sync_channel(options.queue_max.max(1));
-        let (queued_bytes, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(OnceLock::new()));
-        let (reader, sync_awaited) = (engine.reader(), Arc::<AtomicBool>::default());
+        let (queue, commands) = sync_channel(options.queue_commands_max.max(1));
+        let (queued_bytes, failure) = (Arc::new(AtomicUsize::new(0)), Arc::new(OnceLock::new()));
+        let (reader, is_sync_awaited) = (engine.reader(), Arc::<AtomicBool>::default());
         let worker = Worker {
             engine,
             options,
-            report,
+            on_event,
             commands,
             queued_bytes: queued_bytes.clone(),
-            failed: failed.clone(),
-            unsynced: BTreeMap::new(),
+            failure: failure.clone(),
+            unsynced_marks: BTreeMap::new(),
             unsynced_bytes: 0,
-            unsynced_transactions: 0,
-            stalled: false,
-            sync_awaited: sync_awaited.clone(),
+            unsynced_transaction_count: 0,
+            is_stalled: false,
+            is_sync_awaited: is_sync_awaited.clone(),
         };
         let thread = thread::Builder::new().name("engine".into()).spawn(move || worker.run())?;
         let queue_bytes_max = options.queue_bytes_max;
-        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, sync_awaited, failed, reader, thread: Some(thread) })
+        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, is_sync_awaited, failure, reader, thread: Some(thread) })
     }
 
     /// Queues a command. Never blocks.
     pub fn submit(&self, command: EngineCommand) -> Result<(), SubmitError> {
-        if let Some(error) = self.failed.get() {
+        if let Some(error) = self.failure.get() {
             return Err(SubmitError::Failed(error.clone()));
         }
         let Some(queue) = &self.queue else {
-            return Err(SubmitError::Busy(command));
+            return Err(SubmitError::QueueFull(command));
         };
         let bytes = command_bytes(&command);
-        let waiting = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if waiting > 0 && waiting + bytes > self.queue_bytes_max {
+        let backlog_bytes = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if backlog_bytes > 0 && backlog_bytes + bytes > self.queue_bytes_max {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(SubmitError::Busy(command));
+            return Err(SubmitError::QueueFull(command));
         }
         queue.try_send(command).map_err(|error| {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             match error {
-                TrySendError::Full(command) => SubmitError::Busy(command),
-                TrySendError::Disconnected(_) => SubmitError::Failed(self.failed.get().cloned().unwrap_or_else(thread_exited_error)),
+                TrySendError::Full(command) => SubmitError::QueueFull(command),
+                TrySendError::Disconnected(_) => SubmitError::Failed(self.failure.get().cloned().unwrap_or_else(thread_exited_error)),
             }
         })
     }
 
     /// Makes the engine write without pauses, until it has executed an [`EngineCommand::Sync`] with nothing queued behind it.
     pub fn expedite_sync(&self) {
-        self.sync_awaited.store(true, Ordering::Relaxed);
+        self.is_sync_awaited.store(true, Ordering::Relaxed);
         self.reader.set_urgent();
     }
 
@@ -207,7 +207,7 @@ impl std::fmt::Debug for EngineThread {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EngineThread")
             .field("queued_bytes", &self.queued_bytes())
-            .field("failed", &self.failed.get())
+            .field("failed", &self.failure.get())
             .finish_non_exhaustive()
     }
 }
@@ -215,49 +215,49 @@ impl std::fmt::Debug for EngineThread {
 struct Worker<E, R> {
     engine: E,
     options: EngineOptions,
-    report: R,
+    on_event: R,
     commands: Receiver<EngineCommand>,
     queued_bytes: Arc<AtomicUsize>,
-    failed: Arc<OnceLock<EngineError>>,
+    failure: Arc<OnceLock<EngineError>>,
     /// The marks that are written but not yet durable.
-    unsynced: BTreeMap<GroupId, Bytes>,
+    unsynced_marks: BTreeMap<GroupId, Bytes>,
     unsynced_bytes: usize,
-    unsynced_transactions: usize,
+    unsynced_transaction_count: usize,
     /// Whether a stall was reported.
-    stalled: bool,
+    is_stalled: bool,
     /// Whether a caller is waiting for the next sync.
-    sync_awaited: Arc<AtomicBool>,
+    is_sync_awaited: Arc<AtomicBool>,
 }
 
 impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     fn run(mut self) {
-        let result = self.call(E::verify).and_then(|()| self.serve()).and_then(|()| self.sync());
+        let result = self.call_engine(E::verify).and_then(|()| self.execute_commands()).and_then(|()| self.sync());
         if let Err(error) = result {
             // Set before the report, so that commands are already rejected when the failure event arrives.
-            drop(self.failed.set(error.clone()));
-            (self.report)(EngineEvent::Failed(error));
+            drop(self.failure.set(error.clone()));
+            (self.on_event)(EngineEvent::Failed(error));
         }
     }
 
     /// Executes commands until the handle is dropped.
-    fn serve(&mut self) -> Result<(), EngineError> {
-        let mut next = self.commands.recv().ok();
-        while let Some(command) = next {
-            let waiting = self.queued_bytes.fetch_sub(command_bytes(&command), Ordering::Relaxed);
+    fn execute_commands(&mut self) -> Result<(), EngineError> {
+        let mut next_command = self.commands.recv().ok();
+        while let Some(command) = next_command {
+            let backlog_bytes = self.queued_bytes.fetch_sub(command_bytes(&command), Ordering::Relaxed);
             // Only the last queued sync may end urgent mode.
-            let is_last_sync = command == EngineCommand::Sync && waiting == COMMAND_OVERHEAD_BYTES;
-            let is_awaited = self.sync_awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
-            self.engine.set_urgent(is_awaited || waiting > BACKLOG_BYTES);
-            next = self.execute(command)?.or_else(|| self.commands.recv().ok());
+            let is_last_sync = command == EngineCommand::Sync && backlog_bytes == COMMAND_OVERHEAD_BYTES;
+            let is_awaited = self.is_sync_awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
+            self.engine.set_urgent(is_awaited || backlog_bytes > URGENT_BACKLOG_BYTES);
+            next_command = self.execute(command)?.or_else(|| self.commands.recv().ok());
         }
         Ok(())
     }
 
     /// Applies a write together with the writes queued behind it. Returns the next command, if it dequeued one.
-    fn write(&mut self, first: GroupWrite) -> Result<Option<EngineCommand>, EngineError> {
-        let mut bytes = write_bytes(&first);
-        let mut writes = vec![first];
-        let mut next = None;
+    fn coalesce_writes(&mut self, first_write: GroupWrite) -> Result<Option<EngineCommand>, EngineError> {
+        let mut bytes = write_bytes(&first_write);
+        let mut writes = vec![first_write];
+        let mut next_command = None;
         while bytes < self.options.transaction_bytes_max {
             match self.commands.try_recv() {
                 Ok(EngineCommand::Write(write)) => {
@@ -266,78 +266,79 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                     bytes += extra_bytes;
                     writes.push(write);
                 }
-                Ok(other) => {
-                    next = Some(other);
+                Ok(other_command) => {
+                    next_command = Some(other_command);
                     break;
                 }
                 Err(_) => break,
             }
         }
         self.unsynced_bytes += bytes;
-        self.unsynced_transactions += 1;
-        let durable = self.unsynced_bytes >= self.options.sync_bytes || self.unsynced_transactions >= self.options.sync_transactions;
-        self.call(|engine| engine.apply(&writes, durable))?;
+        self.unsynced_transaction_count += 1;
+        let is_durable =
+            self.unsynced_bytes >= self.options.sync_bytes || self.unsynced_transaction_count >= self.options.sync_transactions;
+        self.call_engine(|engine| engine.apply(&writes, is_durable))?;
         let marks: BTreeMap<GroupId, Bytes> = writes.into_iter().map(|write| (write.group, write.mark)).collect();
         for (group, mark) in marks {
-            (self.report)(EngineEvent::Written(group, mark.clone()));
-            self.unsynced.insert(group, mark);
+            (self.on_event)(EngineEvent::Written(group, mark.clone()));
+            self.unsynced_marks.insert(group, mark);
         }
-        if durable {
+        if is_durable {
             self.report_durable();
         }
-        Ok(next)
+        Ok(next_command)
     }
 
     /// Executes a command. Returns the next command, if it dequeued one.
     fn execute(&mut self, command: EngineCommand) -> Result<Option<EngineCommand>, EngineError> {
         match command {
-            EngineCommand::Write(write) => return self.write(write),
-            EngineCommand::Install(group, batch) => self.call(|engine| engine.install(group, &batch))?,
-            EngineCommand::InstallEncoded(group, entries) => self.call(|engine| engine.install_encoded(group, &entries))?,
+            EngineCommand::Write(write) => return self.coalesce_writes(write),
+            EngineCommand::Install(group, batch) => self.call_engine(|engine| engine.install(group, &batch))?,
+            EngineCommand::InstallEncoded(group, entries) => self.call_engine(|engine| engine.install_encoded(group, &entries))?,
             EngineCommand::Replace(write) => {
-                self.call(|engine| engine.replace(&write))?;
-                (self.report)(EngineEvent::Written(write.group, write.mark.clone()));
-                self.unsynced.insert(write.group, write.mark);
+                self.call_engine(|engine| engine.replace(&write))?;
+                (self.on_event)(EngineEvent::Written(write.group, write.mark.clone()));
+                self.unsynced_marks.insert(write.group, write.mark);
             }
             EngineCommand::WriteIndex(group, batch) => {
-                self.call(|engine| engine.write_index(group, &batch))?;
-                self.unsynced_transactions += 1;
+                self.call_engine(|engine| engine.write_index(group, &batch))?;
+                self.unsynced_transaction_count += 1;
             }
             // Packing while stalled would move the whole state into memory.
-            EngineCommand::Pack if self.stalled => {}
+            EngineCommand::Pack if self.is_stalled => {}
             EngineCommand::Pack => {
-                self.call(E::pack)?;
-                self.unsynced_transactions += 1;
+                self.call_engine(E::pack)?;
+                self.unsynced_transaction_count += 1;
             }
             EngineCommand::Sync => self.sync()?,
-            EngineCommand::Barrier(id) => (self.report)(EngineEvent::Completed(id, true)),
+            EngineCommand::Barrier(id) => (self.on_event)(EngineEvent::Completed(id, true)),
             EngineCommand::Compact(id) => {
                 self.sync()?;
                 // Compacting while stalled would move the whole state into memory.
-                let done = !self.stalled && self.call(E::compact)?;
-                (self.report)(EngineEvent::Completed(id, done));
+                let is_compacted = !self.is_stalled && self.call_engine(E::compact)?;
+                (self.on_event)(EngineEvent::Completed(id, is_compacted));
             }
             EngineCommand::Defragment(id, free_bytes) => {
-                if self.stalled || self.engine.has_open_views() || self.rewrite(free_bytes)?.is_err() {
+                if self.is_stalled || self.engine.has_open_views() || self.rewrite(free_bytes)?.is_err() {
                     return self.execute(EngineCommand::Compact(id));
                 }
                 self.report_durable();
-                (self.report)(EngineEvent::Completed(id, true));
+                (self.on_event)(EngineEvent::Completed(id, true));
             }
             EngineCommand::Rewrite(free_bytes) => {
-                let rewritten = self.rewrite(free_bytes)?;
-                if rewritten.is_ok() {
-                    self.stalled = false;
+                let rewrite_result = self.rewrite(free_bytes)?;
+                if rewrite_result.is_ok() {
+                    self.is_stalled = false;
                     self.report_durable();
                 }
-                (self.report)(EngineEvent::Rewritten(rewritten));
+                (self.on_event)(EngineEvent::Rewritten(rewrite_result));
             }
-            EngineCommand::BeginInstall(group) => self.call(|engine| engine.begin_install(group))?,
-            EngineCommand::AbortInstall(group) => self.call(|engine| engine.abort_install(group))?,
+            EngineCommand::BeginInstall(group) => self.call_engine(|engine| engine.begin_install(group))?,
+            EngineCommand::AbortInstall(group) => self.call_engine(|engine| engine.abort_install(group))?,
             EngineCommand::FinishInstall(group, mark) => {
-                self.call(|engine| engine.finish_install(group, &mark))?;
-                (self.report)(EngineEvent::Written(group, mark.clone()));
-                self.unsynced.insert(group, mark);
+                self.call_engine(|engine| engine.finish_install(group, &mark))?;
+                (self.on_event)(EngineEvent::Written(group, mark.clone()));
+                self.unsynced_marks.insert(group, mark);
                 self.report_durable();
             }
         }
@@ -348,16 +349,16 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     fn rewrite(&mut self, free_bytes: u64) -> Result<Result<(), EngineError>, EngineError> {
         match self.engine.rewrite(free_bytes) {
             Err(error) if error.is_damage() => Err(error),
-            rewritten => Ok(rewritten),
+            rewrite_result => Ok(rewrite_result),
         }
     }
 
     /// Calls the engine. A stall is reported once and is not treated as an error.
-    fn call<T: Default>(&mut self, call: impl FnOnce(&mut E) -> Result<T, EngineError>) -> Result<T, EngineError> {
+    fn call_engine<T: Default>(&mut self, call: impl FnOnce(&mut E) -> Result<T, EngineError>) -> Result<T, EngineError> {
         match call(&mut self.engine) {
             Err(error) if self.engine.stall_error().as_ref() == Some(&error) => {
-                if !std::mem::replace(&mut self.stalled, true) {
-                    (self.report)(EngineEvent::Stalled(error));
+                if !std::mem::replace(&mut self.is_stalled, true) {
+                    (self.on_event)(EngineEvent::Stalled(error));
                 }
                 Ok(T::default())
             }
@@ -366,8 +367,8 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     }
 
     fn sync(&mut self) -> Result<(), EngineError> {
-        if !self.unsynced.is_empty() || self.unsynced_transactions > 0 {
-            self.call(|engine| engine.apply(&[], true))?;
+        if !self.unsynced_marks.is_empty() || self.unsynced_transaction_count > 0 {
+            self.call_engine(|engine| engine.apply(&[], true))?;
         }
         self.report_durable();
         Ok(())
@@ -376,15 +377,15 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     /// Reports all applied marks as durable, unless the engine is stalled.
     fn report_durable(&mut self) {
         self.unsynced_bytes = 0;
-        self.unsynced_transactions = 0;
-        if self.stalled {
+        self.unsynced_transaction_count = 0;
+        if self.is_stalled {
             return;
         }
         if let Some(elapsed) = self.engine.take_slowest_sync() {
-            (self.report)(EngineEvent::Synced(elapsed));
+            (self.on_event)(EngineEvent::Synced(elapsed));
         }
-        for (group, mark) in std::mem::take(&mut self.unsynced) {
-            (self.report)(EngineEvent::Durable(group, mark));
+        for (group, mark) in std::mem::take(&mut self.unsynced_marks) {
+            (self.on_event)(EngineEvent::Durable(group, mark));
         }
     }
 }

@@ -25,9 +25,9 @@ pub trait Disk {
         self.create(id, bytes)
     }
 
-    /// Whether a prepared segment exists; with `wait`, blocks until it does. An error means that the preparation failed and left nothing
-    /// behind.
-    fn poll_ready(&mut self, _id: u64, _wait: bool) -> io::Result<bool> {
+    /// Whether a prepared segment exists; with `should_wait`, blocks until it does. An error means that the preparation failed and left
+    /// nothing behind.
+    fn poll_ready(&mut self, _id: u64, _should_wait: bool) -> io::Result<bool> {
         Ok(true)
     }
 
@@ -100,10 +100,10 @@ impl AlignedBuffer {
 
     /// Appends bytes.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        let at = self.len;
-        self.grow(at + bytes.len());
+        let offset = self.len;
+        self.grow(offset + bytes.len());
         self.len += bytes.len();
-        self.as_mut_slice()[at..].copy_from_slice(bytes);
+        self.as_mut_slice()[offset..].copy_from_slice(bytes);
     }
 
     /// Shortens the buffer to `len` bytes, or extends it with zeros.
@@ -111,24 +111,24 @@ impl AlignedBuffer {
         let old_len = self.len;
         self.grow(len);
         self.len = len;
-        let used = self.dirty_len.min(len);
-        if used > old_len {
-            self.storage[self.start + old_len..self.start + used].fill(0);
+        let dirty_end = self.dirty_len.min(len);
+        if dirty_end > old_len {
+            self.storage[self.start + old_len..self.start + dirty_end].fill(0);
         }
     }
 
-    fn grow(&mut self, needed: usize) {
-        if needed <= self.capacity() {
+    fn grow(&mut self, needed_bytes: usize) {
+        if needed_bytes <= self.capacity() {
             return;
         }
-        let capacity = needed.max(self.capacity() * 2).next_multiple_of(BLOCK_BYTES);
+        let capacity = needed_bytes.max(self.capacity() * 2).next_multiple_of(BLOCK_BYTES);
         let storage = vec![0; capacity + BLOCK_BYTES];
         // In practice `align_offset` always succeeds for bytes. If it does not, an unaligned buffer only costs a copy.
         let start = match storage.as_ptr().align_offset(BLOCK_BYTES) {
             offset if offset < BLOCK_BYTES => offset,
             _ => 0,
         };
-        let old = std::mem::replace(self, AlignedBuffer { storage, start, len: self.len, dirty_len: 0 });
-        self.as_mut_slice().copy_from_slice(old.as_slice());
+        let old_buffer = std::mem::replace(self, AlignedBuffer { storage, start, len: self.len, dirty_len: 0 });
+        self.as_mut_slice().copy_from_slice(old_buffer.as_slice());
     }
 }

@@ -12,7 +12,7 @@ pub struct Damage {
     /// The offset in the segment.
     pub offset: u64,
     /// A description of the corruption.
-    pub what: &'static str,
+    pub description: &'static str,
 }
 
 /// An error in opening or using the log. Each message gives the next step.
@@ -23,7 +23,7 @@ pub enum LogError {
         "the log is damaged in segment {:016x} at offset {}: {}. This node's past votes may be lost, so it must not vote. \
          Move the data directory away, replace the disk if it reports errors, and let the node rejoin with an empty directory: \
          it is rebuilt from its peers",
-        .0.segment, .0.offset, .0.what
+        .0.segment, .0.offset, .0.description
     )]
     Damage(Damage),
 
@@ -95,8 +95,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(super) fn damage(segment: u64, offset: u64, what: &'static str) -> LogError {
-        LogError::Damage(Damage { segment, offset, what })
+    pub(super) fn damage(segment: u64, offset: u64, description: &'static str) -> LogError {
+        LogError::Damage(Damage { segment, offset, description })
     }
 
     pub(super) fn io(operation: &'static str, segment: u64, error: &io::Error) -> LogError {

@@ -41,15 +41,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct FileDisk {
     directory: PathBuf,
-    direct: bool,
-    open: BTreeMap<u64, File>,
-    preparing: BTreeMap<u64, JoinHandle<io::Result<File>>>,
+    is_direct: bool,
+    open_files: BTreeMap<u64, File>,
+    prepare_threads: BTreeMap<u64, JoinHandle<io::Result<File>>>,
     /// Frees the blocks of the segment that was removed last.
-    freeing: Option<JoinHandle<()>>,
+    free_thread: Option<JoinHandle<()>>,
     /// Signals cancellation or urgency to the preparing threads.
     flags: Arc<PrepareFlags>,
     /// A bounce buffer for callers whose own buffer is not aligned.
-    bounce: AlignedBuffer,
+    bounce_buffer: AlignedBuffer,
     /// The directory of the marker file, and the segment that it records.
     newest_marker: Option<(PathBuf, Option<u64>)>,
     dsync: Option<DsyncState>,
@@ -61,46 +61,46 @@ struct DsyncState {
     /// The segment that was written or synced last, opened with the flag.
     file: Option<(u64, File)>,
     /// The segment and offset of the write that is deferred until its sync.
-    deferred: Option<(u64, u64)>,
-    bytes: AlignedBuffer,
+    deferred_write: Option<(u64, u64)>,
+    deferred_bytes: AlignedBuffer,
     /// Whether a deferred write failed. A call other than its sync may have reported the error, so no later sync may succeed.
-    failed: bool,
+    has_failed: bool,
 }
 
 impl DsyncState {
     /// Writes the deferred bytes at `offset`, if given. The whole segment is durable when this returns.
-    fn persist(&mut self, directory: &Path, direct: bool, id: u64, offset: Option<u64>) -> io::Result<()> {
-        let open = match self.file.take() {
-            Some(open) if open.0 == id => open,
+    fn persist(&mut self, directory: &Path, is_direct: bool, id: u64, offset: Option<u64>) -> io::Result<()> {
+        let open_file = match self.file.take() {
+            Some(open_file) if open_file.0 == id => open_file,
             _ => {
-                let flags = rustix::fs::OFlags::DSYNC.bits() as i32 | if direct { direct_flag() } else { 0 };
+                let flags = rustix::fs::OFlags::DSYNC.bits() as i32 | if is_direct { direct_flag() } else { 0 };
                 let file = OpenOptions::new().write(true).custom_flags(flags).open(segment_path(directory, id))?;
                 // The flag covers only this descriptor's writes, not those that an earlier process left unsynced.
                 file.sync_data()?;
                 (id, file)
             }
         };
-        let (_, file) = self.file.insert(open);
-        offset.map_or(Ok(()), |offset| file.write_all_at(self.bytes.as_slice(), offset))
+        let (_, file) = self.file.insert(open_file);
+        offset.map_or(Ok(()), |offset| file.write_all_at(self.deferred_bytes.as_slice(), offset))
     }
 }
 
 #[derive(Debug, Default)]
 struct PrepareFlags {
-    cancelled: AtomicBool,
-    urgent: AtomicBool,
+    is_cancelled: AtomicBool,
+    is_urgent: AtomicBool,
 }
 
 /// The prefix of the marker file that records the newest segment.
 const NEWEST_PREFIX: &str = "newest-";
 
-/// Durably removes all such marker files from `directory`.
+/// Durably removes all newest-segment marker files from `directory`.
 pub(crate) fn remove_newest_markers(directory: &Path) -> io::Result<()> {
-    let found = list_markers(directory)?;
-    for &id in &found {
+    let marker_ids = list_markers(directory)?;
+    for &id in &marker_ids {
         fs::remove_file(marker_path(directory, id))?;
     }
-    if found.is_empty() { Ok(()) } else { sync_directory(directory) }
+    if marker_ids.is_empty() { Ok(()) } else { sync_directory(directory) }
 }
 
 fn segment_path(directory: &Path, id: u64) -> PathBuf {
@@ -131,16 +131,16 @@ impl FileDisk {
                 fs::remove_file(path)?;
             }
         }
-        let direct = supports_direct_io(&directory.join("direct.tmp"));
+        let is_direct = supports_direct_io(&directory.join("direct.tmp"));
         sync_directory(&directory)?;
         Ok(FileDisk {
             directory,
-            direct,
-            open: BTreeMap::new(),
-            preparing: BTreeMap::new(),
-            freeing: None,
+            is_direct,
+            open_files: BTreeMap::new(),
+            prepare_threads: BTreeMap::new(),
+            free_thread: None,
             flags: Arc::default(),
-            bounce: AlignedBuffer::default(),
+            bounce_buffer: AlignedBuffer::default(),
             newest_marker: None,
             dsync: None,
         })
@@ -166,7 +166,7 @@ impl FileDisk {
 
     /// Whether the file system supports `O_DIRECT`.
     pub fn is_direct(&self) -> bool {
-        self.direct
+        self.is_direct
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -176,30 +176,31 @@ impl FileDisk {
     /// Performs the deferred write, if any.
     fn flush_deferred(&mut self) -> io::Result<()> {
         let Some(dsync) = &mut self.dsync else { return Ok(()) };
-        if dsync.failed {
+        if dsync.has_failed {
             return Err(io::Error::other("an earlier write to the log failed"));
         }
-        let written = dsync.deferred.take().map_or(Ok(()), |(id, offset)| dsync.persist(&self.directory, self.direct, id, Some(offset)));
-        dsync.failed = written.is_err();
-        written
+        let write_result =
+            dsync.deferred_write.take().map_or(Ok(()), |(id, offset)| dsync.persist(&self.directory, self.is_direct, id, Some(offset)));
+        dsync.has_failed = write_result.is_err();
+        write_result
     }
 
     /// Flushes any deferred write to a segment and closes its `O_DSYNC` descriptor, so that nothing refers to its number.
-    fn release(&mut self, id: u64) -> io::Result<()> {
-        if self.dsync.as_ref().and_then(|dsync| dsync.deferred).is_some_and(|(deferred, _)| deferred == id) {
+    fn release_dsync_file(&mut self, id: u64) -> io::Result<()> {
+        if self.dsync.as_ref().and_then(|dsync| dsync.deferred_write).is_some_and(|(deferred_id, _)| deferred_id == id) {
             self.flush_deferred()?;
         }
         if let Some(dsync) = &mut self.dsync {
-            dsync.file.take_if(|(open, _)| *open == id);
+            dsync.file.take_if(|(open_id, _)| *open_id == id);
         }
         Ok(())
     }
 
     fn file(&mut self, id: u64) -> io::Result<&File> {
         use std::collections::btree_map::Entry;
-        match self.open.entry(id) {
+        match self.open_files.entry(id) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
-            Entry::Vacant(entry) => Ok(entry.insert(open_options(self.direct).open(segment_path(&self.directory, id))?)),
+            Entry::Vacant(entry) => Ok(entry.insert(open_options(self.is_direct).open(segment_path(&self.directory, id))?)),
         }
     }
 }
@@ -221,52 +222,52 @@ impl Disk for FileDisk {
     }
 
     fn prepare(&mut self, id: u64, bytes: u64) -> io::Result<()> {
-        let (directory, path, direct) = (self.directory.clone(), self.path(id), self.direct);
+        let (directory, path, is_direct) = (self.directory.clone(), self.path(id), self.is_direct);
         let flags = Arc::clone(&self.flags);
         let thread = thread::Builder::new().name("wal-prepare".into());
-        let handle = thread.spawn(move || prepare(&directory, &path, bytes, direct, &flags))?;
-        self.preparing.insert(id, handle);
+        let handle = thread.spawn(move || prepare(&directory, &path, bytes, is_direct, &flags))?;
+        self.prepare_threads.insert(id, handle);
         Ok(())
     }
 
-    fn poll_ready(&mut self, id: u64, wait: bool) -> io::Result<bool> {
-        let Some(handle) = self.preparing.remove(&id) else {
+    fn poll_ready(&mut self, id: u64, should_wait: bool) -> io::Result<bool> {
+        let Some(handle) = self.prepare_threads.remove(&id) else {
             return Ok(true);
         };
-        if !wait && !handle.is_finished() {
-            self.preparing.insert(id, handle);
+        if !should_wait && !handle.is_finished() {
+            self.prepare_threads.insert(id, handle);
             return Ok(false);
         }
-        self.flags.urgent.store(wait, Ordering::Relaxed);
-        let joined = handle.join();
-        self.flags.urgent.store(false, Ordering::Relaxed);
-        let file = joined.map_err(|_| io::Error::other("the thread that prepares segments panicked"))??;
-        self.open.insert(id, file);
+        self.flags.is_urgent.store(should_wait, Ordering::Relaxed);
+        let join_result = handle.join();
+        self.flags.is_urgent.store(false, Ordering::Relaxed);
+        let file = join_result.map_err(|_| io::Error::other("the thread that prepares segments panicked"))??;
+        self.open_files.insert(id, file);
         Ok(true)
     }
 
     fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
-        self.release(from)?;
-        self.release(to)?;
+        self.release_dsync_file(from)?;
+        self.release_dsync_file(to)?;
         fs::rename(self.path(from), self.path(to))?;
-        if let Some(file) = self.open.remove(&from) {
-            self.open.insert(to, file);
+        if let Some(file) = self.open_files.remove(&from) {
+            self.open_files.insert(to, file);
         }
         sync_directory(&self.directory)
     }
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
-        self.release(id)?;
-        let file = self.open.remove(&id);
+        self.release_dsync_file(id)?;
+        let file = self.open_files.remove(&id);
         fs::remove_file(self.path(id))?;
         sync_directory(&self.directory)?;
-        let previous = self.freeing.take();
-        let free = move || {
-            drop(previous.map(JoinHandle::join));
+        let previous_thread = self.free_thread.take();
+        let free_blocks = move || {
+            drop(previous_thread.map(JoinHandle::join));
             drop(file.map(free_in_steps));
         };
         // Without a thread, or after an error, closing the file frees its blocks at once.
-        self.freeing = thread::Builder::new().name("wal-free".into()).spawn(free).ok();
+        self.free_thread = thread::Builder::new().name("wal-free".into()).spawn(free_blocks).ok();
         Ok(())
     }
 
@@ -287,40 +288,40 @@ impl Disk for FileDisk {
 
     fn read(&mut self, id: u64, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.flush_deferred()?;
-        if !self.direct || is_aligned(buffer) {
+        if !self.is_direct || is_aligned(buffer) {
             return self.file(id)?.read_exact_at(buffer, offset);
         }
-        let mut bounce = std::mem::take(&mut self.bounce);
-        bounce.resize(buffer.len());
-        let read = self.file(id)?.read_exact_at(bounce.as_mut_slice(), offset);
-        buffer.copy_from_slice(bounce.as_slice());
-        self.bounce = bounce;
-        read
+        let mut bounce_buffer = std::mem::take(&mut self.bounce_buffer);
+        bounce_buffer.resize(buffer.len());
+        let read_result = self.file(id)?.read_exact_at(bounce_buffer.as_mut_slice(), offset);
+        buffer.copy_from_slice(bounce_buffer.as_slice());
+        self.bounce_buffer = bounce_buffer;
+        read_result
     }
 
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.flush_deferred()?;
         if let Some(dsync) = &mut self.dsync {
-            dsync.bytes.resize(0);
-            dsync.bytes.extend_from_slice(bytes);
-            dsync.deferred = Some((id, offset));
+            dsync.deferred_bytes.resize(0);
+            dsync.deferred_bytes.extend_from_slice(bytes);
+            dsync.deferred_write = Some((id, offset));
             return Ok(());
         }
-        if !self.direct || is_aligned(bytes) {
+        if !self.is_direct || is_aligned(bytes) {
             return self.file(id)?.write_all_at(bytes, offset);
         }
-        let mut bounce = std::mem::take(&mut self.bounce);
-        bounce.resize(0);
-        bounce.extend_from_slice(bytes);
-        let written = self.file(id)?.write_all_at(bounce.as_slice(), offset);
-        self.bounce = bounce;
-        written
+        let mut bounce_buffer = std::mem::take(&mut self.bounce_buffer);
+        bounce_buffer.resize(0);
+        bounce_buffer.extend_from_slice(bytes);
+        let write_result = self.file(id)?.write_all_at(bounce_buffer.as_slice(), offset);
+        self.bounce_buffer = bounce_buffer;
+        write_result
     }
 
     fn sync(&mut self, id: u64) -> io::Result<()> {
         self.flush_deferred()?;
         match &mut self.dsync {
-            Some(dsync) => dsync.persist(&self.directory, self.direct, id, None),
+            Some(dsync) => dsync.persist(&self.directory, self.is_direct, id, None),
             None => self.file(id)?.sync_data(),
         }
     }
@@ -329,8 +330,8 @@ impl Disk for FileDisk {
 impl Drop for FileDisk {
     /// Waits for the preparing threads, so that none writes into a directory that another process has locked since.
     fn drop(&mut self) {
-        self.flags.cancelled.store(true, Ordering::Relaxed);
-        for (_, handle) in std::mem::take(&mut self.preparing) {
+        self.flags.is_cancelled.store(true, Ordering::Relaxed);
+        for (_, handle) in std::mem::take(&mut self.prepare_threads) {
             // The result does not matter: an unfinished file was removed, and a finished one is a spare.
             drop(handle.join());
         }
@@ -340,45 +341,45 @@ impl Drop for FileDisk {
 /// Frees the blocks of an unlinked file gradually. On a file system that discards freed blocks, freeing a whole segment would stall every
 /// sync.
 fn free_in_steps(file: File) -> io::Result<()> {
-    for steps in (0..file.metadata()?.len() / FREE_STEP_BYTES).rev() {
-        let started = Instant::now();
-        file.set_len(steps * FREE_STEP_BYTES)?;
-        thread::sleep((2 * started.elapsed()).min(PAUSE_MAX));
+    for remaining_steps in (0..file.metadata()?.len() / FREE_STEP_BYTES).rev() {
+        let started_at = Instant::now();
+        file.set_len(remaining_steps * FREE_STEP_BYTES)?;
+        thread::sleep((2 * started_at.elapsed()).min(PAUSE_MAX));
     }
     Ok(())
 }
 
 /// Creates a zero-filled file under a temporary name, then renames it.
-fn prepare(directory: &Path, path: &Path, bytes: u64, direct: bool, flags: &PrepareFlags) -> io::Result<File> {
-    let temporary = path.with_extension("tmp");
-    let created = write_zeros(&temporary, bytes, direct, flags)
-        .and_then(|file| fs::rename(&temporary, path).map(|()| file))
+fn prepare(directory: &Path, path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -> io::Result<File> {
+    let temporary_path = path.with_extension("tmp");
+    let create_result = write_zeros(&temporary_path, bytes, is_direct, flags)
+        .and_then(|file| fs::rename(&temporary_path, path).map(|()| file))
         .and_then(|file| sync_directory(directory).map(|()| file));
-    if created.is_err() {
+    if create_result.is_err() {
         // Keep the first error. If the file cannot be removed, the next open removes it.
-        drop(fs::remove_file(&temporary));
+        drop(fs::remove_file(&temporary_path));
     }
-    created
+    create_result
 }
 
-fn write_zeros(path: &Path, bytes: u64, direct: bool, flags: &PrepareFlags) -> io::Result<File> {
-    let file = open_options(direct).create(true).truncate(true).open(path)?;
+fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -> io::Result<File> {
+    let file = open_options(is_direct).create(true).truncate(true).open(path)?;
     let mut zeros = AlignedBuffer::default();
     zeros.resize(ZERO_STEP_BYTES.min(bytes) as usize);
     let mut offset = 0;
     while offset < bytes {
-        if flags.cancelled.load(Ordering::Relaxed) {
+        if flags.is_cancelled.load(Ordering::Relaxed) {
             return Err(ErrorKind::Interrupted.into());
         }
         let len = ZERO_STEP_BYTES.min(bytes - offset);
         file.write_all_at(&zeros.as_slice()[..len as usize], offset)?;
         offset += len;
-        let urgent = flags.urgent.load(Ordering::Relaxed);
-        if !urgent || offset.is_multiple_of(URGENT_ZERO_STEP_BYTES) {
-            let started = Instant::now();
+        let is_urgent = flags.is_urgent.load(Ordering::Relaxed);
+        if !is_urgent || offset.is_multiple_of(URGENT_ZERO_STEP_BYTES) {
+            let started_at = Instant::now();
             file.sync_data()?;
-            if !urgent {
-                thread::sleep(started.elapsed().min(PAUSE_MAX));
+            if !is_urgent {
+                thread::sleep(started_at.elapsed().min(PAUSE_MAX));
             }
         }
     }
@@ -386,10 +387,10 @@ fn write_zeros(path: &Path, bytes: u64, direct: bool, flags: &PrepareFlags) -> i
     Ok(file)
 }
 
-fn open_options(direct: bool) -> OpenOptions {
+fn open_options(is_direct: bool) -> OpenOptions {
     let mut options = private_options();
     options.read(true).write(true);
-    if direct {
+    if is_direct {
         options.custom_flags(direct_flag());
     }
     options

@@ -29,7 +29,7 @@
 //! | 44–47 | CRC-32 of the body, seeded with the seed above, the position and the run |
 //!
 //! The body consists of records: group (8 bytes), kind (1), length (4), content. A record that does not fit into the rest of a segment is
-//! split into fragments: all but the last carry [`MORE_FLAG`], and all but the first carry [`CONTINUED_FLAG`].
+//! split into fragments: all but the last carry [`MORE_FRAGMENTS_FLAG`], and all but the first carry [`CONTINUATION_FLAG`].
 
 use super::disk::BLOCK_BYTES;
 use concur_core::GroupId;
@@ -55,9 +55,9 @@ pub(super) const FRAME_HEADER_BYTES: usize = 48;
 pub(super) const RECORD_HEADER_BYTES: usize = 13;
 
 /// Marks a record whose content continues in the next record.
-pub(super) const MORE_FLAG: u8 = 0x80;
+pub(super) const MORE_FRAGMENTS_FLAG: u8 = 0x80;
 /// Marks a record that continues the previous one.
-pub(super) const CONTINUED_FLAG: u8 = 0x40;
+pub(super) const CONTINUATION_FLAG: u8 = 0x40;
 
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub(super) struct SegmentHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderError {
     /// The header is missing or corrupt.
-    Unreadable,
+    Corrupt,
     /// A newer release wrote the header.
     NewerFormat(u32),
 }
@@ -98,10 +98,10 @@ impl SegmentHeader {
     /// Decodes a header.
     pub(super) fn decode(block: &[u8]) -> Result<SegmentHeader, HeaderError> {
         if block.len() != BLOCK_BYTES || &block[0..8] != SEGMENT_MAGIC || u32_at(block, 12) != segment_header_crc(block) {
-            return Err(HeaderError::Unreadable);
+            return Err(HeaderError::Corrupt);
         }
         match u32_at(block, 8) {
-            0 => Err(HeaderError::Unreadable),
+            0 => Err(HeaderError::Corrupt),
             version if version > FORMAT_VERSION => Err(HeaderError::NewerFormat(version)),
             _ => Ok(SegmentHeader {
                 segment: u64_at(block, 16),
@@ -126,7 +126,7 @@ pub(super) fn segment_header_crc(block: &[u8]) -> u32 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) position: u64,
-    pub(super) run: u64,
+    pub(super) run_number: u64,
     pub(super) synced_through: u64,
     pub(super) floor: u64,
     pub(super) body_bytes: u32,
@@ -145,10 +145,10 @@ impl ChecksumSeed {
         ChecksumSeed(crc.finalize())
     }
 
-    fn body_crc(self, position: u64, run: u64, body: &[u8]) -> u32 {
+    fn body_crc(self, position: u64, run_number: u64, body: &[u8]) -> u32 {
         let mut crc = crc32fast::Hasher::new_with_initial(self.0);
         crc.update(&position.to_le_bytes());
-        crc.update(&run.to_le_bytes());
+        crc.update(&run_number.to_le_bytes());
         crc.update(body);
         crc.finalize()
     }
@@ -162,40 +162,40 @@ impl ChecksumSeed {
 
 impl FrameHeader {
     /// Fills in the header of a frame whose body is already in place.
-    pub(super) fn encode(frame: &mut [u8], seed: ChecksumSeed, position: u64, run: u64, synced_through: u64, floor: u64) {
+    pub(super) fn encode(frame: &mut [u8], seed: ChecksumSeed, position: u64, run_number: u64, synced_through: u64, floor: u64) {
         let (header, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
         let body_bytes = u32::try_from(body.len()).expect("a frame fits into a segment");
         header[0..4].copy_from_slice(FRAME_MAGIC);
         header[8..16].copy_from_slice(&position.to_le_bytes());
-        header[16..24].copy_from_slice(&run.to_le_bytes());
+        header[16..24].copy_from_slice(&run_number.to_le_bytes());
         header[24..32].copy_from_slice(&synced_through.to_le_bytes());
         header[32..40].copy_from_slice(&floor.to_le_bytes());
         header[40..44].copy_from_slice(&body_bytes.to_le_bytes());
-        header[44..48].copy_from_slice(&seed.body_crc(position, run, body).to_le_bytes());
+        header[44..48].copy_from_slice(&seed.body_crc(position, run_number, body).to_le_bytes());
         let crc = seed.frame_header_crc(header);
         header[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Decodes the header of the frame at `position`. `available` is the number of bytes from there to the end of the segment.
-    pub(super) fn decode(bytes: &[u8], seed: ChecksumSeed, position: u64, available: u64) -> Option<FrameHeader> {
-        if !looks_like_frame(bytes, position) || u32_at(bytes, 4) != seed.frame_header_crc(bytes) {
+    /// Decodes the header of the frame at `position`. `available_bytes` is the distance from there to the end of the segment.
+    pub(super) fn decode(bytes: &[u8], seed: ChecksumSeed, position: u64, available_bytes: u64) -> Option<FrameHeader> {
+        if !has_frame_signature(bytes, position) || u32_at(bytes, 4) != seed.frame_header_crc(bytes) {
             return None;
         }
         let header = FrameHeader {
             position,
-            run: u64_at(bytes, 16),
+            run_number: u64_at(bytes, 16),
             synced_through: u64_at(bytes, 24),
             floor: u64_at(bytes, 32),
             body_bytes: u32_at(bytes, 40),
             body_crc: u32_at(bytes, 44),
         };
-        let fits = u64::from(header.body_bytes) + FRAME_HEADER_BYTES as u64 <= available;
-        (fits && header.synced_through <= position && header.floor <= position).then_some(header)
+        let fits_in_segment = u64::from(header.body_bytes) + FRAME_HEADER_BYTES as u64 <= available_bytes;
+        (fits_in_segment && header.synced_through <= position && header.floor <= position).then_some(header)
     }
 
     /// Whether `body` matches the frame's checksum.
-    pub(super) fn matches(&self, seed: ChecksumSeed, body: &[u8]) -> bool {
-        body.len() == self.body_bytes as usize && seed.body_crc(self.position, self.run, body) == self.body_crc
+    pub(super) fn matches_body(&self, seed: ChecksumSeed, body: &[u8]) -> bool {
+        body.len() == self.body_bytes as usize && seed.body_crc(self.position, self.run_number, body) == self.body_crc
     }
 
     /// The size on disk, with padding.
@@ -204,8 +204,8 @@ impl FrameHeader {
     }
 }
 
-/// Whether these bytes look like a frame written for this position, ignoring the checksum.
-pub(super) fn looks_like_frame(bytes: &[u8], position: u64) -> bool {
+/// Whether these bytes have a frame's magic number and this position. The checksum is not verified.
+pub(super) fn has_frame_signature(bytes: &[u8], position: u64) -> bool {
     bytes.len() >= FRAME_HEADER_BYTES && &bytes[0..4] == FRAME_MAGIC && u64_at(bytes, 8) == position
 }
 
@@ -236,7 +236,7 @@ impl RecordKind {
     }
 
     pub(super) fn from_code(code: u8) -> Option<RecordKind> {
-        match code & !(MORE_FLAG | CONTINUED_FLAG) {
+        match code & !(MORE_FRAGMENTS_FLAG | CONTINUATION_FLAG) {
             0 => Some(RecordKind::Record),
             1 => Some(RecordKind::CheckpointBegin),
             2 => Some(RecordKind::CheckpointRecord),

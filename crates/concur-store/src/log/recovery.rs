@@ -28,8 +28,8 @@ use bytes::Bytes;
 use super::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 use super::error::LogError;
 use super::format::{
-    CONTINUED_FLAG, ChecksumSeed, FORMAT_VERSION, FRAME_HEADER_BYTES, FrameHeader, HeaderError, MORE_FLAG, RecordKind, SegmentHeader,
-    decode_record, looks_like_frame,
+    CONTINUATION_FLAG, ChecksumSeed, FORMAT_VERSION, FRAME_HEADER_BYTES, FrameHeader, HeaderError, MORE_FRAGMENTS_FLAG, RecordKind,
+    SegmentHeader, decode_record, has_frame_signature,
 };
 use super::{GroupId, Log, LogOptions, Position, SPARE_BIT};
 
@@ -52,7 +52,7 @@ pub struct RecoveredLog {
     /// The position after the last record.
     pub end: Position,
     /// Whether some records were discarded because applied state replaced them.
-    pub truncated: bool,
+    pub is_truncated: bool,
 }
 
 /// Frames at the end of the log that a crash left incomplete. They were never acknowledged as durable.
@@ -63,43 +63,43 @@ pub struct TornTail {
     /// The offset in the segment of the first truncated frame.
     pub offset: u64,
     /// The number of complete frames after it that were also truncated.
-    pub later_frames: u64,
+    pub later_frame_count: u64,
 }
 
 pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(Log<D>, RecoveredLog), LogError> {
     check_segment_bytes(options.segment_bytes)?;
-    if options.spares == 0 {
-        return Err(LogError::InvalidOptions { what: "`spares` (at least 1)", value: 0 });
+    if options.spare_count == 0 {
+        return Err(LogError::InvalidOptions { what: "`spare_count` (at least 1)", value: 0 });
     }
     let mut log = list_segments(disk, options)?;
-    let recorded = log.disk.recorded_newest().map_err(|error| LogError::io("name", 0, &error))?;
-    let Some(&last) = log.live_segments.back() else {
-        return create(log, options.must_exist || recorded.is_some());
+    let recorded_newest = log.disk.recorded_newest().map_err(|error| LogError::io("look up the newest", 0, &error))?;
+    let Some(&last_segment) = log.live_segments.back() else {
+        return create(log, options.must_exist || recorded_newest.is_some());
     };
-    let attested = check_headers(&mut log)?;
-    if let Some(recorded) = recorded.filter(|recorded| *recorded > last) {
-        return Err(LogError::damage(recorded, 0, "the segment is missing"));
+    let attested_position = check_headers(&mut log)?;
+    if let Some(recorded_newest) = recorded_newest.filter(|recorded_newest| *recorded_newest > last_segment) {
+        return Err(LogError::damage(recorded_newest, 0, "the segment is missing"));
     }
-    let scan_result = scan(&mut log, attested)?;
-    let beyond = scan_result.end / log.segment_bytes;
-    let newest = last.min(beyond);
-    if recorded != Some(newest) {
+    let scan_result = scan(&mut log, attested_position)?;
+    let end_segment = scan_result.end / log.segment_bytes;
+    let newest_segment = last_segment.min(end_segment);
+    if recorded_newest != Some(newest_segment) {
         // Record it before the later segments are removed.
-        log.disk.record_newest(newest).map_err(|error| LogError::io("name", newest, &error))?;
+        log.disk.record_newest(newest_segment).map_err(|error| LogError::io("record the newest", newest_segment, &error))?;
     }
-    while let Some(&segment) = log.live_segments.back().filter(|segment| **segment > beyond) {
+    while let Some(&segment) = log.live_segments.back().filter(|segment| **segment > end_segment) {
         log.live_segments.pop_back();
         log.recycle_segment(segment)?;
     }
-    let first = log.live_segments[0];
-    log.tail = scan_result.end;
-    log.run = scan_result.run_max;
-    rewrite_unattested(&mut log, scan_result.attested)?;
+    let first_segment = log.live_segments[0];
+    log.tail_position = scan_result.end;
+    log.run_number = scan_result.run_max;
+    rewrite_unattested(&mut log, scan_result.attested_position)?;
     log.retained_from = scan_result.replay.groups.iter().map(|(group, group_records)| (*group, group_records.start)).collect();
     begin_run(&mut log)?;
-    let truncated = first > 0 || scan_result.replay.truncated;
+    let is_truncated = first_segment > 0 || scan_result.replay.is_truncated;
     let groups = scan_result.replay.groups.into_iter().map(|(group, group_records)| (group, group_records.records)).collect();
-    Ok((log, RecoveredLog { groups, torn_tail: scan_result.torn_tail, is_new: false, end: Position(scan_result.end), truncated }))
+    Ok((log, RecoveredLog { groups, torn_tail: scan_result.torn_tail, is_new: false, end: Position(scan_result.end), is_truncated }))
 }
 
 fn check_segment_bytes(bytes: u64) -> Result<(), LogError> {
@@ -113,33 +113,33 @@ fn check_segment_bytes(bytes: u64) -> Result<(), LogError> {
 fn list_segments<D: Disk>(disk: D, options: LogOptions) -> Result<Log<D>, LogError> {
     let mut ids = disk.list().map_err(|error| LogError::io("list", 0, &error))?;
     ids.sort_unstable();
-    let (live, spares): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| id & SPARE_BIT == 0);
+    let (live_segments, spares): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| id & SPARE_BIT == 0);
     Ok(Log {
         disk,
         identity: options.identity,
         segment_bytes: options.segment_bytes,
         salt: options.salt,
-        run: 0,
-        live_segments: VecDeque::from(live),
+        run_number: 0,
+        live_segments: VecDeque::from(live_segments),
         last_spare: spares.last().map_or(0, |spare| spare & !SPARE_BIT),
         spares: BTreeSet::from_iter(spares),
-        spares_target: options.spares,
-        preparing: None,
-        out_of_space: false,
-        tail: 0,
+        spare_count_target: options.spare_count,
+        preparing_spare: None,
+        is_out_of_space: false,
+        tail_position: 0,
         dirty_segments: BTreeSet::new(),
-        synced: 0,
-        attested: 0,
+        synced_position: 0,
+        attested_position: 0,
         content_end: 0,
-        floor_written: 0,
-        floor_durable: 0,
+        written_floor: 0,
+        durable_floor: 0,
         retained_from: BTreeMap::new(),
         pending_checkpoint: None,
         completed_checkpoint: None,
         checkpoint_step_bytes: options.checkpoint_step_bytes.max(1),
-        truncations_pending: Vec::new(),
-        truncations_written: Vec::new(),
-        pending: AlignedBuffer::default(),
+        pending_truncations: Vec::new(),
+        written_truncations: Vec::new(),
+        pending_frame: AlignedBuffer::default(),
         failure: None,
     })
 }
@@ -158,10 +158,10 @@ fn create<D: Disk>(mut log: Log<D>, must_exist: bool) -> Result<(Log<D>, Recover
 
 /// Writes and syncs the empty frame that starts a run and attests everything before it.
 fn begin_run<D: Disk>(log: &mut Log<D>) -> Result<(), LogError> {
-    log.run += 1;
-    log.synced = log.tail;
-    log.content_end = log.tail;
-    log.pending.resize(FRAME_HEADER_BYTES);
+    log.run_number += 1;
+    log.synced_position = log.tail_position;
+    log.content_end = log.tail_position;
+    log.pending_frame.resize(FRAME_HEADER_BYTES);
     log.write_frame()?;
     log.sync()?;
     Ok(())
@@ -171,16 +171,16 @@ fn begin_run<D: Disk>(log: &mut Log<D>) -> Result<(), LogError> {
 fn check_headers<D: Disk>(log: &mut Log<D>) -> Result<u64, LogError> {
     let mut block = AlignedBuffer::default();
     block.resize(BLOCK_BYTES);
-    let mut attested = 0;
+    let mut attested_position = 0;
     for (index, &segment) in log.live_segments.iter().enumerate() {
-        let expected = log.live_segments[0] + index as u64;
-        if segment != expected {
-            return Err(LogError::damage(expected, 0, "the segment is missing"));
+        let expected_segment = log.live_segments[0] + index as u64;
+        if segment != expected_segment {
+            return Err(LogError::damage(expected_segment, 0, "the segment is missing"));
         }
         log.disk.read(segment, 0, block.as_mut_slice()).map_err(|error| read_error(segment, 0, &error))?;
-        let header = SegmentHeader::decode(block.as_slice()).map_err(|fault| match fault {
-            HeaderError::Unreadable => LogError::damage(segment, 0, "the segment header is corrupt"),
-            HeaderError::NewerFormat(scan_result) => LogError::NewerFormat { segment, found: scan_result, supported: FORMAT_VERSION },
+        let header = SegmentHeader::decode(block.as_slice()).map_err(|header_error| match header_error {
+            HeaderError::Corrupt => LogError::damage(segment, 0, "the segment header is corrupt"),
+            HeaderError::NewerFormat(format) => LogError::NewerFormat { segment, found: format, supported: FORMAT_VERSION },
         })?;
         if header.identity != log.identity {
             return Err(LogError::WrongOwner { found: header.identity, expected: log.identity });
@@ -200,9 +200,9 @@ fn check_headers<D: Disk>(log: &mut Log<D>) -> Result<u64, LogError> {
         if segment > COUNTER_MAX / log.segment_bytes {
             return Err(LogError::damage(segment, 0, "the header has an invalid segment number"));
         }
-        attested = attested.max(header.synced_through);
+        attested_position = attested_position.max(header.synced_through);
     }
-    Ok(attested)
+    Ok(attested_position)
 }
 
 /// Classifies a failed read: a file that is too short is damage, and anything else is an I/O error.
@@ -219,95 +219,95 @@ struct ScanResult {
     /// Where the stream ends.
     end: u64,
     /// The `synced_through` of the last frame.
-    attested: u64,
+    attested_position: u64,
     /// The highest run of any frame, including truncated ones.
     run_max: u64,
     torn_tail: Option<TornTail>,
 }
 
 fn scan<D: Disk>(log: &mut Log<D>, attested_by_headers: u64) -> Result<ScanResult, LogError> {
-    let (segments, bytes) = (log.live_segments.clone(), log.segment_bytes);
-    let mut reader = FrameReader::new(&mut log.disk, bytes, log.salt);
+    let (segments, segment_bytes) = (log.live_segments.clone(), log.segment_bytes);
+    let mut reader = FrameReader::new(&mut log.disk, segment_bytes, log.salt);
     let mut replay = Replay::default();
-    let mut last: Option<FrameHeader> = None;
-    let mut end = segments[0] * bytes + BLOCK_BYTES as u64;
-    let limit = (segments[segments.len() - 1] + 1) * bytes;
+    let mut last_frame: Option<FrameHeader> = None;
+    let mut end = segments[0] * segment_bytes + BLOCK_BYTES as u64;
+    let limit = (segments[segments.len() - 1] + 1) * segment_bytes;
     while end < limit {
-        end = if end.is_multiple_of(bytes) { end + BLOCK_BYTES as u64 } else { end };
-        let run = last.map_or(0, |frame| frame.run);
+        end = if end.is_multiple_of(segment_bytes) { end + BLOCK_BYTES as u64 } else { end };
+        let run_number = last_frame.map_or(0, |frame| frame.run_number);
         match reader.read_frame(end)? {
-            Some(frame) if frame.run >= run => {
-                if frame.run > run {
+            Some(frame) if frame.run_number >= run_number => {
+                if frame.run_number > run_number {
                     replay.start_run();
                 }
-                replay.apply(reader.body(&frame), end, bytes)?;
+                replay.apply(reader.body(&frame), end, segment_bytes)?;
                 end += frame.disk_bytes();
-                last = Some(frame);
+                last_frame = Some(frame);
             }
             _ => break,
         }
     }
-    let (run, floor) = last.map_or((0, 0), |frame| (frame.run, frame.floor));
-    let beyond = scan_tail(&mut reader, end, limit, run)?;
-    if beyond.attested.max(attested_by_headers) > end {
-        return Err(LogError::damage(end / bytes, end % bytes, "a durable frame is corrupt"));
+    let (run_number, floor) = last_frame.map_or((0, 0), |frame| (frame.run_number, frame.floor));
+    let tail_scan = scan_tail(&mut reader, end, limit, run_number)?;
+    if tail_scan.attested_position.max(attested_by_headers) > end {
+        return Err(LogError::damage(end / segment_bytes, end % segment_bytes, "a durable frame is corrupt"));
     }
-    if segments[0] * bytes > floor {
+    if segments[0] * segment_bytes > floor {
         return Err(LogError::damage(segments[0] - 1, 0, "the segment is missing"));
     }
-    let torn_tail = (beyond.frames > 0 || beyond.has_torn_frame).then_some(TornTail {
-        segment: end / bytes,
-        offset: end % bytes,
-        later_frames: beyond.frames,
+    let torn_tail = (tail_scan.frame_count > 0 || tail_scan.has_torn_frame).then_some(TornTail {
+        segment: end / segment_bytes,
+        offset: end % segment_bytes,
+        later_frame_count: tail_scan.frame_count,
     });
-    let attested = last.map_or(end, |frame| frame.synced_through);
-    Ok(ScanResult { replay, end, attested, run_max: run.max(beyond.run_max), torn_tail })
+    let attested_position = last_frame.map_or(end, |frame| frame.synced_through);
+    Ok(ScanResult { replay, end, attested_position, run_max: run_number.max(tail_scan.run_max), torn_tail })
 }
 
 /// The result of scanning the blocks after the first invalid frame.
 #[derive(Default)]
 struct TailScan {
     /// The highest `synced_through` of a frame there.
-    attested: u64,
+    attested_position: u64,
     /// How many frames there belong to the last run or a later one.
-    frames: u64,
+    frame_count: u64,
     /// Whether the invalid frame is a torn write rather than the segment's earlier content.
     has_torn_frame: bool,
     run_max: u64,
 }
 
-fn scan_tail<D: Disk>(reader: &mut FrameReader<'_, D>, end: u64, limit: u64, run: u64) -> Result<TailScan, LogError> {
-    let mut beyond = TailScan::default();
+fn scan_tail<D: Disk>(reader: &mut FrameReader<'_, D>, end: u64, limit: u64, run_number: u64) -> Result<TailScan, LogError> {
+    let mut tail_scan = TailScan::default();
     let mut position = end;
     while position < limit {
         let Some(frame) = reader.read_frame(position)? else {
-            beyond.has_torn_frame |= position == end && reader.is_frame_at(position)?;
+            tail_scan.has_torn_frame |= position == end && reader.is_frame_at(position)?;
             position += BLOCK_BYTES as u64;
             continue;
         };
-        beyond.run_max = beyond.run_max.max(frame.run);
-        if frame.run >= run {
-            beyond.frames += 1;
-            beyond.attested = beyond.attested.max(frame.synced_through);
+        tail_scan.run_max = tail_scan.run_max.max(frame.run_number);
+        if frame.run_number >= run_number {
+            tail_scan.frame_count += 1;
+            tail_scan.attested_position = tail_scan.attested_position.max(frame.synced_through);
         }
         position += frame.disk_bytes();
     }
-    Ok(beyond)
+    Ok(tail_scan)
 }
 
 /// Rewrites and syncs the frames that no later frame attests. They may exist only in a cache, which a power loss would destroy.
-fn rewrite_unattested<D: Disk>(log: &mut Log<D>, attested: u64) -> Result<(), LogError> {
-    let (bytes, salt, end) = (log.segment_bytes, log.salt, log.tail);
-    let mut position = attested.max(log.live_segments[0] * bytes + BLOCK_BYTES as u64);
+fn rewrite_unattested<D: Disk>(log: &mut Log<D>, attested_position: u64) -> Result<(), LogError> {
+    let (segment_bytes, salt, end) = (log.segment_bytes, log.salt, log.tail_position);
+    let mut position = attested_position.max(log.live_segments[0] * segment_bytes + BLOCK_BYTES as u64);
     let mut segments = BTreeSet::new();
     while position < end {
-        position = if position.is_multiple_of(bytes) { position + BLOCK_BYTES as u64 } else { position };
-        let segment = position / bytes;
-        let len = WINDOW_BYTES.min(end - position).min(bytes - position % bytes);
-        let mut reader = FrameReader::new(&mut log.disk, bytes, salt);
-        reader.load(position, len)?;
+        position = if position.is_multiple_of(segment_bytes) { position + BLOCK_BYTES as u64 } else { position };
+        let segment = position / segment_bytes;
+        let len = WINDOW_BYTES.min(end - position).min(segment_bytes - position % segment_bytes);
+        let mut reader = FrameReader::new(&mut log.disk, segment_bytes, salt);
+        reader.load_window(position, len)?;
         let FrameReader { disk, window, .. } = reader;
-        disk.write(segment, position % bytes, &window.as_slice()[..len as usize])
+        disk.write(segment, position % segment_bytes, &window.as_slice()[..len as usize])
             .map_err(|error| LogError::io("write", segment, &error))?;
         segments.insert(segment);
         position += len;
@@ -335,23 +335,23 @@ impl<'a, D: Disk> FrameReader<'a, D> {
 
     /// Reads the frame at `position`, if it is valid. Its body is then in the window.
     fn read_frame(&mut self, position: u64) -> Result<Option<FrameHeader>, LogError> {
-        let available = self.segment_bytes - position % self.segment_bytes;
+        let available_bytes = self.segment_bytes - position % self.segment_bytes;
         let seed = ChecksumSeed::new(self.salt, position / self.segment_bytes);
-        let Some(frame) = FrameHeader::decode(self.bytes(position, BLOCK_BYTES as u64)?, seed, position, available) else {
+        let Some(frame) = FrameHeader::decode(self.bytes(position, BLOCK_BYTES as u64)?, seed, position, available_bytes) else {
             return Ok(None);
         };
         self.bytes(position, frame.disk_bytes())?;
         // A torn write cannot explain these numbers, because the header's checksum is valid.
-        if frame.run > COUNTER_MAX || !frame.synced_through.is_multiple_of(BLOCK_BYTES as u64) {
+        if frame.run_number > COUNTER_MAX || !frame.synced_through.is_multiple_of(BLOCK_BYTES as u64) {
             let (segment, offset) = (position / self.segment_bytes, position % self.segment_bytes);
             return Err(LogError::damage(segment, offset, "a frame has an invalid run or position"));
         }
-        Ok(frame.matches(seed, self.body(&frame)).then_some(frame))
+        Ok(frame.matches_body(seed, self.body(&frame)).then_some(frame))
     }
 
     /// Whether a frame was written for `position`, valid or not.
     fn is_frame_at(&mut self, position: u64) -> Result<bool, LogError> {
-        Ok(looks_like_frame(self.bytes(position, BLOCK_BYTES as u64)?, position))
+        Ok(has_frame_signature(self.bytes(position, BLOCK_BYTES as u64)?, position))
     }
 
     /// The body of the frame that [`read_frame`](FrameReader::read_frame) returned last.
@@ -361,16 +361,16 @@ impl<'a, D: Disk> FrameReader<'a, D> {
     }
 
     fn bytes(&mut self, position: u64, len: u64) -> Result<&[u8], LogError> {
-        let group_records = self.window_start + self.window.len() as u64;
-        if position < self.window_start || position + len > group_records {
-            let available = self.segment_bytes - position % self.segment_bytes;
-            self.load(position, len.max(WINDOW_BYTES.min(available)))?;
+        let window_end = self.window_start + self.window.len() as u64;
+        if position < self.window_start || position + len > window_end {
+            let available_bytes = self.segment_bytes - position % self.segment_bytes;
+            self.load_window(position, len.max(WINDOW_BYTES.min(available_bytes)))?;
         }
         let start = (position - self.window_start) as usize;
         Ok(&self.window.as_slice()[start..start + len as usize])
     }
 
-    fn load(&mut self, position: u64, len: u64) -> Result<(), LogError> {
+    fn load_window(&mut self, position: u64, len: u64) -> Result<(), LogError> {
         let (segment, offset) = (position / self.segment_bytes, position % self.segment_bytes);
         self.window.resize(len as usize);
         self.window_start = position;
@@ -398,63 +398,68 @@ struct PartialRecord {
 #[derive(Default)]
 struct Replay {
     groups: BTreeMap<GroupId, GroupRecords>,
-    partial: Option<PartialRecord>,
+    partial_record: Option<PartialRecord>,
     /// A checkpoint whose end has not been read yet.
-    checkpoint: Option<(GroupId, GroupRecords)>,
+    partial_checkpoint: Option<(GroupId, GroupRecords)>,
     /// Whether a checkpoint replaced any records.
-    truncated: bool,
+    is_truncated: bool,
 }
 
 impl Replay {
     /// Drops the record and the checkpoint that the previous run left incomplete.
     fn start_run(&mut self) {
-        self.partial = None;
-        self.checkpoint = None;
+        self.partial_record = None;
+        self.partial_checkpoint = None;
     }
 
     fn apply(&mut self, body: &[u8], position: u64, segment_bytes: u64) -> Result<(), LogError> {
-        let damage = |what| LogError::damage(position / segment_bytes, position % segment_bytes, what);
+        let damage_error = |what| LogError::damage(position / segment_bytes, position % segment_bytes, what);
         let body = Bytes::copy_from_slice(body);
-        let mut at = 0;
-        while at < body.len() {
-            let record = decode_record(&body, at).ok_or_else(|| damage("a record extends past the end of its frame"))?;
-            let kind = RecordKind::from_code(record.code).ok_or_else(|| damage("a record has an unknown kind"))?;
-            at = record.content.end;
+        let mut offset = 0;
+        while offset < body.len() {
+            let record = decode_record(&body, offset).ok_or_else(|| damage_error("a record extends past the end of its frame"))?;
+            let kind = RecordKind::from_code(record.code).ok_or_else(|| damage_error("a record has an unknown kind"))?;
+            offset = record.content.end;
             self.apply_fragment(record.group, kind, record.code, body.slice(record.content), position);
         }
         Ok(())
     }
 
     fn apply_fragment(&mut self, group: GroupId, kind: RecordKind, code: u8, content: Bytes, position: u64) {
-        let (first, last) = (code & CONTINUED_FLAG == 0, code & MORE_FLAG == 0);
-        if first && last {
+        let (is_first, is_last) = (code & CONTINUATION_FLAG == 0, code & MORE_FRAGMENTS_FLAG == 0);
+        if is_first && is_last {
             return self.apply_record(group, kind, content, position);
         }
-        if first {
-            self.partial = Some(PartialRecord { group, kind, start: position, content: Vec::new() });
+        if is_first {
+            self.partial_record = Some(PartialRecord { group, kind, start: position, content: Vec::new() });
         }
         // Without a partial record, the first fragments were in a segment that was freed after a checkpoint replaced the record.
-        let Some(partial) = self.partial.as_mut().filter(|partial| partial.group == group && partial.kind == kind) else {
+        let Some(partial_record) =
+            self.partial_record.as_mut().filter(|partial_record| partial_record.group == group && partial_record.kind == kind)
+        else {
             return;
         };
-        partial.content.extend_from_slice(&content);
-        if last && let Some(partial) = self.partial.take() {
-            self.apply_record(group, kind, partial.content.into(), partial.start);
+        partial_record.content.extend_from_slice(&content);
+        if is_last && let Some(partial_record) = self.partial_record.take() {
+            self.apply_record(group, kind, partial_record.content.into(), partial_record.start);
         }
     }
 
     fn apply_record(&mut self, group: GroupId, kind: RecordKind, content: Bytes, start: u64) {
         match kind {
             RecordKind::Record => self.groups.entry(group).or_insert(GroupRecords { records: Vec::new(), start }).records.push(content),
-            RecordKind::CheckpointBegin => self.checkpoint = Some((group, GroupRecords { records: Vec::new(), start })),
+            RecordKind::CheckpointBegin => self.partial_checkpoint = Some((group, GroupRecords { records: Vec::new(), start })),
             RecordKind::CheckpointRecord => {
-                if let Some((_, group_records)) = self.checkpoint.as_mut().filter(|(checkpoint_group, _)| *checkpoint_group == group) {
+                if let Some((_, group_records)) =
+                    self.partial_checkpoint.as_mut().filter(|(checkpoint_group, _)| *checkpoint_group == group)
+                {
                     group_records.records.push(content);
                 }
             }
             RecordKind::CheckpointEnd => {
-                if let Some((_, group_records)) = self.checkpoint.take().filter(|(checkpoint_group, _)| *checkpoint_group == group) {
-                    self.truncated |= self.groups.insert(group, group_records).is_some();
+                if let Some((_, group_records)) = self.partial_checkpoint.take().filter(|(checkpoint_group, _)| *checkpoint_group == group)
+                {
+                    self.is_truncated |= self.groups.insert(group, group_records).is_some();
                 }
             }
             RecordKind::RemoveGroup => drop(self.groups.remove(&group)),

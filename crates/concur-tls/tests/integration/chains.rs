@@ -1,6 +1,6 @@
 //! Listeners and dialers accept and reject the same certificate chains as Go's `crypto/x509`.
 
-use crate::common::{TestCa, dial, dialer, listen, options};
+use crate::common::{TestCa, dial, dialer, options, start_echo_server};
 use concur_testkit::TempDir;
 use concur_tls::{ServerTls, TlsOptions, TlsPolicy};
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
@@ -13,25 +13,25 @@ use x509_cert::der::asn1::Any as DerValue;
 use x509_cert::der::{Decode, Encode};
 
 /// A change to a valid certificate.
-type Change = fn(&mut CertificateParams);
+type CertificateEdit = fn(&mut CertificateParams);
 
-const VALID: Change = |_| ();
-const EXPIRED: Change = |p| p.not_after = date_time_ymd(2001, 1, 1);
-const FUTURE: Change = |p| p.not_before = date_time_ymd(4000, 1, 1);
-const NO_BASIC_CONSTRAINTS: Change = |p| p.is_ca = IsCa::NoCa;
-const NOT_CA: Change = |p| p.is_ca = IsCa::ExplicitNoCa;
-const PATH_LENGTH_0: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-const PATH_LENGTH_1: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
-const NO_CERT_SIGN: Change = |p| p.key_usages = vec![DigitalSignature];
-const UNKNOWN_CRITICAL: Change = |p| add_extension(p, &[1, 2, 3, 4], true, &[5, 0]);
-const POLICY_A: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
-const POLICY_B: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 2]);
-const ANY_POLICY: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 8, 0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0]);
-const REQUIRES_POLICY_A: Change = |p| {
+const VALID: CertificateEdit = |_| ();
+const EXPIRED: CertificateEdit = |p| p.not_after = date_time_ymd(2001, 1, 1);
+const FUTURE: CertificateEdit = |p| p.not_before = date_time_ymd(4000, 1, 1);
+const NO_BASIC_CONSTRAINTS: CertificateEdit = |p| p.is_ca = IsCa::NoCa;
+const NOT_CA: CertificateEdit = |p| p.is_ca = IsCa::ExplicitNoCa;
+const PATH_LENGTH_0: CertificateEdit = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+const PATH_LENGTH_1: CertificateEdit = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+const NO_CERT_SIGN: CertificateEdit = |p| p.key_usages = vec![DigitalSignature];
+const UNKNOWN_CRITICAL: CertificateEdit = |p| add_extension(p, &[1, 2, 3, 4], true, &[5, 0]);
+const POLICY_A: CertificateEdit = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+const POLICY_B: CertificateEdit = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 2]);
+const ANY_POLICY: CertificateEdit = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 8, 0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0]);
+const REQUIRES_POLICY_A: CertificateEdit = |p| {
     POLICY_A(p);
     add_extension(p, &[2, 5, 29, 36], false, &[0x30, 3, 0x80, 1, 0]);
 };
-const MAPS_POLICY_A_TO_B: Change = |p| {
+const MAPS_POLICY_A_TO_B: CertificateEdit = |p| {
     REQUIRES_POLICY_A(p);
     add_extension(p, &[2, 5, 29, 33], false, &[0x30, 10, 0x30, 8, 6, 2, 0x2a, 1, 6, 2, 0x2a, 2]);
 };
@@ -42,7 +42,7 @@ const REJECTED: (bool, bool) = (false, false);
 
 #[tokio::test]
 async fn roots_and_intermediates_follow_the_same_rules() {
-    let cases: [(&str, Change, _); 19] = [
+    let cases: [(&str, CertificateEdit, _); 19] = [
         ("valid", VALID, ACCEPTED),
         ("expired", EXPIRED, REJECTED),
         ("future", FUTURE, REJECTED),
@@ -55,9 +55,9 @@ async fn roots_and_intermediates_follow_the_same_rules() {
         ("any-usage", |p| p.extended_key_usages = vec![Any], ACCEPTED),
         ("unknown-critical", UNKNOWN_CRITICAL, REJECTED),
         ("unknown-non-critical", |p| add_extension(p, &[1, 2, 3, 4], false, &[5, 0]), ACCEPTED),
-        ("permitted-name", |p| constrain(p, &["localhost"], &[]), ACCEPTED),
-        ("other-permitted-name", |p| constrain(p, &["example.test"], &[]), REJECTED),
-        ("excluded-name", |p| constrain(p, &[], &["localhost"]), REJECTED),
+        ("permitted-name", |p| add_name_constraints(p, &["localhost"], &[]), ACCEPTED),
+        ("other-permitted-name", |p| add_name_constraints(p, &["example.test"], &[]), REJECTED),
+        ("excluded-name", |p| add_name_constraints(p, &[], &["localhost"]), REJECTED),
         ("critical-oid-constraint", |p| add_extension(p, &[2, 5, 29, 30], true, &[0x30, 8, 0xa0, 6, 0x30, 4, 0x88, 2, 0x2a, 1]), REJECTED),
         ("long-serial", |p| p.serial_number = Some(SerialNumber::from_slice(&[1; 24])), ACCEPTED),
         (
@@ -79,7 +79,7 @@ async fn roots_and_intermediates_follow_the_same_rules() {
 #[tokio::test]
 async fn roots_may_have_old_dates_and_critical_policies() {
     assert_chain("root-from-1960", &[|p| p.not_before = date_time_ymd(1960, 1, 1)], &[], VALID, ACCEPTED).await;
-    let critical_policy: Change = |p| add_extension(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+    let critical_policy: CertificateEdit = |p| add_extension(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
     assert_chain("root-critical-policy", &[critical_policy], &[], VALID, ACCEPTED).await;
 }
 
@@ -102,8 +102,8 @@ async fn one_valid_chain_is_enough() {
 }
 
 #[tokio::test]
-async fn leaves_are_checked() {
-    let cases: [(&str, Change, _); 5] = [
+async fn leaf_dates_usages_and_extensions_are_checked() {
+    let cases: [(&str, CertificateEdit, _); 5] = [
         ("expired", EXPIRED, REJECTED),
         ("future", FUTURE, REJECTED),
         ("client-auth", |p| p.extended_key_usages = vec![ClientAuth], (true, false)),
@@ -135,12 +135,12 @@ async fn a_required_policy_must_hold_along_the_chain() {
 }
 
 #[tokio::test]
-async fn a_pinned_certificate_does_not_vouch_for_its_reissued_copy() {
+async fn reissued_copy_of_a_pinned_certificate_is_rejected() {
     let key = KeyPair::generate().unwrap();
-    let [pinned, copy] = [PATH_LENGTH_0, PATH_LENGTH_1].map(|change| leaf_parameters(change).self_signed(&key).unwrap().pem());
-    assert_files("pinned", &pinned, &pinned, &key, ACCEPTED).await;
-    assert_files("pinned-copy", &pinned, &copy, &key, REJECTED).await;
-    assert_files("pinned-malformed-extra", &pinned, &(pinned.clone() + &pem(&[0x30, 0, 0])), &key, REJECTED).await;
+    let [pinned_pem, reissued_pem] = [PATH_LENGTH_0, PATH_LENGTH_1].map(|change| leaf_parameters(change).self_signed(&key).unwrap().pem());
+    assert_files("pinned", &pinned_pem, &pinned_pem, &key, ACCEPTED).await;
+    assert_files("pinned-copy", &pinned_pem, &reissued_pem, &key, REJECTED).await;
+    assert_files("pinned-malformed-extra", &pinned_pem, &(pinned_pem.clone() + &to_pem(&[0x30, 0, 0])), &key, REJECTED).await;
 }
 
 #[tokio::test]
@@ -149,18 +149,24 @@ async fn a_version_1_root_may_sign_until_it_expires() {
         let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let root = ca_parameters("root", change);
         // A root's own signature is never verified, so its version and extensions can be cut out.
-        let mut parts = Vec::<DerValue>::from_der(root.self_signed(&root_key).unwrap().der()).unwrap();
-        let body = parts[0].decode_as::<Vec<DerValue>>().unwrap()[1..7].to_vec();
-        parts[0] = DerValue::from_der(&body.to_der().unwrap()).unwrap();
+        let mut certificate_fields = Vec::<DerValue>::from_der(root.self_signed(&root_key).unwrap().der()).unwrap();
+        let body = certificate_fields[0].decode_as::<Vec<DerValue>>().unwrap()[1..7].to_vec();
+        certificate_fields[0] = DerValue::from_der(&body.to_der().unwrap()).unwrap();
         let leaf = leaf_parameters(VALID).signed_by(&key, &Issuer::new(root, root_key)).unwrap();
-        assert_files(name, &pem(&parts.to_der().unwrap()), &leaf.pem(), &key, expected).await;
+        assert_files(name, &to_pem(&certificate_fields.to_der().unwrap()), &leaf.pem(), &key, expected).await;
     }
 }
 
 /// Builds a chain from the root down and checks the verdicts. Each CA has one key, and one certificate for each change.
-async fn assert_chain(name: &str, roots: &[Change], intermediates: &[&[Change]], leaf: Change, expected: (bool, bool)) {
+async fn assert_chain(
+    name: &str,
+    roots: &[CertificateEdit],
+    intermediates: &[&[CertificateEdit]],
+    leaf: CertificateEdit,
+    expected: (bool, bool),
+) {
     let key = KeyPair::generate().unwrap();
-    let trusted: String = roots.iter().map(|change| ca_parameters("root", *change).self_signed(&key).unwrap().pem()).collect();
+    let trusted_pem: String = roots.iter().map(|change| ca_parameters("root", *change).self_signed(&key).unwrap().pem()).collect();
     let mut issuer = Issuer::new(ca_parameters("root", VALID), key);
     let mut chain = String::new();
     for (depth, changes) in intermediates.iter().enumerate() {
@@ -170,29 +176,30 @@ async fn assert_chain(name: &str, roots: &[Change], intermediates: &[&[Change]],
     }
     let key = KeyPair::generate().unwrap();
     let chain = leaf_parameters(leaf).signed_by(&key, &issuer).unwrap().pem() + &chain;
-    assert_files(name, &trusted, &chain, &key, expected).await;
+    assert_files(name, &trusted_pem, &chain, &key, expected).await;
 }
 
-/// Presents a chain to a listener and to a dialer, both of which trust `trusted`.
-async fn assert_files(name: &str, trusted: &str, chain: &str, key: &KeyPair, expected: (bool, bool)) {
+/// Presents a chain to a listener and to a dialer, both of which trust `trusted_pem`.
+async fn assert_files(name: &str, trusted_pem: &str, chain: &str, key: &KeyPair, expected: (bool, bool)) {
     let scratch = TempDir::new(&format!("chain-{name}"));
     let write = |file: &str, text: &str| {
         std::fs::write(scratch.join(file), text).unwrap();
         scratch.join(file)
     };
-    let (tested, trusted_ca_file) = ((write("chain.pem", chain), write("key.pem", &key.serialize_pem())), write("trusted.pem", trusted));
+    let (tested_pair, trusted_ca_file) =
+        ((write("chain.pem", chain), write("key.pem", &key.serialize_pem())), write("trusted.pem", trusted_pem));
     let ca = TestCa::new(&scratch, "other");
     let verifier = TlsOptions { trusted_ca_file, ..options(&ca.sign("verifier", "verifier", "localhost", 1), None) };
-    let presenter = options(&tested, Some(&ca));
+    let presenter = options(&tested_pair, Some(&ca));
     let connect = async |server: &TlsOptions, client: &TlsOptions| {
-        let (address, _names) = listen(ServerTls::new(server.clone(), TlsPolicy::default()).unwrap()).await;
+        let (address, _names) = start_echo_server(ServerTls::new(server.clone(), TlsPolicy::default()).unwrap()).await;
         dial(&dialer(client.clone()), address).await.map(drop)
     };
-    let (as_client, as_server) = (connect(&verifier, &presenter).await, connect(&presenter, &verifier).await);
-    assert_eq!((as_client.is_ok(), as_server.is_ok()), expected, "{name}: {as_client:?}, {as_server:?}");
+    let (client_result, server_result) = (connect(&verifier, &presenter).await, connect(&presenter, &verifier).await);
+    assert_eq!((client_result.is_ok(), server_result.is_ok()), expected, "{name}: {client_result:?}, {server_result:?}");
 }
 
-fn ca_parameters(name: &str, change: Change) -> CertificateParams {
+fn ca_parameters(name: &str, change: CertificateEdit) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -200,25 +207,25 @@ fn ca_parameters(name: &str, change: Change) -> CertificateParams {
     parameters
 }
 
-fn leaf_parameters(change: Change) -> CertificateParams {
+fn leaf_parameters(change: CertificateEdit) -> CertificateParams {
     let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
     parameters.distinguished_name.push(DnType::CommonName, "leaf");
     change(&mut parameters);
     parameters
 }
 
-fn add_extension(parameters: &mut CertificateParams, id: &[u64], critical: bool, der: &[u8]) {
+fn add_extension(parameters: &mut CertificateParams, id: &[u64], is_critical: bool, der: &[u8]) {
     let mut extension = CustomExtension::from_oid_content(id, der.to_vec());
-    extension.set_criticality(critical);
+    extension.set_criticality(is_critical);
     parameters.custom_extensions.push(extension);
 }
 
-fn constrain(parameters: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) {
+fn add_name_constraints(parameters: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) {
     let subtrees = |names: &[&str]| names.iter().map(|name| GeneralSubtree::DnsName((*name).into())).collect();
     parameters.name_constraints = Some(NameConstraints { permitted_subtrees: subtrees(permitted), excluded_subtrees: subtrees(excluded) });
 }
 
-fn pem(der: &[u8]) -> String {
+fn to_pem(der: &[u8]) -> String {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
     for chunk in der.chunks(3) {

@@ -1,6 +1,6 @@
 //! Concur accepts and rejects the same certificates as etcd, in the forms that occur in practice.
 
-use crate::common::{TestCa, dial, dialer, listen, options};
+use crate::common::{TestCa, dial, dialer, options, start_echo_server};
 use concur_testkit::TempDir;
 use concur_tls::{ClientName, ServerTls, TlsOptions, TlsPolicy, Version};
 use rcgen::{
@@ -45,14 +45,14 @@ fn signed_pair(
     write_pair(scratch, name, &parameters(name, change).signed_by(&key, issuer).unwrap().pem(), &key)
 }
 
-/// Returns options that present `pair`, trust the file `trusted` and require client certificates.
-fn mutual_tls_options(pair: &CertAndKeyPaths, trusted: &Path) -> TlsOptions {
-    TlsOptions { trusted_ca_file: trusted.into(), client_cert_auth: true, ..options(pair, None) }
+/// Returns options that present `pair`, trust `trusted_ca_file` and require client certificates.
+fn mutual_tls_options(pair: &CertAndKeyPaths, trusted_ca_file: &Path) -> TlsOptions {
+    TlsOptions { trusted_ca_file: trusted_ca_file.into(), client_cert_auth: true, ..options(pair, None) }
 }
 
 /// Connects a client to a listener. Returns the authenticated name, or the error if the connection is rejected.
 async fn authenticated_name(server: TlsOptions, client: TlsOptions) -> Result<String, String> {
-    let (address, mut names) = listen(ServerTls::new(server, TlsPolicy::default()).unwrap()).await;
+    let (address, mut names) = start_echo_server(ServerTls::new(server, TlsPolicy::default()).unwrap()).await;
     dial(&dialer(client), address).await?;
     let Some(Some(ClientName(name))) = names.recv().await else { panic!("a client without a certificate was accepted") };
     Ok(name.to_string())
@@ -78,9 +78,9 @@ async fn one_self_signed_certificate_serves_both_sides() {
         (self_signed_pair(&scratch, "client", usage(ExtendedKeyUsagePurpose::ClientAuth)), false),
         (self_signed_pair(&scratch, "expired", |parameters| parameters.not_after = an_hour_ago), false),
     ] {
-        let all = mutual_tls_options(&pair, &pair.0);
+        let shared_options = mutual_tls_options(&pair, &pair.0);
         let name = pair.0.file_stem().unwrap().to_string_lossy().into_owned();
-        let result = authenticated_name(all.clone(), all).await;
+        let result = authenticated_name(shared_options.clone(), shared_options).await;
         assert_eq!(result.as_ref().ok(), is_accepted.then_some(&name), "{name}: {result:?}");
     }
     let other_host = self_signed_pair(&scratch, "elsewhere", |parameters| {
@@ -99,20 +99,23 @@ async fn trusted_non_ca_certificate_cannot_sign_others() {
     for is_ca in [IsCa::NoCa, IsCa::ExplicitNoCa] {
         let key = KeyPair::generate().unwrap();
         let alice = CertifiedIssuer::self_signed(parameters("alice", |parameters| parameters.is_ca = is_ca), key).unwrap();
-        let trusted = scratch.join("trusted.pem");
-        std::fs::write(&trusted, alice.pem() + &std::fs::read_to_string(&server.0).unwrap()).unwrap();
-        let forged = signed_pair(&scratch, &alice, "root", |_| ());
-        let own = write_pair(&scratch, "alice", &alice.pem(), alice.key());
+        let trusted_ca_file = scratch.join("trusted.pem");
+        std::fs::write(&trusted_ca_file, alice.pem() + &std::fs::read_to_string(&server.0).unwrap()).unwrap();
+        let forged_pair = signed_pair(&scratch, &alice, "root", |_| ());
+        let alice_pair = write_pair(&scratch, "alice", &alice.pem(), alice.key());
         assert_eq!(
-            authenticated_name(mutual_tls_options(&server, &trusted), mutual_tls_options(&own, &trusted)).await.as_deref(),
+            authenticated_name(mutual_tls_options(&server, &trusted_ca_file), mutual_tls_options(&alice_pair, &trusted_ca_file))
+                .await
+                .as_deref(),
             Ok("alice")
         );
-        authenticated_name(mutual_tls_options(&server, &trusted), mutual_tls_options(&forged, &trusted))
+        authenticated_name(mutual_tls_options(&server, &trusted_ca_file), mutual_tls_options(&forged_pair, &trusted_ca_file))
             .await
             .expect_err("a certificate that alice signed");
-        let error = authenticated_name(mutual_tls_options(&forged, &trusted), mutual_tls_options(&own, &trusted))
-            .await
-            .expect_err("a server that alice signed");
+        let error =
+            authenticated_name(mutual_tls_options(&forged_pair, &trusted_ca_file), mutual_tls_options(&alice_pair, &trusted_ca_file))
+                .await
+                .expect_err("a server that alice signed");
         assert!(error.contains("`CN=alice`") && error.contains("CA:TRUE"), "{error}");
     }
 }
@@ -128,11 +131,11 @@ async fn ca_certificate_is_accepted_as_leaf() {
         authenticated_name(mutual_tls_options(&pair, &ca.file()), mutual_tls_options(&pair, &ca.file())).await.as_deref(),
         Ok("sub")
     );
-    let other = TestCa::new(&scratch, "other");
-    let forged = signed_pair(&scratch, &other.issuer, "forged", make_ca);
-    authenticated_name(mutual_tls_options(&pair, &ca.file()), TlsOptions { trusted_ca_file: ca.file(), ..options(&forged, None) })
+    let other_ca = TestCa::new(&scratch, "other");
+    let forged_pair = signed_pair(&scratch, &other_ca.issuer, "forged", make_ca);
+    authenticated_name(mutual_tls_options(&pair, &ca.file()), TlsOptions { trusted_ca_file: ca.file(), ..options(&forged_pair, None) })
         .await
-        .expect_err("another's");
+        .expect_err("a certificate from another CA");
 }
 
 #[tokio::test]
@@ -154,11 +157,11 @@ async fn version_1_client_certificates_are_accepted() {
 async fn p521_keys_are_supported() {
     let pair = |name: &str| (fixture_path(&format!("{name}.crt")), fixture_path(&format!("{name}.key")));
     for version in [Version::V12, Version::V13] {
-        let rules = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
+        let policy = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
         for name in ["p521", "p256-by-p521"] {
-            let all = mutual_tls_options(&pair(name), &fixture_path("p521-authority.pem"));
-            let (address, mut names) = listen(ServerTls::new(all.clone(), rules.clone()).unwrap()).await;
-            dial(&dialer(all), address).await.unwrap_or_else(|error| panic!("{name} {version:?}: {error}"));
+            let shared_options = mutual_tls_options(&pair(name), &fixture_path("p521-authority.pem"));
+            let (address, mut names) = start_echo_server(ServerTls::new(shared_options.clone(), policy.clone()).unwrap()).await;
+            dial(&dialer(shared_options), address).await.unwrap_or_else(|error| panic!("{name} {version:?}: {error}"));
             assert_eq!(names.recv().await, Some(Some(ClientName(name.into()))));
         }
     }
@@ -171,11 +174,12 @@ async fn last_common_name_wins_and_missing_name_is_empty() {
     let server = ca.sign("server", "server", "localhost", 1);
     // A second common name, given by its OID so that rcgen does not deduplicate it.
     let second_common_name = || DnType::CustomDnType(vec![2, 5, 4, 3]);
-    let both = signed_pair(&scratch, &ca.issuer, "Users", |parameters| parameters.distinguished_name.push(second_common_name(), "root"));
-    let none = signed_pair(&scratch, &ca.issuer, "none", |parameters| {
+    let two_names_pair =
+        signed_pair(&scratch, &ca.issuer, "Users", |parameters| parameters.distinguished_name.push(second_common_name(), "root"));
+    let no_name_pair = signed_pair(&scratch, &ca.issuer, "none", |parameters| {
         parameters.distinguished_name.remove(DnType::CommonName);
     });
-    for (client, name) in [(both, "root"), (none, "")] {
+    for (client, name) in [(two_names_pair, "root"), (no_name_pair, "")] {
         assert_eq!(
             authenticated_name(mutual_tls_options(&server, &ca.file()), mutual_tls_options(&client, &ca.file())).await.as_deref(),
             Ok(name)
@@ -192,8 +196,8 @@ async fn revoked_intermediate_is_rejected() {
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     };
     let root = CertifiedIssuer::self_signed(parameters("root", signing_ca), KeyPair::generate().unwrap()).unwrap();
-    let trusted = scratch.join("root.pem");
-    std::fs::write(&trusted, root.pem()).unwrap();
+    let trusted_ca_file = scratch.join("root.pem");
+    std::fs::write(&trusted_ca_file, root.pem()).unwrap();
     let server = signed_pair(&scratch, &root, "server", |_| ());
     let intermediate = |serial: u64| {
         let change = |parameters: &mut CertificateParams| {
@@ -204,30 +208,30 @@ async fn revoked_intermediate_is_rejected() {
     };
     let client = |intermediate: &CertifiedIssuer<'_, KeyPair>, name: &str| {
         let key = KeyPair::generate().unwrap();
-        let own = parameters(name, |_| ()).signed_by(&key, intermediate).unwrap().pem();
-        mutual_tls_options(&write_pair(&scratch, name, &(own + &intermediate.pem()), &key), &trusted)
+        let leaf_pem = parameters(name, |_| ()).signed_by(&key, intermediate).unwrap().pem();
+        mutual_tls_options(&write_pair(&scratch, name, &(leaf_pem + &intermediate.pem()), &key), &trusted_ca_file)
     };
-    let (good, bad) = (client(&intermediate(7), "good"), client(&intermediate(200), "bad"));
+    let (valid_client, revoked_client) = (client(&intermediate(7), "good"), client(&intermediate(200), "bad"));
     let now = OffsetDateTime::now_utc();
-    let revoked =
+    let revoked_entry =
         RevokedCertParams { serial_number: SerialNumber::from(200), revocation_time: now, reason_code: None, invalidity_date: None };
-    let list = CertificateRevocationListParams {
+    let crl = CertificateRevocationListParams {
         this_update: now - Duration::hours(2),
         // The CRL has expired.
         next_update: now - Duration::hours(1),
         crl_number: SerialNumber::from(1),
         issuing_distribution_point: None,
-        revoked_certs: vec![revoked],
+        revoked_certs: vec![revoked_entry],
         key_identifier_method: KeyIdMethod::Sha256,
     };
     let signer = KeyPair::generate().unwrap();
-    let list = list.signed_by(&Issuer::new(parameters("root", |_| ()), signer)).unwrap();
-    for (file, bytes) in [("list.pem", list.pem().unwrap().into_bytes()), ("list.der", list.der().to_vec())] {
+    let crl = crl.signed_by(&Issuer::new(parameters("root", |_| ()), signer)).unwrap();
+    for (file, bytes) in [("list.pem", crl.pem().unwrap().into_bytes()), ("list.der", crl.der().to_vec())] {
         let crl_file = scratch.join(file);
         std::fs::write(&crl_file, bytes).unwrap();
-        let server = TlsOptions { crl_file, ..mutual_tls_options(&server, &trusted) };
-        assert_eq!(authenticated_name(server.clone(), good.clone()).await.as_deref(), Ok("good"), "{file}");
-        authenticated_name(server, bad.clone()).await.expect_err("a certificate from a revoked CA");
+        let server = TlsOptions { crl_file, ..mutual_tls_options(&server, &trusted_ca_file) };
+        assert_eq!(authenticated_name(server.clone(), valid_client.clone()).await.as_deref(), Ok("good"), "{file}");
+        authenticated_name(server, revoked_client.clone()).await.expect_err("a certificate from a revoked CA");
     }
 }
 
@@ -238,11 +242,11 @@ async fn pem_formatting_variants_are_accepted() {
     let signing_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let intermediate = CertifiedIssuer::signed_by(parameters("between", signing_ca), KeyPair::generate().unwrap(), &root.issuer).unwrap();
     let pair = signed_pair(&scratch, &intermediate, "server", |_| ());
-    let [own, key, ca] = [&pair.0, &pair.1, &root.file()].map(|path| std::fs::read_to_string(path).unwrap());
-    let chain = own + &intermediate.pem();
+    let [leaf_pem, key, ca] = [&pair.0, &pair.1, &root.file()].map(|path| std::fs::read_to_string(path).unwrap());
+    let chain = leaf_pem + &intermediate.pem();
     let utf_16 = |text: &str| [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    type Save<'s> = &'s dyn Fn(&str) -> Vec<u8>;
-    let variants: [(&str, Save<'_>); 6] = [
+    type EncodeFile<'s> = &'s dyn Fn(&str) -> Vec<u8>;
+    let variants: [(&str, EncodeFile<'_>); 6] = [
         ("with a byte-order mark", &|text| format!("\u{feff}{text}").into()),
         ("with CRLF line endings", &|text| text.replace('\n', "\r\n").into()),
         ("in UTF-16", &utf_16),
@@ -250,43 +254,44 @@ async fn pem_formatting_variants_are_accepted() {
         ("with surrounding text", &|text| format!("Bag Attributes\n    friendlyName: x\nsubject=CN = x\n{text}the end").into()),
         ("with a header", &|text| text.replacen("-----\n", "-----\nComment: made by hand\n\n", 1).into()),
     ];
-    for (variant, save) in variants {
+    for (variant, encode_file) in variants {
         let paths = [("saved.crt", &chain), ("saved.key", &key), ("saved.pem", &ca)].map(|(file, text)| {
-            std::fs::write(scratch.join(file), save(text)).unwrap();
+            std::fs::write(scratch.join(file), encode_file(text)).unwrap();
             scratch.join(file)
         });
-        let [certificate, key, trusted] = paths;
-        let all = mutual_tls_options(&(certificate, key), &trusted);
-        assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"), "{variant}");
+        let [certificate, key, trusted_ca_file] = paths;
+        let shared_options = mutual_tls_options(&(certificate, key), &trusted_ca_file);
+        assert_eq!(authenticated_name(shared_options.clone(), shared_options).await.as_deref(), Ok("server"), "{variant}");
     }
     // One file with the key first and the leaf after its intermediate.
-    let one = scratch.join("one.pem");
-    std::fs::write(&one, key + &intermediate.pem() + &chain).unwrap();
-    let all = mutual_tls_options(&(one.clone(), one), &root.file());
-    assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"));
+    let combined_file = scratch.join("one.pem");
+    std::fs::write(&combined_file, key + &intermediate.pem() + &chain).unwrap();
+    let shared_options = mutual_tls_options(&(combined_file.clone(), combined_file), &root.file());
+    assert_eq!(authenticated_name(shared_options.clone(), shared_options).await.as_deref(), Ok("server"));
 }
 
 #[test]
-fn unusable_files_are_rejected_with_a_fix() {
+fn unusable_file_errors_suggest_a_fix() {
     let scratch = TempDir::new("remedy");
     let pair = self_signed_pair(&scratch, "server", |_| ());
     let text = std::fs::read_to_string(&pair.0).unwrap();
-    let error_for = |name: &str, bytes: &[u8], as_key: bool| {
+    let error_for = |name: &str, bytes: &[u8], is_key_file: bool| {
         let path = scratch.join(name);
         std::fs::write(&path, bytes).unwrap();
-        let pair = if as_key { (pair.0.clone(), path) } else { (path, pair.1.clone()) };
+        let pair = if is_key_file { (pair.0.clone(), path) } else { (path, pair.1.clone()) };
         ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap_err().to_string()
     };
-    let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
-    let old = b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
+    let encrypted_key = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let legacy_encrypted_key =
+        b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
     let der = rcgen::CertificateParams::new(vec![]).unwrap().self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
-    for (message, parts) in [
-        (error_for("encrypted.key", encrypted, true), ["C066", "encrypted.key, only an encrypted one", "openssl pkey"]),
-        (error_for("old.key", old, true), ["C066", "old.key, only an encrypted one", "openssl pkey"]),
+    for (message, expected_fragments) in [
+        (error_for("encrypted.key", encrypted_key, true), ["C066", "encrypted.key, only an encrypted one", "openssl pkey"]),
+        (error_for("old.key", legacy_encrypted_key, true), ["C066", "old.key, only an encrypted one", "openssl pkey"]),
         (error_for("server.der", &der, false), ["C066", "server.der, only binary data", "openssl x509 -inform der"]),
         (error_for("cut.crt", &text.as_bytes()[..text.len() / 2], false), ["C066", "cut.crt", "truncated"]),
         (error_for("p7.crt", b"-----BEGIN PKCS7-----\nAAAA\n-----END PKCS7-----\n", false), ["C066", "only `PKCS7`", "BEGIN CERTIFICATE"]),
     ] {
-        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
+        assert!(expected_fragments.iter().all(|part| message.contains(part)), "{message}");
     }
 }

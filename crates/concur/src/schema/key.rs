@@ -11,7 +11,7 @@ pub(crate) struct Key<T> {
     pub(crate) get: fn(&T) -> Option<Value>,
     /// Returns `None` if the value does not fit the field.
     pub(crate) set: fn(&mut T, Value) -> Option<()>,
-    pub(crate) doc: &'static str,
+    pub(crate) description: &'static str,
     pub(crate) presence: Presence,
     /// Whether validation rejects zero. Applies to timeouts and limits.
     pub(crate) is_nonzero: bool,
@@ -34,10 +34,9 @@ pub(crate) enum Presence {
 pub(crate) struct Table {
     pub(crate) name: &'static str,
     pub(crate) keys: &'static [Key<System>],
-    /// The nested tables.
-    pub(crate) tables: &'static [Table],
+    pub(crate) subtables: &'static [Table],
     /// Runs before the keys are read, unless the table is absent or empty.
-    pub(crate) prepare: fn(&mut System),
+    pub(crate) before_read: fn(&mut System),
 }
 
 /// Creates a [`Key`] from its name, its kind, either a field or a getter and a setter, and its description.
@@ -63,9 +62,9 @@ impl<T> Key<T> {
         kind: Kind,
         get: fn(&T) -> Option<Value>,
         set: fn(&mut T, Value) -> Option<()>,
-        doc: &'static str,
+        description: &'static str,
     ) -> Self {
-        Self { name, kind, get, set, doc, presence: Presence::Optional, is_nonzero: false, is_listed_first: false }
+        Self { name, kind, get, set, description, presence: Presence::Optional, is_nonzero: false, is_listed_first: false }
     }
 
     pub(super) const fn always_written(self) -> Self {
@@ -92,12 +91,12 @@ impl<T> Key<T> {
 
 impl Table {
     pub(super) const fn new(name: &'static str, keys: &'static [Key<System>]) -> Self {
-        Self { name, keys, tables: &[], prepare: |_| {} }
+        Self { name, keys, subtables: &[], before_read: |_| {} }
     }
 
     /// Returns this table and its nested tables, each with its dotted path.
     pub(crate) fn flatten(&self) -> Vec<(String, &Self)> {
-        let nested = self.tables.iter().flat_map(Self::flatten).map(|(path, table)| (format!("{}.{path}", self.name), table));
+        let nested = self.subtables.iter().flat_map(Self::flatten).map(|(path, table)| (format!("{}.{path}", self.name), table));
         std::iter::once((self.name.to_owned(), self)).chain(nested).collect()
     }
 }

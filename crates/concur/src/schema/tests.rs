@@ -5,7 +5,7 @@ use crate::Document;
 use std::fmt::Debug;
 
 /// Returns values of a key's kind. At least one differs from any default.
-fn samples(kind: Kind) -> Vec<Value> {
+fn sample_values(kind: Kind) -> Vec<Value> {
     let text = |text: &str| Value::Text(text.into());
     match kind {
         Boolean => vec![Value::Boolean(true), Value::Boolean(false)],
@@ -24,16 +24,16 @@ fn assert_rows_round_trip<T: Clone + PartialEq + Debug>(path: &str, keys: &[Key<
     for key in keys {
         let path = format!("{path}.{}", key.name);
         let mut has_changed = false;
-        for value in samples(key.kind) {
-            let mut changed = owner.clone();
-            assert_eq!((key.set)(&mut changed, value.clone()), Some(()), "the kind of {path} does not match its field");
-            assert_eq!((key.get)(&changed), Some(value), "{path}");
-            has_changed |= changed != *owner;
+        for value in sample_values(key.kind) {
+            let mut modified_owner = owner.clone();
+            assert_eq!((key.set)(&mut modified_owner, value.clone()), Some(()), "the kind of {path} does not match its field");
+            assert_eq!((key.get)(&modified_owner), Some(value), "{path}");
+            has_changed |= modified_owner != *owner;
             // The in-process network has no volume.
-            for other in keys.iter().filter(|other| other.name != key.name && (other.get)(&changed).is_some()) {
-                assert_eq!((other.get)(&changed), (other.get)(owner), "{path} also changes `{}`", other.name);
+            for other in keys.iter().filter(|other| other.name != key.name && (other.get)(&modified_owner).is_some()) {
+                assert_eq!((other.get)(&modified_owner), (other.get)(owner), "{path} also changes `{}`", other.name);
             }
-            let system = into_system(changed);
+            let system = into_system(modified_owner);
             assert!(system.settings().iter().any(|setting| setting.path == path), "{path} is not listed");
             for text in [system.to_toml(), toml::to_string(&system).unwrap()] {
                 assert_eq!(Document::read(&text).system(), &system, "{path}:\n{text}");
@@ -47,24 +47,30 @@ fn assert_rows_round_trip<T: Clone + PartialEq + Debug>(path: &str, keys: &[Key<
 fn every_row_round_trips_a_non_default_value() {
     for (path, table) in TABLES.iter().flat_map(Table::flatten) {
         let mut system = System::default();
-        (table.prepare)(&mut system);
+        (table.before_read)(&mut system);
         assert_rows_round_trip(&path, table.keys, &system, |system| system);
     }
-    let base = System::default;
-    assert_rows_round_trip("regions.r", REGION, &Region::default(), |region| System { regions: [("r".into(), region)].into(), ..base() });
+    let default_system = System::default;
+    assert_rows_round_trip("regions.r", REGION, &Region::default(), |region| System {
+        regions: [("r".into(), region)].into(),
+        ..default_system()
+    });
     assert_rows_round_trip("members[0]", MEMBER, &Member::new("", "", ""), |member| System {
         members: vec![member],
         quorum_size: 1,
-        ..base()
+        ..default_system()
     });
-    assert_rows_round_trip("link[0]", LINK, &Link::blank(), |link| System { links: vec![link], ..base() });
-    assert_rows_round_trip("namespace[0]", NAMESPACE, &Namespace::new(""), |namespace| System { namespaces: vec![namespace], ..base() });
+    assert_rows_round_trip("link[0]", LINK, &Link::empty(), |link| System { links: vec![link], ..default_system() });
+    assert_rows_round_trip("namespace[0]", NAMESPACE, &Namespace::new(""), |namespace| System {
+        namespaces: vec![namespace],
+        ..default_system()
+    });
 }
 
 #[test]
 fn every_row_of_a_single_table_can_be_overridden() {
     for (path, table) in TABLES.iter().flat_map(Table::flatten) {
-        for (key, value) in table.keys.iter().flat_map(|key| samples(key.kind).into_iter().map(move |value| (key, value))) {
+        for (key, value) in table.keys.iter().flat_map(|key| sample_values(key.kind).into_iter().map(move |value| (key, value))) {
             let mut system = System::default();
             system.set(&format!("{path}.{}", key.name), &crate::toml_writer::format_value(&value)).unwrap();
             assert_eq!((key.get)(&system), Some(value), "{path}.{}", key.name);

@@ -71,7 +71,7 @@ pub(super) use keywords;
 
 impl Kind {
     /// Describes the accepted values, for diagnostics.
-    pub(crate) fn expected(self) -> &'static str {
+    pub(crate) fn expected_syntax(self) -> &'static str {
         match self {
             Self::Boolean => "`true` or `false`, without quotation marks",
             Self::Count => "a non-negative integer, without quotation marks",

@@ -1,6 +1,6 @@
 //! Parses the scenario tables: clients, candidates, workload and failures.
 
-use super::{Reader, Section};
+use super::{Section, TomlReader};
 use crate::schema::{Kind, set_read_level};
 use crate::{Api, FailureScenario, Feature, Finding, NamespaceScenario, Order, Scenario, Workload};
 use concur_decision::DecisionMaking;
@@ -17,30 +17,30 @@ pub(super) struct NamespaceTables<'t> {
     pub(super) workload: Option<Section<'t>>,
 }
 
-impl<'t> Reader<'t> {
+impl<'t> TomlReader<'t> {
     /// Parses the scenario tables. `scenario.system` keeps its default.
-    pub(super) fn scenario(&mut self, top: &mut Section<'t>, namespaces: Vec<NamespaceTables<'t>>) -> Scenario {
+    pub(super) fn read_scenario(&mut self, root: &mut Section<'t>, namespaces: Vec<NamespaceTables<'t>>) -> Scenario {
         let mut scenario = Scenario::default();
-        if let Some(section) = self.table(top, "clients") {
-            scenario.clients = self.client_shares(&section);
+        if let Some(section) = self.take_table(root, "clients") {
+            scenario.clients = self.read_client_shares(&section);
         }
-        if let Some(mut section) = self.table(top, "candidates") {
-            self.read(&mut section, "regions", Kind::Texts, &mut scenario.candidates.regions);
-            self.replica_counts(&mut section, "replicas", &mut scenario.candidates.replicas);
-            scenario.candidates.strategies = self.strategies(&mut section);
+        if let Some(mut section) = self.take_table(root, "candidates") {
+            self.read_key(&mut section, "regions", Kind::Texts, &mut scenario.candidates.regions);
+            self.read_replica_counts(&mut section, "replicas", &mut scenario.candidates.replicas);
+            scenario.candidates.strategies = self.read_strategies(&mut section);
             self.report_unknown_keys(section);
         }
-        if let Some(section) = self.table(top, "workload") {
-            scenario.workload = self.workload(section, Workload::default());
+        if let Some(section) = self.take_table(root, "workload") {
+            scenario.workload = self.read_workload(section, Workload::default());
         }
         for key in ["failure", "fear"] {
-            let sections = self.tables(top, key);
-            scenario.fears.extend(sections.into_iter().filter_map(|section| self.failure(section)));
+            let sections = self.take_table_array(root, key);
+            scenario.fears.extend(sections.into_iter().filter_map(|section| self.read_failure_scenario(section)));
         }
         for NamespaceTables { name, order, clients, workload } in namespaces {
             if clients.is_some() || workload.is_some() {
-                let clients = clients.map(|section| self.client_shares(&section)).unwrap_or_default();
-                let workload = workload.map(|section| self.workload(section, scenario.workload.clone()));
+                let clients = clients.map(|section| self.read_client_shares(&section)).unwrap_or_default();
+                let workload = workload.map(|section| self.read_workload(section, scenario.workload.clone()));
                 scenario.namespaces.push(NamespaceScenario { name, clients, workload, order });
             }
         }
@@ -48,39 +48,40 @@ impl<'t> Reader<'t> {
     }
 
     /// Parses a workload. Missing keys keep their values from `workload`.
-    fn workload(&mut self, mut section: Section<'t>, mut workload: Workload) -> Workload {
-        self.read(&mut section, "clients", Kind::Count, &mut workload.clients);
+    fn read_workload(&mut self, mut section: Section<'t>, mut workload: Workload) -> Workload {
+        self.read_key(&mut section, "clients", Kind::Count, &mut workload.clients);
         let mut rate = 0.0;
-        if self.number(&mut section, "rate", 1e9, "a number of operations per second", &mut rate) || section.has("clients") {
+        if self.read_number(&mut section, "rate", 1e9, "a number of operations per second", &mut rate) || section.has_key("clients") {
             workload.rate = Some(rate).filter(|rate| *rate > 0.0);
         }
-        self.fraction(&mut section, "reads", &mut workload.reads);
-        self.fraction(&mut section, "conflicts", &mut workload.conflicts);
-        self.fraction(&mut section, "conflicting_clients", &mut workload.conflicting_clients);
+        self.read_fraction(&mut section, "reads", &mut workload.reads);
+        self.read_fraction(&mut section, "conflicts", &mut workload.conflicts);
+        self.read_fraction(&mut section, "conflicting_clients", &mut workload.conflicting_clients);
         let mut level = workload.read_level();
-        if self.read(&mut section, "level", Kind::ReadLevel, &mut level) {
+        if self.read_key(&mut section, "level", Kind::ReadLevel, &mut level) {
             set_read_level(&mut workload.level, &mut workload.freshness, level);
         }
-        self.read(&mut section, "value_bytes", Kind::Size, &mut workload.value_bytes);
+        self.read_key(&mut section, "value_bytes", Kind::Size, &mut workload.value_bytes);
         let mut api = String::new();
-        if self.read(&mut section, "api", Kind::Text, &mut api) {
-            workload.api = self.one_of(section.field("api"), &api, &Api::NAMES).or(workload.api);
+        if self.read_key(&mut section, "api", Kind::Text, &mut api) {
+            workload.api = self.parse_keyword(section.field_path("api"), &api, &Api::NAMES).or(workload.api);
         }
-        let mut needs = Vec::new();
-        self.strings_or_one(&mut section, "needs", &mut needs);
-        if section.has("needs") {
-            workload.needs = needs.iter().filter_map(|name| self.one_of(section.field("needs"), name, &Feature::NAMES)).collect();
+        let mut feature_names = Vec::new();
+        self.read_string_or_list(&mut section, "needs", &mut feature_names);
+        if section.has_key("needs") {
+            workload.required_features =
+                feature_names.iter().filter_map(|name| self.parse_keyword(section.field_path("needs"), name, &Feature::NAMES)).collect();
         }
         if workload.clients == 0 || workload.clients as f64 > CLIENTS_MAX {
-            self.report_invalid_value(section.field("clients"), "a number of clients from 1 to 1000000");
+            self.report_invalid_value(section.field_path("clients"), "a number of clients from 1 to 1000000");
         }
         self.report_unknown_keys(section);
         workload
     }
 
     /// Parses a link's bandwidth, in bits per second.
-    pub(super) fn bandwidth(&mut self, section: &mut Section<'t>) -> Option<u64> {
-        let (field, value) = self.value(section, "bandwidth")?;
+    pub(super) fn read_bandwidth(&mut self, section: &mut Section<'t>) -> Option<u64> {
+        let (field, value) = self.take_value(section, "bandwidth")?;
         let bits = value.as_str().and_then(parse_bandwidth);
         if bits.is_none() {
             self.report_invalid_value(field, "a bandwidth of at least 1 kbit/s with a unit, such as \"100 Mbit/s\" or \"12 MB/s\"");
@@ -89,10 +90,10 @@ impl<'t> Reader<'t> {
     }
 
     /// Parses the relative number of clients in each region.
-    fn client_shares(&mut self, section: &Section<'t>) -> Vec<(String, f64)> {
+    fn read_client_shares(&mut self, section: &Section<'t>) -> Vec<(String, f64)> {
         let (mut shares, mut weights) = (Vec::new(), Vec::new());
         for (name, value) in section.table {
-            let field = section.field(name.get_ref());
+            let field = section.field_path(name.get_ref());
             self.spans.insert(field.clone(), value.span());
             match number(value.get_ref()).filter(|share| (0.0..=CLIENTS_MAX).contains(share)) {
                 Some(share) if value.get_ref().as_str().is_some_and(|text| text.contains('%')) => {
@@ -103,24 +104,26 @@ impl<'t> Reader<'t> {
             }
         }
         // When mixed with percentages, plain weights divide the remainder.
-        let [stated, total] = [&shares, &weights].map(|entries| entries.iter().map(|(_, number)| number).sum::<f64>());
-        let scale = if stated > 0.0 && stated < 1.0 && total > 0.0 { (1.0 - stated) / total } else { 1.0 };
+        let [percentage_sum, weight_sum] = [&shares, &weights].map(|entries| entries.iter().map(|(_, number)| number).sum::<f64>());
+        let scale =
+            if percentage_sum > 0.0 && percentage_sum < 1.0 && weight_sum > 0.0 { (1.0 - percentage_sum) / weight_sum } else { 1.0 };
         shares.extend(weights.into_iter().map(|(name, weight)| (name, weight * scale)));
         // TOML forbids duplicate keys, so sorting by name gives a unique order.
         shares.sort_by(|a, b| a.0.cmp(&b.0));
         shares
     }
 
-    fn failure(&mut self, mut section: Section<'t>) -> Option<FailureScenario> {
-        let (mut lost, mut cut, mut slow, mut slow_disk) = (Vec::new(), Vec::new(), String::new(), String::new());
-        self.strings_or_one(&mut section, "lose", &mut lost);
-        self.read(&mut section, "slow_disk", Kind::Text, &mut slow_disk);
-        self.read(&mut section, "slow", Kind::Text, &mut slow);
-        self.read(&mut section, "cut", Kind::Texts, &mut cut);
-        let failure = match (&lost[..], &cut[..], slow.as_str(), slow_disk.as_str()) {
-            ([_, ..], [], "", "") => Some(FailureScenario::Lose(lost)),
+    fn read_failure_scenario(&mut self, mut section: Section<'t>) -> Option<FailureScenario> {
+        let (mut lost_regions, mut partitioned_regions, mut slow_region, mut slow_disk_region) =
+            (Vec::new(), Vec::new(), String::new(), String::new());
+        self.read_string_or_list(&mut section, "lose", &mut lost_regions);
+        self.read_key(&mut section, "slow_disk", Kind::Text, &mut slow_disk_region);
+        self.read_key(&mut section, "slow", Kind::Text, &mut slow_region);
+        self.read_key(&mut section, "cut", Kind::Texts, &mut partitioned_regions);
+        let failure = match (&lost_regions[..], &partitioned_regions[..], slow_region.as_str(), slow_disk_region.as_str()) {
+            ([_, ..], [], "", "") => Some(FailureScenario::Lose(lost_regions)),
             ([], [a, b], "", "") => Some(FailureScenario::Cut(a.clone(), b.clone())),
-            ([], [], slow, "") if !slow.is_empty() => Some(FailureScenario::Slow(slow.into())),
+            ([], [], slow_region, "") if !slow_region.is_empty() => Some(FailureScenario::Slow(slow_region.into())),
             ([], [], "", disk) if !disk.is_empty() => Some(FailureScenario::SlowDisk(disk.into())),
             _ => None,
         };
@@ -136,38 +139,40 @@ impl<'t> Reader<'t> {
     }
 
     /// Parses a list of strings or a single string.
-    fn strings_or_one(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Vec<String>) {
+    fn read_string_or_list(&mut self, section: &mut Section<'t>, key: &'static str, output: &mut Vec<String>) {
         match section.get(key).map(|value| value.get_ref()) {
-            Some(DeValue::String(one)) => into.push(one.to_string()),
-            _ => _ = self.read(section, key, Kind::Texts, into),
+            Some(DeValue::String(single_string)) => output.push(single_string.to_string()),
+            _ => _ = self.read_key(section, key, Kind::Texts, output),
         }
     }
 
-    fn strategies(&mut self, section: &mut Section<'t>) -> Vec<DecisionMaking> {
+    fn read_strategies(&mut self, section: &mut Section<'t>) -> Vec<DecisionMaking> {
         let mut names = Vec::new();
-        self.strings_or_one(section, "strategies", &mut names);
-        let field = section.field("strategies");
+        self.read_string_or_list(section, "strategies", &mut names);
+        let field = section.field_path("strategies");
         names.iter().filter_map(|name| self.find_strategy(field.clone(), name)).collect()
     }
 
-    fn replica_counts(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Vec<usize>) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let one = |value: &DeValue<'_>| number(value).filter(|n| n.fract() == 0.0 && (1.0..=9.0).contains(n)).map(|n| n as usize);
-        let all = value.as_array().map_or_else(|| vec![one(value)], |all| all.iter().map(|value| one(value.get_ref())).collect());
-        if all.is_empty() || all.contains(&None) {
+    fn read_replica_counts(&mut self, section: &mut Section<'t>, key: &'static str, output: &mut Vec<usize>) {
+        let Some((field, value)) = self.take_value(section, key) else { return };
+        let parse_count = |value: &DeValue<'_>| number(value).filter(|n| n.fract() == 0.0 && (1.0..=9.0).contains(n)).map(|n| n as usize);
+        let counts = value
+            .as_array()
+            .map_or_else(|| vec![parse_count(value)], |counts| counts.iter().map(|value| parse_count(value.get_ref())).collect());
+        if counts.is_empty() || counts.contains(&None) {
             return self.report_invalid_value(field, "a list of replica counts, each from 1 to 9");
         }
-        *into = all.into_iter().flatten().collect();
+        *output = counts.into_iter().flatten().collect();
     }
 
-    fn fraction(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut f64) {
-        self.number(section, key, 1.0, "a fraction from 0 to 1, or a percentage such as \"2 %\"", into);
+    fn read_fraction(&mut self, section: &mut Section<'t>, key: &'static str, output: &mut f64) {
+        self.read_number(section, key, 1.0, "a fraction from 0 to 1, or a percentage such as \"2 %\"", output);
     }
 
-    fn number(&mut self, section: &mut Section<'t>, key: &'static str, max: f64, expected: &str, into: &mut f64) -> bool {
-        let Some((field, value)) = self.value(section, key) else { return false };
+    fn read_number(&mut self, section: &mut Section<'t>, key: &'static str, max: f64, expected: &str, output: &mut f64) -> bool {
+        let Some((field, value)) = self.take_value(section, key) else { return false };
         match number(value).filter(|number| (0.0..=max).contains(number)) {
-            Some(number) => *into = number,
+            Some(number) => *output = number,
             None => self.report_invalid_value(field, expected),
         }
         true

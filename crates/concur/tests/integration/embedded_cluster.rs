@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use concur::watch::{Watch, WatchError};
 use concur::{
-    ApplyContext, Change, Consistency, Corrupt, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember, StateMachine,
-    StoreError, System, Transport, Volume,
+    ApplyContext, Change, Consistency, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember,
+    StateMachine, StoreError, System, Transport,
 };
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Retries until `attempt` succeeds. A cluster rejects requests for a while after it starts or loses its leader.
-async fn eventually<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
+async fn retry_until_ok<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match attempt().await {
@@ -33,14 +33,20 @@ fn writes_are_visible_on_all_members_with_every_strategy() {
             for (i, member) in cluster.members().iter().enumerate() {
                 let store = member.store("default").unwrap();
                 let (key, value) = (format!("k{i}"), format!("v{i}"));
-                eventually(|| store.put(&key, &value)).await;
-                let applied = member.handle("default").unwrap().status().await.unwrap().applied;
+                retry_until_ok(|| store.put(&key, &value)).await;
+                let applied_frontier = member.handle("default").unwrap().status().await.unwrap().applied;
                 for other in cluster.members() {
                     let store = other.store("default").unwrap();
-                    let read = eventually(|| store.get_with(key.clone(), Consistency::After(applied.clone()))).await;
-                    assert_eq!(read.as_deref(), Some(value.as_bytes()), "{} at {}, without a barrier", strategy.traits.name, other.name());
-                    let read = eventually(|| store.get(&key)).await;
-                    assert_eq!(read.as_deref(), Some(value.as_bytes()), "{} at {}", strategy.traits.name, other.name());
+                    let stored_value = retry_until_ok(|| store.get_with(key.clone(), Consistency::After(applied_frontier.clone()))).await;
+                    assert_eq!(
+                        stored_value.as_deref(),
+                        Some(value.as_bytes()),
+                        "{} at {}, without a barrier",
+                        strategy.traits.name,
+                        other.name()
+                    );
+                    let stored_value = retry_until_ok(|| store.get(&key)).await;
+                    assert_eq!(stored_value.as_deref(), Some(value.as_bytes()), "{} at {}", strategy.traits.name, other.name());
                 }
             }
             cluster.stop().await.unwrap();
@@ -51,22 +57,22 @@ fn writes_are_visible_on_all_members_with_every_strategy() {
 #[test]
 fn writes_survive_full_restart_over_streams() {
     runtime().block_on(async {
-        let network = Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast };
+        let network = Network::Stream { protocol: Transport::Grpc, volume: Fanout::Broadcast };
         let directory = concur_testkit::TempDir::new("streams");
-        let per_key = Namespace { order: Order::PerKey, ..Namespace::new("orders") };
-        let system = System { network, data_dir: directory.to_path_buf(), namespaces: vec![per_key], ..System::default() };
+        let per_key_namespace = Namespace { order: Order::PerKey, ..Namespace::new("orders") };
+        let system = System { network, data_dir: directory.to_path_buf(), namespaces: vec![per_key_namespace], ..System::default() };
         let cluster = system.concur().await.unwrap();
         let first = cluster.members()[0].store("default").unwrap();
-        eventually(|| first.put("a", "1")).await;
+        retry_until_ok(|| first.put("a", "1")).await;
         let orders = cluster.members()[1].store("orders").unwrap();
-        eventually(|| orders.put("b", "2")).await;
+        retry_until_ok(|| orders.put("b", "2")).await;
         cluster.stop().await.unwrap();
 
         let cluster = system.concur().await.unwrap();
         let store = cluster.members()[2].store("default").unwrap();
-        assert_eq!(eventually(|| store.get("a")).await.as_deref(), Some(&b"1"[..]));
+        assert_eq!(retry_until_ok(|| store.get("a")).await.as_deref(), Some(&b"1"[..]));
         let orders = cluster.members()[0].store("orders").unwrap();
-        assert_eq!(eventually(|| orders.get("b")).await.as_deref(), Some(&b"2"[..]));
+        assert_eq!(retry_until_ok(|| orders.get("b")).await.as_deref(), Some(&b"2"[..]));
         cluster.stop().await.unwrap();
     });
 }
@@ -116,8 +122,8 @@ fn custom_state_machine_is_replicated() {
             assert_eq!(reply.body[..], (3 * (i as u64 + 1)).to_le_bytes());
         }
         let reader = cluster.members()[0].handle("default").unwrap();
-        let everything = Footprint::Everything;
-        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, everything, timeout, |sum: &Sum| sum.0).await.unwrap();
+        let full_range = Footprint::Everything;
+        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, full_range, timeout, |sum: &Sum| sum.0).await.unwrap();
         assert_eq!(sum, 9);
         assert_eq!(Level::Strong, Namespace::new("x").reads);
         cluster.stop().await.unwrap();
@@ -133,12 +139,16 @@ fn session_deduplicates_retries_across_members() {
         let timeout = Duration::from_secs(30);
         let handles: Vec<_> = cluster.members().iter().map(|member| member.handle("default").unwrap()).collect();
         let mut session = concur::Session::open(&handles[0], timeout).await.unwrap();
-        assert_eq!(session.retry(&handles[0], timeout).await, Err(concur::Refused::NoSession), "nothing was sent yet");
-        for expected in [5_u64, 10] {
-            let first = session.execute(&handles[0], Bytes::from_static(&[5]), timeout).await.unwrap();
-            assert_eq!(first.body[..], expected.to_le_bytes());
+        assert_eq!(
+            session.retry(&handles[0], timeout).await,
+            Err(concur::Refused::NoSession),
+            "a session without a previous command has nothing to retry"
+        );
+        for expected_sum in [5_u64, 10] {
+            let first_reply = session.execute(&handles[0], Bytes::from_static(&[5]), timeout).await.unwrap();
+            assert_eq!(first_reply.body[..], expected_sum.to_le_bytes());
             for handle in &handles {
-                assert_eq!(session.retry(handle, timeout).await.unwrap().body, first.body);
+                assert_eq!(session.retry(handle, timeout).await.unwrap().body, first_reply.body);
             }
         }
         cluster.stop().await.unwrap();
@@ -152,10 +162,10 @@ fn watch_delivers_each_change_once_and_reports_compaction() {
         let cluster = system.concur().await.unwrap();
         cluster.ready().await.unwrap();
         let stores: Vec<_> = cluster.members().iter().map(|member| member.store("default").unwrap()).collect();
-        let first = eventually(|| stores[0].put("k0", "0")).await;
-        let everything = Watch { key: Bytes::from_static(b"k"), range_end: Bytes::from_static(b"l"), ..Watch::default() };
+        let first = retry_until_ok(|| stores[0].put("k0", "0")).await;
+        let full_range = Watch { key: Bytes::from_static(b"k"), range_end: Bytes::from_static(b"l"), ..Watch::default() };
         let start = u64::try_from(first).unwrap();
-        let mut stream = stores[2].watch(Watch { revision: start, previous: true, ..everything.clone() }).await.unwrap();
+        let mut stream = stores[2].watch(Watch { revision: start, previous: true, ..full_range.clone() }).await.unwrap();
         for i in 1..5 {
             stores[i % 3].put_bytes(format!("k{i}"), vec![0xff]).await.unwrap();
         }
@@ -170,8 +180,8 @@ fn watch_delivers_each_change_once_and_reports_compaction() {
 
         let revision = concur::kv::Revision(first + 3);
         stores[0].execute(&concur::kv::Command::Compact { revision }).await.unwrap();
-        let mut late = stores[0].watch(Watch { revision: start, ..everything }).await.unwrap();
-        let error = late.next().await.unwrap_err();
+        let mut compacted_watch = stores[0].watch(Watch { revision: start, ..full_range }).await.unwrap();
+        let error = compacted_watch.next().await.unwrap_err();
         assert_eq!(error, WatchError::Compacted { oldest: start + 3 });
         cluster.stop().await.unwrap();
     });
@@ -201,28 +211,28 @@ async fn catch_up_from_snapshot(strategy: &concur::Strategy) {
     let (first, second) = (system.node("n1").await.unwrap(), system.node("n2").await.unwrap());
     let third = system.node("n3").await.unwrap();
     let value = "v".repeat(1000);
-    eventually(|| async { first.store("default").unwrap().put("k0", &value).await }).await;
+    retry_until_ok(|| async { first.store("default").unwrap().put("k0", &value).await }).await;
     third.stop().await.unwrap();
-    let (one, two) = (first.store("default").unwrap(), second.store("default").unwrap());
+    let (first_store, second_store) = (first.store("default").unwrap(), second.store("default").unwrap());
     for i in 1..600 {
-        let (store, key) = (if i % 2 == 0 { &one } else { &two }, format!("k{i}"));
-        eventually(|| store.put(&key, &value)).await;
+        let (store, key) = (if i % 2 == 0 { &first_store } else { &second_store }, format!("k{i}"));
+        retry_until_ok(|| store.put(&key, &value)).await;
     }
     // Both restart from a checkpoint; the third member needs entries that they have truncated.
     first.stop().await.unwrap();
     second.stop().await.unwrap();
-    let mut restarted = Vec::new();
+    let mut restarted_members = Vec::new();
     for member in ["n1", "n2", "n3"] {
-        restarted.push(system.node(member).await.unwrap());
+        restarted_members.push(system.node(member).await.unwrap());
     }
-    let third = restarted[2].store("default").unwrap();
-    eventually(|| async { third.get("k599").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
+    let third = restarted_members[2].store("default").unwrap();
+    retry_until_ok(|| async { third.get("k599").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
     for i in 0..600 {
         let key = format!("k{i}");
-        let stored = third.get_eventual(&key).await.unwrap();
-        assert_eq!(stored.as_deref(), Some(value.as_bytes()), "{name}: {key}");
+        let stored_value = third.get_eventual(&key).await.unwrap();
+        assert_eq!(stored_value.as_deref(), Some(value.as_bytes()), "{name}: {key}");
     }
-    for member in restarted {
+    for member in restarted_members {
         member.stop().await.unwrap();
     }
 }
@@ -243,8 +253,8 @@ impl StateMachine for NameSet {
     }
     fn apply(&mut self, command: &Bytes, _: &ApplyContext) -> Bytes {
         let name = command.slice(1..);
-        let changed = if command[0] == b'+' { self.0.insert(name) } else { self.0.remove(&name) };
-        Bytes::from(vec![u8::from(changed)])
+        let has_changed = if command[0] == b'+' { self.0.insert(name) } else { self.0.remove(&name) };
+        Bytes::from(vec![u8::from(has_changed)])
     }
     fn query(&self, _: &[u8]) -> Bytes {
         self.0.iter().map(|name| String::from_utf8_lossy(name)).collect::<Vec<_>>().join(" ").into()
@@ -263,7 +273,7 @@ impl StateMachine for NameSet {
 
 async fn execute(member: &RunningMember<NameSet>, command: &'static str) {
     let handle = member.handle("default").unwrap();
-    eventually(|| handle.execute(None, Bytes::from_static(command.as_bytes()), Duration::from_secs(5))).await;
+    retry_until_ok(|| handle.execute(None, Bytes::from_static(command.as_bytes()), Duration::from_secs(5))).await;
 }
 
 /// Reads a member's state once it has applied all acknowledged commands.
@@ -271,7 +281,7 @@ async fn read_names(member: &RunningMember<NameSet>) -> String {
     let handle = member.handle("default").unwrap();
     let reader =
         || handle.read_with(concur::ReadLevel::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));
-    String::from_utf8(eventually(reader).await.0.to_vec()).unwrap()
+    String::from_utf8(retry_until_ok(reader).await.0.to_vec()).unwrap()
 }
 
 #[test]
@@ -302,11 +312,11 @@ fn deletions_survive_restart_without_change_tracking() {
             for member in [first, second, third] {
                 member.stop().await.unwrap();
             }
-            let restarted = [start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap()];
-            for member in &restarted {
+            let restarted_members = [start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap()];
+            for member in &restarted_members {
                 assert_eq!(read_names(member).await, "", "{name}: {} after all restarted", member.name());
             }
-            for member in restarted {
+            for member in restarted_members {
                 member.stop().await.unwrap();
             }
         }

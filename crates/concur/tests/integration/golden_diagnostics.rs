@@ -15,10 +15,15 @@ fn render_diagnostics(text: &str) -> String {
     }
     match document.prediction() {
         None => writeln!(out, "invalid").unwrap(),
-        Some(p) => {
-            writeln!(out, "valid: {} voters, a quorum is {}, {} may be lost", p.voters, p.quorum, p.failures_survived).unwrap();
-            for latency in p.latencies {
-                writeln!(out, "  {} writes in {:?}, {:?} when commands collide", latency.member, latency.usual, latency.collided).unwrap();
+        Some(prediction) => {
+            writeln!(
+                out,
+                "valid: {} voters, quorum size {}, tolerated failures {}",
+                prediction.voters, prediction.quorum, prediction.failures_survived
+            )
+            .unwrap();
+            for latency in prediction.latencies {
+                writeln!(out, "  {} writes in {:?}, or {:?} with conflicts", latency.member, latency.usual, latency.collided).unwrap();
             }
         }
     }
@@ -28,18 +33,18 @@ fn render_diagnostics(text: &str) -> String {
 #[test]
 fn diagnostics_match_golden_files() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files");
-    let mut seen = 0;
+    let mut file_count = 0;
     let mut results = Vec::new();
     for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|e| e != "toml") {
             continue;
         }
-        seen += 1;
+        file_count += 1;
         let actual = render_diagnostics(&std::fs::read_to_string(&path).unwrap());
         results.push(golden::check(&path.with_extension("txt"), &actual));
     }
-    assert!(seen >= 16, "only {seen} files");
+    assert!(file_count >= 16, "expected at least 16 system files, found {file_count}");
     golden::assert_all(results);
 }
 

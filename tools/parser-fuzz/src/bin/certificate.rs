@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use concur_tls::fuzzing::{common_name, restate};
+use concur_tls::fuzzing::{common_name, normalise};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use x509_cert::certificate::{Certificate, Version};
 use x509_cert::der::asn1::{Any, ObjectIdentifier};
@@ -15,13 +15,13 @@ const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29
 
 fn run(input: &[u8]) -> bool {
     common_name(input);
-    let restated = restate(input);
+    let normalised = normalise(input);
     let Ok(before) = Certificate::from_der(input) else { return false };
-    if restated == input {
+    if normalised == input {
         return true;
     }
     // Only the version and the basic constraints may change.
-    let after = Certificate::from_der(&restated).expect("a restated certificate is well-formed");
+    let after = Certificate::from_der(&normalised).expect("a normalised certificate is well-formed");
     assert_eq!((before.signature_algorithm(), before.signature()), (after.signature_algorithm(), after.signature()));
     let (before, after) = (before.tbs_certificate(), after.tbs_certificate());
     assert_eq!(after.version(), Version::V3);

@@ -17,14 +17,14 @@ const SEGMENT_BYTES: usize = 4 * BLOCK_BYTES;
 const FRAME_HEADER_BYTES: usize = 48;
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: SEGMENT_BYTES as u64, spares: 1, checkpoint_step_bytes: 16, ..LogOptions::default() }
+    LogOptions { segment_bytes: SEGMENT_BYTES as u64, spare_count: 1, checkpoint_step_bytes: 16, ..LogOptions::default() }
 }
 
 fn run(input: &[u8]) -> bool {
     let Some((&flags, blocks)) = input.split_first() else { return false };
     let Ok((mut log, mut recovered)) = Log::open(disk_of(flags, blocks), options()) else { return false };
     let has_records = !recovered.groups.is_empty();
-    if log.run().max(log.written().0) > 1 << 61 {
+    if log.run_number().max(log.written_position().0) > 1 << 61 {
         // The next start may rightly reject a counter that has passed its limit.
         return has_records;
     }

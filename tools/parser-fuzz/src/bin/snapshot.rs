@@ -39,7 +39,7 @@ fn load(file: &[u8]) -> bool {
         assert!(!is_restorable);
         return false;
     };
-    let Ok(state) = concur_replica::fuzzing::read_image(entries) else { return false };
+    let Ok(state) = concur_replica::fuzzing::read_stored_state(entries) else { return false };
     let summary = state.iter().find_map(|(key, value)| state_summary(key, value).ok()?);
     store::check_state(summary.map_or(Ordering::Total, |(ordering, _)| ordering), state).is_ok() && is_restorable
 }
@@ -70,7 +70,7 @@ fn repair(mut file: &mut [u8]) -> Option<()> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let head = epoch_start_entries(&Configuration::genesis("raft", vec![Member::default()]));
+    let head = epoch_start_entries(&Configuration::initial("raft", vec![Member::default()]));
     let mut seeds = Vec::new();
     for ordering in [Ordering::Total, Ordering::PerKey] {
         let mut kv = store::empty(ordering);

@@ -52,7 +52,7 @@ fn run(input: &[u8]) -> bool {
 
 fn seeds() -> Vec<Vec<u8>> {
     let mut kv = store::empty(Ordering::Total);
-    let mut samples = vec![Configuration::genesis("raft", vec![Member::default()]).to_bytes()];
+    let mut samples = vec![Configuration::initial("raft", vec![Member::default()]).to_bytes()];
     samples.extend(store::commands().iter().flat_map(|command| [command.to_bytes(), kv.execute(command, 0).to_bytes()]));
     let mut seeds = Vec::new();
     for (selector, decoder) in (0..).zip(DECODERS.iter()) {

@@ -7,7 +7,7 @@
 mod rustdoc;
 
 use crate::released;
-use crate::shell::{files_below, read_file, root, target, write_if_changed};
+use crate::shell::{files_below, read_file, repository_root, target_path, write_if_changed};
 use anyhow::{Context, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +19,18 @@ pub(crate) const PUBLIC_CRATES: [&str; 7] =
 type Listing = BTreeMap<String, BTreeSet<String>>;
 
 /// The fact about a struct that users can build with a literal.
-const LITERAL: &str = "struct literal";
+const STRUCT_LITERAL_FACT: &str = "struct literal";
 
-/// Marks a path through a member to a type that also has a public name. A release's listing leaves these out.
-const NAMED: &str = "named ";
+/// Marks a path that leads through a member to a type that also has a public name. A release's listing omits these paths.
+const NAMED_TYPE_PREFIX: &str = "named ";
 
 pub(crate) fn check() -> Result<()> {
-    let listing = rustdoc::list(&root(), &target("api/rustdoc"))?;
-    let current = listing.into_iter().map(|(path, facts)| (path.trim_start_matches(NAMED).to_owned(), facts)).collect();
-    let files = files_below(&root().join("tests/released/api"))?;
+    let listing = rustdoc::list(&repository_root(), &target_path("api/rustdoc"))?;
+    let current = listing.into_iter().map(|(path, facts)| (path.trim_start_matches(NAMED_TYPE_PREFIX).to_owned(), facts)).collect();
+    let files = files_below(&repository_root().join("tests/released/api"))?;
     ensure!(!files.is_empty(), "tests/released/api has no listing");
     for file in files {
-        let released = parse(&read_file(&file)?).with_context(|| file.display().to_string())?;
+        let released = parse_listing(&read_file(&file)?).with_context(|| file.display().to_string())?;
         let (commit, breaks) = (file.file_stem().unwrap_or_default().display(), find_breaks(&released, &current));
         ensure!(breaks.is_empty(), "programs written against {commit} would break; keep old names as aliases:\n  {}", breaks.join("\n  "));
         println!("{commit}: all {} paths and {} facts are kept", released.len(), released.values().map(BTreeSet::len).sum::<usize>());
@@ -42,13 +42,13 @@ pub(crate) fn write_listing(commit: &str) -> Result<()> {
     ensure!(commit.chars().all(|c| c.is_ascii_hexdigit()), "name the commit by its abbreviated hash, not `{commit}`");
     let listing = rustdoc::list(&released::checkout(commit)?, &released::build_dir())?;
     let mut text = format!("# The public API of commit {commit}, written by `cargo xtask api-listing {commit}`.\n");
-    for (path, facts) in listing.into_iter().filter(|(path, _)| !path.starts_with(NAMED)) {
+    for (path, facts) in listing.into_iter().filter(|(path, _)| !path.starts_with(NAMED_TYPE_PREFIX)) {
         text += &format!("{path} = {}\n", Vec::from_iter(facts).join("; "));
     }
-    write_if_changed(&root().join(format!("tests/released/api/{commit}.txt")), text.as_bytes())
+    write_if_changed(&repository_root().join(format!("tests/released/api/{commit}.txt")), text.as_bytes())
 }
 
-fn parse(text: &str) -> Result<Listing> {
+fn parse_listing(text: &str) -> Result<Listing> {
     let parse_line = |line: &str| {
         let (path, facts) = line.split_once(" = ").with_context(|| format!("malformed line: {line}"))?;
         Ok((path.to_owned(), facts.split("; ").map(str::to_owned).collect()))
@@ -58,15 +58,22 @@ fn parse(text: &str) -> Result<Listing> {
 
 fn find_breaks(released: &Listing, current: &Listing) -> Vec<String> {
     let mut breaks = Vec::new();
-    for (path, old) in released {
-        let Some(new) = current.get(path) else {
+    for (path, released_facts) in released {
+        let Some(current_facts) = current.get(path) else {
             breaks.push(format!("{path} is gone"));
             continue;
         };
         // A required method may get a default body.
-        breaks.extend(old.difference(new).filter(|fact| !fact.starts_with("requires ")).map(|fact| format!("{path}: `{fact}` is gone")));
-        let may_gain_fields = !old.contains(LITERAL) || old.contains("impl Default") || old.iter().any(|fact| fact.starts_with("fn new/"));
-        for fact in new.difference(old) {
+        breaks.extend(
+            released_facts
+                .difference(current_facts)
+                .filter(|fact| !fact.starts_with("requires "))
+                .map(|fact| format!("{path}: `{fact}` is gone")),
+        );
+        let may_gain_fields = !released_facts.contains(STRUCT_LITERAL_FACT)
+            || released_facts.contains("impl Default")
+            || released_facts.iter().any(|fact| fact.starts_with("fn new/"));
+        for fact in current_facts.difference(released_facts) {
             if fact.starts_with("requires ") {
                 breaks.push(format!("{path}: `{fact}` is new, and users implement this trait"));
             } else if fact.starts_with("field ") && !may_gain_fields {
@@ -82,7 +89,7 @@ mod tests {
     use super::*;
 
     fn breaks(released: &str, current: &str) -> Vec<String> {
-        find_breaks(&parse(released).unwrap(), &parse(current).unwrap())
+        find_breaks(&parse_listing(released).unwrap(), &parse_listing(current).unwrap())
     }
 
     #[test]

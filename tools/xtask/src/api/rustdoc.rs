@@ -3,8 +3,8 @@
 //! Hidden items count, so a `#[doc(hidden)]` alias keeps an old name. A type that users cannot name but get from a public function or
 //! field is listed under the path of that member, as `concur::Node::status->0`.
 
-use super::{LITERAL, Listing, NAMED, PUBLIC_CRATES};
-use crate::shell::{CommandExt, line, read_file};
+use super::{Listing, NAMED_TYPE_PREFIX, PUBLIC_CRATES, STRUCT_LITERAL_FACT};
+use crate::shell::{CommandExt, command_line, read_file};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +17,12 @@ pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Listing> {
     let output_dir = build_dir.join("doc");
     // Cargo leaves the output of removed crates behind.
     let _ = std::fs::remove_dir_all(&output_dir);
-    let mut doc = line("cargo doc --locked -q --no-deps --lib");
+    let mut cargo_doc = command_line("cargo doc --locked -q --no-deps --lib");
     // JSON output is unstable, and RUSTC_BOOTSTRAP enables it on the stable toolchain.
-    doc.env("RUSTC_BOOTSTRAP", "1")
+    cargo_doc
+        .env("RUSTC_BOOTSTRAP", "1")
         .env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --document-hidden-items --cap-lints allow");
-    doc.args(["--config", "profile.dev.package.\"*\".opt-level=0"]).arg("--target-dir").arg(build_dir).current_dir(tree).run()?;
+    cargo_doc.args(["--config", "profile.dev.package.\"*\".opt-level=0"]).arg("--target-dir").arg(build_dir).current_dir(tree).run()?;
 
     let mut crates = BTreeMap::new();
     for entry in std::fs::read_dir(&output_dir)? {
@@ -34,7 +35,8 @@ pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Listing> {
 }
 
 fn list_crates(crates: &BTreeMap<String, Value>, roots: &[String]) -> Result<Listing> {
-    let mut walker = Walker { crates, definitions: BTreeMap::new(), names: BTreeMap::new(), types: Vec::new(), listing: Listing::new() };
+    let mut walker =
+        Walker { crates, definitions: BTreeMap::new(), public_names: BTreeMap::new(), pending_types: Vec::new(), listing: Listing::new() };
     for (name, json) in crates {
         for (id, summary) in json["paths"].as_object().into_iter().flatten().filter(|(_, summary)| summary["crate_id"] == 0) {
             walker.definitions.insert(definition_key(summary), Item { krate: name, json: &json["index"][id] });
@@ -82,9 +84,9 @@ struct Walker<'a> {
     /// The workspace's items by kind and defining path.
     definitions: BTreeMap<String, Item<'a>>,
     /// The public names of each type and trait.
-    names: BTreeMap<ItemId<'a>, BTreeSet<String>>,
+    public_names: BTreeMap<ItemId<'a>, BTreeSet<String>>,
     /// Types and traits whose members are still to be listed.
-    types: Vec<(String, Item<'a>)>,
+    pending_types: Vec<(String, Item<'a>)>,
     listing: Listing,
 }
 
@@ -120,8 +122,8 @@ impl<'a> Walker<'a> {
             (kind @ ("struct" | "enum" | "union" | "type_alias" | "trait"), _) => {
                 self.add_fact(&path, if kind == "trait" { "trait" } else { "type" });
                 if let Some(definition) = self.follow_aliases(item)? {
-                    self.names.entry(definition.id()).or_default().insert(name.to_owned());
-                    self.types.push((path, definition));
+                    self.public_names.entry(definition.id()).or_default().insert(name.to_owned());
+                    self.pending_types.push((path, definition));
                 }
             }
             ("function", function) => self.add_fact(&path, &format!("fn/{}", parameter_count(function))),
@@ -132,7 +134,7 @@ impl<'a> Walker<'a> {
 
     /// Runs after all modules were walked, when every public name is known.
     fn list_types(&mut self) -> Result<()> {
-        while let Some((path, item)) = self.types.pop() {
+        while let Some((path, item)) = self.pending_types.pop() {
             let (kind, details) = item.inner();
             self.list_fields(&path, item)?;
             if kind == "enum" && item.is_exhaustive() && is_nameable(&path) {
@@ -160,14 +162,14 @@ impl<'a> Walker<'a> {
 
     fn list_fields(&mut self, path: &str, item: Item<'a>) -> Result<()> {
         let shape = &item.inner().1["kind"];
-        let named = if shape["plain"].is_null() { &shape["struct"] } else { &shape["plain"] };
-        for field in self.items(item, &named["fields"]).into_iter().chain(self.items(item, &shape["tuple"])) {
+        let named_shape = if shape["plain"].is_null() { &shape["struct"] } else { &shape["plain"] };
+        for field in self.items(item, &named_shape["fields"]).into_iter().chain(self.items(item, &shape["tuple"])) {
             self.list_member(path, field)?;
         }
         let has_private_fields =
-            named["has_stripped_fields"] == true || shape["tuple"].as_array().is_some_and(|ids| ids.contains(&Value::Null));
+            named_shape["has_stripped_fields"] == true || shape["tuple"].as_array().is_some_and(|ids| ids.contains(&Value::Null));
         if !shape.is_null() && !has_private_fields && item.is_exhaustive() && is_nameable(path) {
-            self.add_fact(path, LITERAL);
+            self.add_fact(path, STRUCT_LITERAL_FACT);
         }
         Ok(())
     }
@@ -181,7 +183,7 @@ impl<'a> Walker<'a> {
             return Ok(());
         }
         let names = match self.resolve(block, &details["trait"]["id"])? {
-            Some(ours) => self.names.get(&ours.id()).cloned().unwrap_or_default(),
+            Some(workspace_trait) => self.public_names.get(&workspace_trait.id()).cloned().unwrap_or_default(),
             None => details["trait"]["path"].as_str().and_then(|path| path.rsplit("::").next()).map(str::to_owned).into_iter().collect(),
         };
         names.iter().filter(|name| !UNSTABLE_TRAITS.contains(&name.as_str())).for_each(|name| self.add_fact(path, &format!("impl {name}")));
@@ -206,8 +208,8 @@ impl<'a> Walker<'a> {
             let Some(item) = self.resolve(member, id)? else { continue };
             if let Some(definition) = self.follow_aliases(item)? {
                 // Named types are listed here too, marked, so that exporting a type later is not reported as a break.
-                let mark = if self.names.contains_key(&definition.id()) { NAMED } else { "" };
-                self.types.push((format!("{mark}{path}::{name}->{position}"), definition));
+                let prefix = if self.public_names.contains_key(&definition.id()) { NAMED_TYPE_PREFIX } else { "" };
+                self.pending_types.push((format!("{prefix}{path}::{name}->{position}"), definition));
                 position += 1;
             }
         }

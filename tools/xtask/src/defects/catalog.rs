@@ -1,7 +1,7 @@
 //! The seeded defects in `tools/defects/*.toml`, and the source changes that they describe.
 
 use super::snippet::Source;
-use crate::shell::{files_below, read_file, root, rust_files};
+use crate::shell::{files_below, read_file, repository_root, rust_files};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Area {
+struct DefectFile {
     defect: Vec<Defect>,
 }
 
@@ -45,8 +45,9 @@ pub(super) struct Edit {
 
 pub(super) fn load() -> Result<Vec<Defect>> {
     let (mut defects, mut names) = (Vec::new(), BTreeSet::new());
-    for path in files_below(&root().join("tools/defects"))?.into_iter().filter(|path| path.extension() == Some("toml".as_ref())) {
-        defects.extend(toml::from_str::<Area>(&read_file(&path)?).with_context(|| path.display().to_string())?.defect);
+    for path in files_below(&repository_root().join("tools/defects"))?.into_iter().filter(|path| path.extension() == Some("toml".as_ref()))
+    {
+        defects.extend(toml::from_str::<DefectFile>(&read_file(&path)?).with_context(|| path.display().to_string())?.defect);
     }
     for defect in &defects {
         ensure!(names.insert(&defect.name), "two defects are named {}", defect.name);
@@ -105,7 +106,7 @@ impl Sources {
         Ok(files)
     }
 
-    /// Notices a mistyped or renamed check without building it.
+    /// Detects a mistyped or renamed check without building it.
     pub(super) fn validate_check(&self, defect: &Defect) -> Result<()> {
         let name = &defect.name;
         match &defect.caught_by {
@@ -125,17 +126,17 @@ impl Sources {
     fn locate(&self, edit: &Edit) -> Result<(&Path, &str, Range<usize>)> {
         let files = self.packages.get(&edit.package).with_context(|| format!("there is no crate {}", edit.package))?;
         let snippet = Source::new(edit.find.clone());
-        let mut found = Vec::new();
+        let mut matches = Vec::new();
         for (path, source) in files {
-            found.extend(source.find(&snippet).into_iter().map(|range| (path.as_path(), source.text.as_str(), range)));
+            matches.extend(source.find(&snippet).into_iter().map(|range| (path.as_path(), source.text.as_str(), range)));
         }
-        if found.len() != 1 {
-            let place = |(path, text, range): &(&Path, &str, Range<usize>)| {
+        if matches.len() != 1 {
+            let location = |(path, text, range): &(&Path, &str, Range<usize>)| {
                 format!("\n  at {}:{}", path.display(), text[..range.start].matches('\n').count() + 1)
             };
-            let places: String = found.iter().map(place).collect();
-            bail!("this snippet must occur once in {}, and occurs {} times:{places}\n{}", edit.package, found.len(), edit.find);
+            let locations: String = matches.iter().map(location).collect();
+            bail!("this snippet must occur once in {}, and occurs {} times:{locations}\n{}", edit.package, matches.len(), edit.find);
         }
-        Ok(found.remove(0))
+        Ok(matches.remove(0))
     }
 }

@@ -5,7 +5,7 @@
 mod catalog;
 mod snippet;
 
-use crate::shell::{CommandExt, command, files_below, repository_files, root, target, write_if_changed};
+use crate::shell::{CommandExt, command, files_below, repository_files, repository_root, target_path, write_if_changed};
 use anyhow::{Context, Result, ensure};
 use catalog::{Check, Defect, Sources};
 use std::collections::BTreeSet;
@@ -19,9 +19,9 @@ use std::time::Instant;
 /// A defect that makes its check hang counts as not caught.
 const CHECK_TIMEOUT: &str = "30m";
 
-/// The gate's step: every snippet occurs exactly once in its crate, and every named test exists.
+/// The `defects` step of `cargo xtask ci`: every snippet occurs exactly once in its crate, and every named test exists.
 pub(crate) fn check_snippets() -> Result<()> {
-    let (defects, sources) = (catalog::load()?, Sources::read(&root())?);
+    let (defects, sources) = (catalog::load()?, Sources::read(&repository_root())?);
     let errors: Vec<String> = defects
         .iter()
         .filter_map(|defect| sources.apply(defect).and_then(|_| sources.validate_check(defect)).err())
@@ -32,65 +32,65 @@ pub(crate) fn check_snippets() -> Result<()> {
     Ok(())
 }
 
-/// Runs the defects whose name contains `only`, or all. With `resume`, skips those that were caught since the last run without it.
-pub(crate) fn run(only: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
+/// Runs the defects whose name contains `name_filter`, or all. With `resume`, skips those that were caught since the last run without it.
+pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
     let mut defects = catalog::load()?;
-    defects.retain(|defect| defect.name.contains(only.unwrap_or_default()));
-    ensure!(!defects.is_empty(), "no defect's name contains {:?}", only.unwrap_or_default());
-    // Consecutive defects in one crate rebuild the least.
+    defects.retain(|defect| defect.name.contains(name_filter.unwrap_or_default()));
+    ensure!(!defects.is_empty(), "no defect's name contains {:?}", name_filter.unwrap_or_default());
+    // Grouping the defects by crate minimises rebuilds.
     defects.sort_by_key(|defect| (defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
 
-    std::fs::create_dir_all(target("defects/logs"))?;
-    let lock = File::create(target("defects/lock"))?;
+    std::fs::create_dir_all(target_path("defects/logs"))?;
+    let lock = File::create(target_path("defects/lock"))?;
     lock.try_lock().context("another run of the defects uses target/defects")?;
     copy_sources()?;
-    let sources = Sources::read(&tree())?;
+    let sources = Sources::read(&copy_dir())?;
     defects.iter().try_for_each(|defect| sources.apply(defect).map(drop))?;
 
-    let journal_path = target("defects/caught.txt");
+    let journal_path = target_path("defects/caught.txt");
     let journal = std::fs::read_to_string(&journal_path).unwrap_or_default();
     let was_caught = |defect: &Defect| journal.lines().any(|line| line.starts_with(&journal_key(defect)));
-    let (resumed, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| resume && was_caught(defect));
+    let (already_caught, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| resume && was_caught(defect));
     // A run of some defects leaves the results of the others for a later `--resume`.
     let is_kept = |line: &&str| pending.iter().all(|defect| line.split(' ').next() != Some(&defect.name));
     std::fs::write(&journal_path, journal.split_inclusive('\n').filter(is_kept).collect::<String>())?;
     let mut journal = File::options().append(true).open(&journal_path)?;
     if resume {
-        println!("{} defects were caught before, {} remain", resumed.len(), pending.len());
+        println!("{} defects were caught before, {} remain", already_caught.len(), pending.len());
     }
 
     check_baseline(&pending)?;
     if pending.iter().any(|defect| matches!(defect.caught_by, Check::Sweep(_))) {
         cargo("build -q -p concur-sim --example check").run()?;
-        std::fs::copy(target("defects/build/debug/examples/check"), baseline_simulator())?;
+        std::fs::copy(target_path("defects/build/debug/examples/check"), baseline_simulator())?;
     }
-    let mut missed = Vec::new();
+    let mut missed_defects = Vec::new();
     for (number, defect) in pending.iter().enumerate() {
         let start = Instant::now();
         let result = try_defect(defect, &sources, seeds)?;
-        let text = result.as_ref().map_or_else(|why| format!("NOT CAUGHT: {why}"), |check| format!("caught by {check}"));
+        let text = result.as_ref().map_or_else(|reason| format!("NOT CAUGHT: {reason}"), |check| format!("caught by {check}"));
         println!("{}/{} {}: {text} ({} s)", number + 1, pending.len(), defect.name, start.elapsed().as_secs());
         match result {
             Ok(check) => writeln!(journal, "{} {check}", journal_key(defect))?,
-            Err(_) => missed.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display())),
+            Err(_) => missed_defects.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display())),
         }
     }
-    println!("{} passed, {} failed", defects.len() - missed.len(), missed.len());
-    ensure!(missed.is_empty(), "these defects were not caught:\n  {}", missed.join("\n  "));
+    println!("{} passed, {} failed", defects.len() - missed_defects.len(), missed_defects.len());
+    ensure!(missed_defects.is_empty(), "these defects were not caught:\n  {}", missed_defects.join("\n  "));
     Ok(())
 }
 
-fn tree() -> PathBuf {
-    target("defects/tree")
+fn copy_dir() -> PathBuf {
+    target_path("defects/tree")
 }
 
 /// The simulator without any defect.
 fn baseline_simulator() -> PathBuf {
-    target("defects/baseline-check")
+    target_path("defects/baseline-check")
 }
 
 fn log_path(defect: &Defect) -> PathBuf {
-    target(&format!("defects/logs/{}.log", defect.name))
+    target_path(&format!("defects/logs/{}.log", defect.name))
 }
 
 /// Identifies a defect's definition, so that `--resume` repeats a defect that was edited.
@@ -104,10 +104,10 @@ fn journal_key(defect: &Defect) -> String {
 fn copy_sources() -> Result<()> {
     let files: BTreeSet<PathBuf> = repository_files()?.into_iter().collect();
     for file in &files {
-        write_if_changed(&tree().join(file), &std::fs::read(root().join(file))?)?;
+        write_if_changed(&copy_dir().join(file), &std::fs::read(repository_root().join(file))?)?;
     }
-    for path in files_below(&tree())? {
-        if !files.contains(path.strip_prefix(tree())?) {
+    for path in files_below(&copy_dir())? {
+        if !files.contains(path.strip_prefix(copy_dir())?) {
             std::fs::remove_file(path)?;
         }
     }
@@ -133,7 +133,7 @@ fn check_baseline(defects: &[&Defect]) -> Result<()> {
 /// Returns the check that caught the defect, or the reason why none did.
 fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<String, String>> {
     let files = sources.apply(defect)?;
-    files.iter().try_for_each(|(path, _, defective)| std::fs::write(path, defective))?;
+    files.iter().try_for_each(|(path, _, defective_text)| std::fs::write(path, defective_text))?;
     let mut check = match &defect.caught_by {
         Check::Sweep(flags) => cargo(&format!("run -q -p concur-sim --example check -- {flags} --seeds {seeds} --first-violation")),
         Check::Test(arguments) => cargo(&format!("test {arguments}")),
@@ -141,7 +141,7 @@ fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<S
     let (code, output) = check.capture()?;
     files.iter().try_for_each(|(path, original, _)| std::fs::write(path, original))?;
     std::fs::write(log_path(defect), &output)?;
-    let verdict = verdict(code, &output);
+    let verdict = parse_verdict(code, &output);
     if let (Check::Sweep(flags), Ok(violation)) = (&defect.caught_by, &verdict) {
         let seed = violation.rsplit(' ').next().unwrap_or_default();
         let replay = format!("{flags} --first {seed} --seeds 1 --first-violation");
@@ -151,7 +151,7 @@ fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<S
     Ok(verdict)
 }
 
-fn verdict(code: Option<i32>, output: &str) -> Result<String, String> {
+fn parse_verdict(code: Option<i32>, output: &str) -> Result<String, String> {
     let violation = output.lines().find_map(|line| line.strip_prefix("violated: "));
     let failed_test = output.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
     match (code, violation, failed_test) {
@@ -168,7 +168,7 @@ fn cargo(arguments: &str) -> Command {
     // As Cargo's runner, `timeout` ends the test binary itself. Around Cargo, it would leave that binary running.
     command.args(["--config", &format!("target.'cfg(all())'.runner = 'timeout --foreground {CHECK_TIMEOUT}'")]);
     command.args(arguments.split_whitespace());
-    command.current_dir(tree()).env("CARGO_TARGET_DIR", target("defects/build")).env("CARGO_INCREMENTAL", "1");
+    command.current_dir(copy_dir()).env("CARGO_TARGET_DIR", target_path("defects/build")).env("CARGO_INCREMENTAL", "1");
     command
 }
 
@@ -178,10 +178,10 @@ mod tests {
 
     #[test]
     fn only_a_violation_or_a_failed_test_catches_a_defect() {
-        assert_eq!(verdict(Some(1), "violated: agreement at seed 3\ndetails").unwrap(), "agreement at seed 3");
-        assert_eq!(verdict(Some(101), "test a::b ... ok\ntest a::c ... FAILED").unwrap(), "a::c");
-        assert!(verdict(Some(0), "valid: 100 seeds").is_err());
-        assert!(verdict(Some(2), "unknown: out of budget at seed 3").is_err());
-        assert_eq!(verdict(Some(101), "error: could not compile `concur-kv`").unwrap_err(), "it does not compile");
+        assert_eq!(parse_verdict(Some(1), "violated: agreement at seed 3\ndetails").unwrap(), "agreement at seed 3");
+        assert_eq!(parse_verdict(Some(101), "test a::b ... ok\ntest a::c ... FAILED").unwrap(), "a::c");
+        assert!(parse_verdict(Some(0), "valid: 100 seeds").is_err());
+        assert!(parse_verdict(Some(2), "unknown: out of budget at seed 3").is_err());
+        assert_eq!(parse_verdict(Some(101), "error: could not compile `concur-kv`").unwrap_err(), "it does not compile");
     }
 }

@@ -46,7 +46,7 @@ impl Source {
 mod tests {
     use super::*;
 
-    fn found(source: &str, snippet: &str) -> Vec<String> {
+    fn matching_texts(source: &str, snippet: &str) -> Vec<String> {
         let source = Source::new(source.into());
         source.find(&Source::new(snippet.into())).into_iter().map(|range| source.text[range].to_owned()).collect()
     }
@@ -54,18 +54,18 @@ mod tests {
     #[test]
     fn comments_and_formatting_are_ignored() {
         let call = "vote(\n    term, // why\n    /* who */ peer,\n);";
-        assert_eq!(found(&format!("fn f() {{ {call} }}"), "// other words\nvote(term, peer);"), [call]);
-        assert_eq!(found("else {\n    return;\n};", "else { return };").len(), 1);
+        assert_eq!(matching_texts(&format!("fn f() {{ {call} }}"), "// other words\nvote(term, peer);"), [call]);
+        assert_eq!(matching_texts("else {\n    return;\n};", "else { return };").len(), 1);
     }
 
     #[test]
     fn only_whole_tokens_of_code_match() {
-        assert!(found("revote(1); // vote(1);\nlog(\"vote(1);\");", "vote(1);").is_empty());
-        assert!(found("a", "// only a comment").is_empty());
+        assert!(matching_texts("revote(1); // vote(1);\nlog(\"vote(1);\");", "vote(1);").is_empty());
+        assert!(matching_texts("a", "// only a comment").is_empty());
     }
 
     #[test]
     fn every_occurrence_is_reported_with_its_trailing_comma() {
-        assert_eq!(found("A { x: 1, y: 2 }; B { x: 1 }", "x: 1,"), ["x: 1,", "x: 1"]);
+        assert_eq!(matching_texts("A { x: 1, y: 2 }; B { x: 1 }", "x: 1,"), ["x: 1,", "x: 1"]);
     }
 }

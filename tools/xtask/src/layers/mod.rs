@@ -5,26 +5,26 @@ mod module_graph;
 mod server;
 mod simulator;
 
-use crate::shell::{root, rust_files};
+use crate::shell::{repository_root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each crate's dependencies, according to the table.
 fn documented_dependencies() -> BTreeMap<String, BTreeSet<String>> {
-    let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let text = std::fs::read_to_string(repository_root().join("ARCHITECTURE.md")).unwrap();
     let rows = text.lines().filter(|line| line.starts_with("| `concur"));
-    let full = |short: &str| if short == "concur" { short.to_owned() } else { format!("concur-{short}") };
+    let crate_name = |short: &str| if short == "concur" { short.to_owned() } else { format!("concur-{short}") };
     rows.map(|row| {
         let mut cells = row.trim_matches('|').split('|').map(str::trim);
         let name = cells.next().unwrap().trim_matches('`').to_owned();
-        (name, cells.next().unwrap().split_whitespace().filter(|is_word_char| *is_word_char != "–").map(full).collect())
+        (name, cells.next().unwrap().split_whitespace().filter(|word| *word != "–").map(crate_name).collect())
     })
     .collect()
 }
 
 /// The directories of the packages that the table lists.
 fn packages() -> Vec<PathBuf> {
-    let entries = ["crates", "examples"].into_iter().flat_map(|dir| std::fs::read_dir(root().join(dir)).unwrap());
+    let entries = ["crates", "examples"].into_iter().flat_map(|dir| std::fs::read_dir(repository_root().join(dir)).unwrap());
     entries.map(|entry| entry.unwrap().path()).filter(|dir| dir.join("Cargo.toml").exists()).collect()
 }
 
@@ -52,19 +52,20 @@ const CYCLE_MODULES_MAX: usize = 3;
 
 #[test]
 fn modules_have_no_large_dependency_cycles() {
-    let mut found = Vec::new();
-    for dir in packages().into_iter().chain([root().join("tools/fuzz")]) {
-        let uses = module_graph::dependency_graph(&dir.join("src"));
-        assert!(!uses.is_empty(), "{} has no modules", dir.display());
-        let large = module_graph::find_cycles(&uses).into_iter().filter(|cycle| cycle.len() > CYCLE_MODULES_MAX);
-        found.extend(large.map(|cycle| format!("{}: {cycle:?}", dir.display())));
+    let mut cycle_reports = Vec::new();
+    for dir in packages().into_iter().chain([repository_root().join("tools/fuzz")]) {
+        let graph = module_graph::dependency_graph(&dir.join("src"));
+        assert!(!graph.is_empty(), "{} has no modules", dir.display());
+        let large_cycles = module_graph::find_cycles(&graph).into_iter().filter(|cycle| cycle.len() > CYCLE_MODULES_MAX);
+        cycle_reports.extend(large_cycles.map(|cycle| format!("{}: {cycle:?}", dir.display())));
     }
-    assert!(found.is_empty(), "modules have a dependency cycle:\n{}", found.join("\n"));
+    assert!(cycle_reports.is_empty(), "modules have a dependency cycle:\n{}", cycle_reports.join("\n"));
 }
 
 #[test]
 fn cycle_is_detected() {
-    let uses = |name: &str, of: &[&str]| (name.to_owned(), of.iter().map(|&of| of.to_owned()).collect());
+    let uses =
+        |name: &str, dependencies: &[&str]| (name.to_owned(), dependencies.iter().map(|&dependencies| dependencies.to_owned()).collect());
     let uses = BTreeMap::from([uses("a", &["b"]), uses("b", &["c"]), uses("c", &["a", "d"]), uses("d", &[])]);
     let cycle = ["a", "b", "c"].map(str::to_owned);
     assert_eq!(module_graph::find_cycles(&uses), [BTreeSet::from(cycle)]);
@@ -99,32 +100,32 @@ fn code_without_comments(path: &Path) -> String {
 }
 
 #[test]
-fn a_protocol_is_named_in_its_folder_and_in_the_registry_only() {
-    let decision = root().join("crates/concur-decision/src");
+fn protocol_is_referenced_only_in_its_folder_and_the_registry() {
+    let decision_src = repository_root().join("crates/concur-decision/src");
     // Shared code also has a folder, but is not a protocol.
     let is_protocol = |p: &PathBuf| std::fs::read_to_string(p.join("mod.rs")).is_ok_and(|text| text.contains("const TRAITS: Traits"));
-    let folders = std::fs::read_dir(&decision).unwrap().map(|e| e.unwrap().path()).filter(is_protocol);
+    let folders = std::fs::read_dir(&decision_src).unwrap().map(|e| e.unwrap().path()).filter(is_protocol);
     let names: Vec<String> = folders.map(|p| p.file_name().unwrap().to_str().unwrap().to_owned()).collect();
     assert!(names.len() >= 2, "{names:?}");
     let files = packages().into_iter().flat_map(|dir| rust_files(&dir.join("src")).unwrap());
     let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     for file in files {
-        let own_folder = file.strip_prefix(&decision).ok().and_then(|p| p.components().next()).map(|c| c.as_os_str().to_owned());
-        let generated = file.components().any(|c| c.as_os_str() == "generated");
-        if generated || file == decision.join("lib.rs") {
+        let own_folder = file.strip_prefix(&decision_src).ok().and_then(|p| p.components().next()).map(|c| c.as_os_str().to_owned());
+        let is_generated = file.components().any(|c| c.as_os_str() == "generated");
+        if is_generated || file == decision_src.join("lib.rs") {
             continue;
         }
         // Skip all-caps words, which belong to etcd's fixed texts, and capitalised words in string literals, which are titles.
         let names_protocol = |w: &&str, text: bool| {
             let mut chars = w.chars();
-            let capital = chars.next().is_some_and(char::is_uppercase);
-            names.contains(&w.to_lowercase()) && chars.any(|c| c.is_lowercase()) && !(text && capital)
+            let is_capitalised = chars.next().is_some_and(char::is_uppercase);
+            names.contains(&w.to_lowercase()) && chars.any(|c| c.is_lowercase()) && !(text && is_capitalised)
         };
         let code = code_without_comments(&file);
         let parts = code.split('"').enumerate();
-        for found in parts.flat_map(|(at, part)| part.split(|c| !is_word_char(c)).filter(move |w| names_protocol(w, at % 2 == 1))) {
-            let in_own_folder = own_folder.as_ref().is_some_and(|folder| *folder == *found.to_lowercase());
-            assert!(in_own_folder, "{} names {found}: iterate the registry instead", file.display());
+        for word in parts.flat_map(|(index, part)| part.split(|c| !is_word_char(c)).filter(move |w| names_protocol(w, index % 2 == 1))) {
+            let in_own_folder = own_folder.as_ref().is_some_and(|folder| *folder == *word.to_lowercase());
+            assert!(in_own_folder, "{} names {word}: iterate the registry instead", file.display());
         }
     }
 }

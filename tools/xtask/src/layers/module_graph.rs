@@ -17,27 +17,27 @@ pub(crate) fn dependency_graph(src: &Path) -> BTreeMap<String, BTreeSet<String>>
             break;
         }
     }
-    let uses = modules.iter().map(|(path, module)| {
-        let found = module.used_paths.iter().filter_map(|used_path| resolve_module(&modules, path, used_path, 0));
-        (path.join("::"), found.filter(|target| target != path).map(|target| target.join("::")).collect())
+    let graph = modules.iter().map(|(path, module)| {
+        let targets = module.used_paths.iter().filter_map(|used_path| resolve_module(&modules, path, used_path, 0));
+        (path.join("::"), targets.filter(|target| target != path).map(|target| target.join("::")).collect())
     });
-    uses.collect()
+    graph.collect()
 }
 
 /// The strongly connected components of the graph that contain a cycle.
-pub(crate) fn find_cycles(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<BTreeSet<String>> {
-    let reached = |from: &String| {
-        let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+pub(crate) fn find_cycles(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<BTreeSet<String>> {
+    let reachable = |from: &String| {
+        let (mut reachable, mut pending) = (BTreeSet::new(), vec![from]);
         while let Some(module) = pending.pop() {
-            pending.extend(uses.get(module).into_iter().flatten().filter(|next| reached.insert((*next).clone())));
+            pending.extend(graph.get(module).into_iter().flatten().filter(|next| reachable.insert((*next).clone())));
         }
-        reached
+        reachable
     };
-    let reached: BTreeMap<&String, BTreeSet<String>> = uses.keys().map(|module| (module, reached(module))).collect();
+    let reachable: BTreeMap<&String, BTreeSet<String>> = graph.keys().map(|module| (module, reachable(module))).collect();
     let mut cycles: Vec<BTreeSet<String>> = Vec::new();
-    for (module, all) in &reached {
-        if all.contains(*module) && !cycles.iter().any(|cycle| cycle.contains(*module)) {
-            cycles.push(all.iter().filter(|other| reached[other].contains(*module)).cloned().collect());
+    for (module, reachable_modules) in &reachable {
+        if reachable_modules.contains(*module) && !cycles.iter().any(|cycle| cycle.contains(*module)) {
+            cycles.push(reachable_modules.iter().filter(|other| reachable[other].contains(*module)).cloned().collect());
         }
     }
     cycles
@@ -52,7 +52,7 @@ struct Module {
     imports: BTreeMap<String, PathSegments>,
     /// The source paths of glob imports.
     globs: Vec<PathSegments>,
-    defined: BTreeSet<String>,
+    defined_names: BTreeSet<String>,
     /// The paths that the module's code uses.
     used_paths: BTreeSet<PathSegments>,
 }
@@ -73,15 +73,15 @@ fn collect_module(items: &[syn::Item], dir: &Path, path: PathSegments, modules: 
         if let syn::Item::Mod(child) = item {
             let name = child.ident.to_string();
             let child_path: PathSegments = path.iter().cloned().chain([name.clone()]).collect();
-            let inner = dir.join(&name);
+            let child_dir = dir.join(&name);
             match &child.content {
-                Some((_, items)) => collect_module(items, &inner, child_path, modules),
+                Some((_, items)) => collect_module(items, &child_dir, child_path, modules),
                 None => {
-                    let files = [dir.join(format!("{name}.rs")), inner.join("mod.rs")];
+                    let files = [dir.join(format!("{name}.rs")), child_dir.join("mod.rs")];
                     let file = files.into_iter().find(|file| file.is_file());
                     // A module with a `#[path]` attribute is generated or belongs to another target.
                     if let Some(file) = file {
-                        parse_file(&file, &inner, child_path, modules);
+                        parse_file(&file, &child_dir, child_path, modules);
                     }
                 }
             }
@@ -142,7 +142,7 @@ impl<'ast> Visit<'ast> for Module {
             syn::Item::Type(item) => Some(&item.ident),
             _ => None,
         };
-        self.defined.extend(name.map(ToString::to_string));
+        self.defined_names.extend(name.map(ToString::to_string));
         match item {
             syn::Item::Mod(_) => {}
             syn::Item::Use(item) => self.add_use_tree(&item.tree, Vec::new()),
@@ -166,19 +166,19 @@ impl<'ast> Visit<'ast> for Module {
 impl Module {
     /// Records every possible path in a macro's arguments, which are not parsed.
     fn scan_macro_tokens(&mut self, tokens: impl IntoIterator<Item = proc_macro2::TokenTree>) {
-        let (mut path, mut colons) = (PathSegments::new(), 0);
+        let (mut path, mut colon_count) = (PathSegments::new(), 0);
         for token in tokens {
             match token {
-                proc_macro2::TokenTree::Punct(punct) if punct.as_char() == ':' => colons += 1,
+                proc_macro2::TokenTree::Punct(punct) if punct.as_char() == ':' => colon_count += 1,
                 proc_macro2::TokenTree::Ident(name) => {
-                    if colons != 2 && !path.is_empty() {
+                    if colon_count != 2 && !path.is_empty() {
                         self.used_paths.insert(std::mem::take(&mut path));
                     }
-                    (colons, _) = (0, path.push(name.to_string()));
+                    (colon_count, _) = (0, path.push(name.to_string()));
                 }
                 other => {
                     self.used_paths.extend((!path.is_empty()).then(|| std::mem::take(&mut path)));
-                    colons = 0;
+                    colon_count = 0;
                     if let proc_macro2::TokenTree::Group(group) = other {
                         self.scan_macro_tokens(group.stream());
                     }
@@ -203,18 +203,18 @@ fn resolve_module(
         return None;
     }
     let child_path = |name: &String| scope.iter().cloned().chain([name.clone()]).collect::<PathSegments>();
-    let found = match first.as_str() {
+    let import = match first.as_str() {
         "crate" => return resolve_module(modules, &PathSegments::new(), rest, depth + 1),
         "self" => return resolve_module(modules, scope, rest, depth + 1),
         "super" => return resolve_module(modules, &scope[..scope.len().checked_sub(1)?].to_vec(), rest, depth + 1),
         _ if module.children.contains(first) && rest.is_empty() => return None,
         _ if module.children.contains(first) => return resolve_module(modules, &child_path(first), rest, depth + 1),
-        _ if module.defined.contains(first) => return Some(scope.clone()),
+        _ if module.defined_names.contains(first) => return Some(scope.clone()),
         _ => module.imports.get(first),
     };
-    match found {
-        Some(from) if from.first() == Some(first) && from.len() == 1 => None,
-        Some(from) => resolve_module(modules, scope, &[from, rest].concat(), depth + 1),
-        None => module.globs.iter().find_map(|from| resolve_module(modules, scope, &[from, used_path].concat(), depth + 1)),
+    match import {
+        Some(source_path) if source_path.first() == Some(first) && source_path.len() == 1 => None,
+        Some(source_path) => resolve_module(modules, scope, &[source_path, rest].concat(), depth + 1),
+        None => module.globs.iter().find_map(|source_path| resolve_module(modules, scope, &[source_path, used_path].concat(), depth + 1)),
     }
 }

@@ -1,10 +1,10 @@
-//! Checks that each crate of the server does not know what ARCHITECTURE.md says it must not know.
+//! Checks that each crate of the server has none of the dependencies that ARCHITECTURE.md forbids.
 
 use super::{code_without_comments, dependencies};
-use crate::shell::{root, rust_files};
+use crate::shell::{repository_root, rust_files};
 use std::collections::BTreeSet;
 
-/// A crate; the crates that it must not depend on, even indirectly; and the paths that its code must not name.
+/// A crate; the crates that it must not depend on, even indirectly; and the paths that its code must not reference.
 type Boundary = (&'static str, &'static [&'static str], &'static [&'static str]);
 
 /// The messages of the client protocols, which share `concur-proto` with those of the peer links.
@@ -21,31 +21,31 @@ const BOUNDARIES: [Boundary; 6] = [
 ];
 
 #[test]
-fn server_crates_do_not_depend_on_what_they_must_not_know() {
+fn server_crates_have_no_forbidden_dependencies() {
     let dependencies = dependencies();
     for (name, forbidden, _) in BOUNDARIES {
-        let (mut reached, mut pending) = (BTreeSet::new(), Vec::from_iter(&dependencies[name]));
+        let (mut reachable, mut pending) = (BTreeSet::new(), Vec::from_iter(&dependencies[name]));
         while let Some(dependency) = pending.pop() {
-            if reached.insert(dependency.as_str()) {
+            if reachable.insert(dependency.as_str()) {
                 pending.extend(dependencies.get(dependency).into_iter().flatten());
             }
         }
         for forbidden in forbidden {
             assert!(dependencies.contains_key(*forbidden), "there is no crate {forbidden}");
-            assert!(!reached.contains(forbidden), "{name} must not depend on {forbidden}");
+            assert!(!reachable.contains(forbidden), "{name} must not depend on {forbidden}");
         }
     }
 }
 
 #[test]
-fn server_crates_do_not_name_other_protocols() {
+fn server_crates_do_not_reference_other_apis() {
     for (name, _, paths) in BOUNDARIES {
-        for file in rust_files(&root().join("crates").join(name).join("src")).unwrap() {
+        for file in rust_files(&repository_root().join("crates").join(name).join("src")).unwrap() {
             let code = code_without_comments(&file);
             for path in paths.iter().flat_map(|paths| paths.split(' ')) {
                 assert!(
                     !code.contains(&format!("{path}::")) && !code.contains(&format!("{path} as ")),
-                    "{} must not name {path}",
+                    "{} must not reference {path}",
                     file.display()
                 );
             }

@@ -13,5 +13,5 @@ mod test_protocol;
 mod world;
 
 pub(crate) use random_schedules::SchedulePlan;
-pub(crate) use test_protocol::{HEARTBEAT, Setup, TestProtocol, batch, batch_id, mark, replica_id};
+pub(crate) use test_protocol::{HEARTBEAT_INTERVAL, Setup, TestProtocol, batch, batch_id, mark, replica_id};
 pub(crate) use world::World;

@@ -15,9 +15,9 @@ const FINAL_BATCH_NUMBER: u64 = 1 << 20;
 /// The amount of random testing for a protocol.
 pub(crate) struct SchedulePlan {
     /// The number of seeds in debug and release builds. The environment variable `NAME_SEEDS` overrides it.
-    pub(crate) seeds: [u64; 2],
+    pub(crate) seed_counts: [u64; 2],
     /// The number of steps with faults.
-    pub(crate) steps: u64,
+    pub(crate) step_count: u64,
     /// More than one in this many seeds must cover each of the protocol's transitions.
     pub(crate) coverage_divisor: u64,
     /// Transitions that schedules need not cover, because a scenario tests each of them.
@@ -28,18 +28,21 @@ impl SchedulePlan {
     /// Runs every seed.
     pub(crate) fn check<P: TestProtocol>(&self) {
         let override_seeds = std::env::var(format!("{}_SEEDS", P::TRAITS.name.to_uppercase())).ok().and_then(|seeds| seeds.parse().ok());
-        let seeds = override_seeds.unwrap_or(self.seeds[usize::from(!cfg!(debug_assertions))]);
-        let mut hits: BTreeMap<&'static str, u64> = BTreeMap::new();
+        let seeds = override_seeds.unwrap_or(self.seed_counts[usize::from(!cfg!(debug_assertions))]);
+        let mut covering_seeds: BTreeMap<&'static str, u64> = BTreeMap::new();
         for seed in 0..seeds {
             let mut schedule = RandomSchedule::<P>::new(seed);
-            (0..self.steps).for_each(|_| schedule.step());
-            schedule.heal();
-            schedule.world.notes.keys().for_each(|name| *hits.entry(name).or_default() += 1);
+            (0..self.step_count).for_each(|_| schedule.step());
+            schedule.end_faults_and_check();
+            schedule.world.trace_note_counts.keys().for_each(|name| *covering_seeds.entry(name).or_default() += 1);
         }
         for name in P::TRAITS.transitions {
-            let hits = hits.get(name).copied().unwrap_or(0);
-            println!("{hits:>6} seeds  {name}");
-            assert!(hits > seeds / self.coverage_divisor || self.rare_transitions.contains(name), "{name}: {hits} seeds");
+            let covering_seeds = covering_seeds.get(name).copied().unwrap_or(0);
+            println!("{covering_seeds:>6} seeds  {name}");
+            assert!(
+                covering_seeds > seeds / self.coverage_divisor || self.rare_transitions.contains(name),
+                "only {covering_seeds} seeds covered the transition `{name}`"
+            );
         }
     }
 }
@@ -49,10 +52,10 @@ struct RandomSchedule<P: TestProtocol> {
     rng: Rng,
     /// Faults per million steps, which varies between schedules.
     faults_ppm: u32,
-    submitted: u64,
-    reads: u64,
+    submitted_count: u64,
+    read_count: u64,
     /// The replicas that received `Input::Leave`.
-    left: BTreeSet<usize>,
+    departed_replicas: BTreeSet<usize>,
     /// A sample of sent messages to replay much later, if this schedule replays messages.
     replay_pool: Option<Vec<InFlightMessage<P>>>,
 }
@@ -66,24 +69,24 @@ const REPLAY_POOL_MAX: usize = 128;
 impl<P: TestProtocol> RandomSchedule<P> {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let voters = [3, 3, 3, 5, 5, 1, 2, 4, 6, 7][rng.below(10) as usize];
+        let voter_count = [3, 3, 3, 5, 5, 1, 2, 4, 6, 7][rng.below(10) as usize];
         let mut setup = Setup {
             seed,
             message_bytes_max: [1, 200, 1 << 20][rng.below(3) as usize],
             retained_bytes_max: [0, 200, 1 << 20][rng.below(3) as usize],
             window_max: 4,
             first_leader: rng.chance(300_000).then(|| replica_id(0)),
-            fresh: rng.chance(700_000),
-            ..Setup::with_voters(voters)
+            is_first_boot: rng.chance(700_000),
+            ..Setup::with_voters(voter_count)
         };
         if rng.chance(100_000) {
-            setup.quorums.rule = QuorumRule::Weighted { weights: (0..voters as u64).map(|i| 1 + i % 2).collect() };
+            setup.quorums.rule = QuorumRule::Weighted { weights: (0..voter_count as u64).map(|i| 1 + i % 2).collect() };
         }
         let mut world = World::new(setup);
-        world.nodes.iter_mut().for_each(|node| node.instant_sync = rng.chance(300_000));
+        world.nodes.iter_mut().for_each(|node| node.has_instant_sync = rng.chance(300_000));
         let faults_ppm = [50_000, 50_000, 150_000][rng.below(3) as usize];
         let replay_pool = rng.chance(500_000).then(Vec::new);
-        Self { world, rng, faults_ppm, submitted: 0, reads: 0, left: BTreeSet::new(), replay_pool }
+        Self { world, rng, faults_ppm, submitted_count: 0, read_count: 0, departed_replicas: BTreeSet::new(), replay_pool }
     }
 
     fn random_replica(&mut self) -> usize {
@@ -103,8 +106,8 @@ impl<P: TestProtocol> RandomSchedule<P> {
             82..91 => self.submit(i),
             91..95 => self.read(i),
             95..97 => self.compact(i),
-            97..99 => self.world.install(i),
-            _ => self.world.input(i, Input::Wanted(Instance::slot(self.world.nodes[i].executed))),
+            97..99 => self.world.install_snapshot(i),
+            _ => self.world.step(i, Input::Wanted(Instance::slot(self.world.nodes[i].applied_count))),
         }
     }
 
@@ -117,8 +120,8 @@ impl<P: TestProtocol> RandomSchedule<P> {
             45..51 => {}
             51..58 => self.world.isolate(&[i]),
             58..72 => self.world.cut_links.clear(),
-            72..87 => self.world.input(i, Input::Peer(replica_id(j), if self.rng.chance(500_000) { Health::Down } else { Health::Up })),
-            87..97 => self.world.nodes[i].instant_sync = self.rng.chance(300_000),
+            72..87 => self.world.step(i, Input::Peer(replica_id(j), if self.rng.chance(500_000) { Health::Down } else { Health::Up })),
+            87..97 => self.world.nodes[i].has_instant_sync = self.rng.chance(300_000),
             _ => self.leave(i),
         }
     }
@@ -146,17 +149,17 @@ impl<P: TestProtocol> RandomSchedule<P> {
 
     /// Saves a message for replay, and sometimes replays an old one, such as the response to an earlier attempt.
     fn replay_old_message(&mut self, index: usize) {
-        let Some(old) = &mut self.replay_pool else { return };
+        let Some(replay_pool) = &mut self.replay_pool else { return };
         let message_copy = self.world.in_flight[index].clone();
         if message_copy.0 != message_copy.1 {
-            if old.len() < REPLAY_POOL_MAX {
-                old.push(message_copy);
+            if replay_pool.len() < REPLAY_POOL_MAX {
+                replay_pool.push(message_copy);
             } else {
-                old[self.rng.below(REPLAY_POOL_MAX as u64) as usize] = message_copy;
+                replay_pool[self.rng.below(REPLAY_POOL_MAX as u64) as usize] = message_copy;
             }
         }
-        if !old.is_empty() && self.rng.chance(150_000) {
-            let (from, to, message) = old[self.rng.below(old.len() as u64) as usize].clone();
+        if !replay_pool.is_empty() && self.rng.chance(150_000) {
+            let (from, to, message) = replay_pool[self.rng.below(replay_pool.len() as u64) as usize].clone();
             self.world.receive(from, to, &message);
         }
     }
@@ -170,10 +173,10 @@ impl<P: TestProtocol> RandomSchedule<P> {
 
     /// Proposes a value, usually a new one, at the leader if there is one, and sometimes at any replica.
     fn submit(&mut self, i: usize) {
-        let at = self.proposer().filter(|_| self.rng.chance(800_000)).unwrap_or(i);
-        self.submitted += u64::from(self.rng.chance(900_000));
+        let proposer = self.proposer().filter(|_| self.rng.chance(800_000)).unwrap_or(i);
+        self.submitted_count += u64::from(self.rng.chance(900_000));
         let origin = self.random_replica();
-        self.world.input(at, Input::Submit(batch(origin, self.submitted)));
+        self.world.step(proposer, Input::Submit(batch(origin, self.submitted_count)));
     }
 
     fn proposer(&self) -> Option<usize> {
@@ -181,16 +184,16 @@ impl<P: TestProtocol> RandomSchedule<P> {
     }
 
     fn read(&mut self, i: usize) {
-        self.reads += 1;
-        self.world.read(i, self.reads);
+        self.read_count += 1;
+        self.world.read(i, self.read_count);
     }
 
     fn compact(&mut self, i: usize) {
-        if self.world.nodes[i].core.is_some() {
+        if self.world.nodes[i].protocol.is_some() {
             self.world.compact(i);
         }
-        // The frontier of an earlier epoch must truncate nothing.
-        self.world.input(i, Input::Floor(Frontier::default()));
+        // The frontier of an earlier epoch must compact nothing.
+        self.world.step(i, Input::Floor(Frontier::default()));
     }
 
     fn crash(&mut self, i: usize) {
@@ -199,82 +202,82 @@ impl<P: TestProtocol> RandomSchedule<P> {
     }
 
     fn restart(&mut self, i: usize) {
-        if self.world.nodes[i].core.is_none() {
-            self.world.start(i).expect("consistent records");
+        if self.world.nodes[i].protocol.is_none() {
+            self.world.restart(i).expect("the replica recovers from its durable records");
         }
     }
 
     fn leave(&mut self, i: usize) {
-        self.world.input(i, Input::Leave);
-        self.left.insert(i);
+        self.world.step(i, Input::Leave);
+        self.departed_replicas.insert(i);
     }
 
     /// Ends all faults. Within a few election timeouts all replicas must have applied the same values, including a new one.
-    fn heal(&mut self) {
+    fn end_faults_and_check(&mut self) {
         self.world.cut_links.clear();
         if !P::TRAITS.has_leader {
             // A replica that has left stays inactive until it restarts.
-            std::mem::take(&mut self.left).into_iter().for_each(|i| self.crash(i));
+            std::mem::take(&mut self.departed_replicas).into_iter().for_each(|i| self.crash(i));
         }
         for i in 0..self.world.nodes.len() {
             self.restart(i);
-            self.world.nodes[i].instant_sync = true;
+            self.world.nodes[i].has_instant_sync = true;
             self.world.sync(i);
         }
-        let (before, pause) = (P::final_position(&self.world), P::ELECTION.as_millis() as u64 / 2);
+        let (position_before, pause_ms) = (P::final_position(&self.world), P::ELECTION_TIMEOUT.as_millis() as u64 / 2);
         for _ in 0..20 {
-            self.run_without_faults(pause);
-            self.submitted += 1;
+            self.run_without_faults(pause_ms);
+            self.submitted_count += 1;
             let i = self.random_replica();
-            self.propose(i, self.submitted);
+            self.propose(i, self.submitted_count);
         }
-        self.world.run(pause);
+        self.world.run_for_ms(pause_ms);
         if !P::TRAITS.has_leader {
             (0..20).for_each(|_| self.run_without_faults(1_000));
         }
-        assert!(P::final_position(&self.world) > before, "{}: nothing new was decided", self.describe());
-        self.check_end();
+        assert!(P::final_position(&self.world) > position_before, "{}: nothing new was decided", self.describe_state());
+        self.check_final_state();
         self.propose_final_batches();
-        self.check_end();
+        self.check_final_state();
     }
 
     /// Advances time, and installs the snapshots that replicas request.
-    fn run_without_faults(&mut self, millis: u64) {
-        self.world.run(millis);
+    fn run_without_faults(&mut self, duration_ms: u64) {
+        self.world.run_for_ms(duration_ms);
         for i in 0..self.world.nodes.len() {
-            self.world.install(i);
-            self.world.nodes[i].fetches.clear();
+            self.world.install_snapshot(i);
+            self.world.nodes[i].snapshot_requests.clear();
         }
     }
 
     /// Proposes at the leader if there is one, and follows one redirect.
     fn propose(&mut self, origin: usize, number: u64) {
-        let at = self.proposer().unwrap_or(origin);
-        self.world.input(at, Input::Submit(batch(origin, number)));
-        if let Some(&(refused, Refusal::Redirect(Some(to)))) = self.world.nodes[at].refused.last()
-            && refused == batch_id(origin, number)
+        let proposer = self.proposer().unwrap_or(origin);
+        self.world.step(proposer, Input::Submit(batch(origin, number)));
+        if let Some(&(rejected_id, Refusal::Redirect(Some(to)))) = self.world.nodes[proposer].rejections.last()
+            && rejected_id == batch_id(origin, number)
         {
-            self.world.nodes[at].refused.pop();
-            self.world.input(usize::from(to.0), Input::Submit(batch(origin, number)));
+            self.world.nodes[proposer].rejections.pop();
+            self.world.step(usize::from(to.0), Input::Submit(batch(origin, number)));
         }
     }
 
     /// Every replica proposes once more. A rejected proposal is retried once, following any redirect.
     fn propose_final_batches(&mut self) {
-        self.world.nodes.iter_mut().for_each(|node| node.refused.clear());
+        self.world.nodes.iter_mut().for_each(|node| node.rejections.clear());
         (0..self.world.nodes.len()).for_each(|i| self.propose(i, FINAL_BATCH_NUMBER));
         (0..10).for_each(|_| self.run_without_faults(1_000));
-        let refused: Vec<_> = self.world.nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.refused)).collect();
-        if !refused.is_empty() {
-            refused.into_iter().for_each(|(id, reason)| self.retry_proposal(id, reason));
+        let rejections: Vec<_> = self.world.nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.rejections)).collect();
+        if !rejections.is_empty() {
+            rejections.into_iter().for_each(|(id, reason)| self.retry_proposal(id, reason));
             (0..10).for_each(|_| self.run_without_faults(1_000));
         }
-        let decided: BTreeSet<BatchId> = self.world.chosen.values().filter_map(Value::id).collect();
+        let decided_ids: BTreeSet<BatchId> = self.world.chosen_values.values().filter_map(Value::id).collect();
         for i in 0..self.world.nodes.len() {
             assert!(
-                decided.contains(&batch_id(i, FINAL_BATCH_NUMBER)),
+                decided_ids.contains(&batch_id(i, FINAL_BATCH_NUMBER)),
                 "{}: the final proposal of replica {i} is not decided",
-                self.describe()
+                self.describe_state()
             );
         }
     }
@@ -282,27 +285,27 @@ impl<P: TestProtocol> RandomSchedule<P> {
     fn retry_proposal(&mut self, id: BatchId, reason: Refusal) {
         let origin = usize::from(id.origin.0);
         match reason {
-            Refusal::Redirect(Some(to)) => self.world.input(usize::from(to.0), Input::Submit(batch(origin, id.number))),
+            Refusal::Redirect(Some(to)) => self.world.step(usize::from(to.0), Input::Submit(batch(origin, id.number))),
             _ => self.propose(origin, id.number),
         }
     }
 
-    fn check_end(&self) {
-        let end = self.world.nodes[0].executed;
-        assert!(end >= P::final_position(&self.world), "{}: not all decided values are applied", self.describe());
+    fn check_final_state(&self) {
+        let end = self.world.nodes[0].applied_count;
+        assert!(end >= P::final_position(&self.world), "{}: not all decided values are applied", self.describe_state());
         assert!(
-            self.world.nodes.iter().all(|node| node.executed == end),
+            self.world.nodes.iter().all(|node| node.applied_count == end),
             "{}: the replicas have applied different prefixes",
-            self.describe()
+            self.describe_state()
         );
-        assert_eq!(self.world.chosen.range(..end).count() as u64, end, "{}", self.describe());
-        assert!(self.world.pending_reads.is_empty(), "{}: reads without a response {:?}", self.describe(), self.world.pending_reads);
-        assert!(P::TRAITS.has_leader || self.world.is_idle(), "{}: not idle {:?}", self.describe(), self.world.in_flight);
+        assert_eq!(self.world.chosen_values.range(..end).count() as u64, end, "{}", self.describe_state());
+        assert!(self.world.pending_reads.is_empty(), "{}: reads without a response {:?}", self.describe_state(), self.world.pending_reads);
+        assert!(P::TRAITS.has_leader || self.world.is_idle(), "{}: not idle {:?}", self.describe_state(), self.world.in_flight);
     }
 
-    fn describe(&self) -> String {
+    fn describe_state(&self) -> String {
         let descriptions =
-            self.world.nodes.iter().map(|node| format!("\n{} executed, {:?}", node.executed, node.core.as_ref().map(P::inspect)));
+            self.world.nodes.iter().map(|node| format!("\n{} applied, {:?}", node.applied_count, node.protocol.as_ref().map(P::inspect)));
         format!("seed {}:{}\n", self.world.setup.seed, descriptions.collect::<String>())
     }
 }

@@ -5,24 +5,24 @@ use bytes::Bytes;
 use concur_core::*;
 use std::time::Duration;
 
-pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A protocol, with the hooks that its test world needs.
 pub(crate) trait TestProtocol: Protocol<Record: PartialEq> {
     /// The election timeout.
-    const ELECTION: Duration = Duration::from_millis(1000);
-    /// Whether restarting from a durable checkpoint can settle further slots, so that checkpoints are comparable only after a second
+    const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
+    /// Whether restarting from a durable checkpoint can decide further slots, so that checkpoints are comparable only after a second
     /// recovery.
-    const CHECKPOINT_SETTLES: bool = false;
+    const CHECKPOINT_NEEDS_SECOND_RECOVERY: bool = false;
 
     /// The position that a read starting now must cover.
     fn required_read_position(world: &World<Self>) -> u64 {
-        world.decided()
+        world.decided_end()
     }
 
     /// The position that every replica must have applied when a schedule ends.
     fn final_position(world: &World<Self>) -> u64 {
-        world.decided()
+        world.decided_end()
     }
 
     /// The votes in a record: slot, ballot and value.
@@ -37,7 +37,7 @@ pub(crate) struct Setup {
     /// The voters and their quorums.
     pub(crate) quorums: QuorumSystem,
     /// The number of non-voting replicas, which are numbered after the voters.
-    pub(crate) observers: usize,
+    pub(crate) observer_count: usize,
     pub(crate) seed: u64,
     pub(crate) message_bytes_max: usize,
     pub(crate) retained_bytes_max: usize,
@@ -45,25 +45,25 @@ pub(crate) struct Setup {
     /// The first leader.
     pub(crate) first_leader: Option<ReplicaId>,
     /// Whether a replica without records is entering the epoch for the first time.
-    pub(crate) fresh: bool,
+    pub(crate) is_first_boot: bool,
 }
 
 impl Setup {
-    pub(crate) fn with_voters(voters: usize) -> Self {
+    pub(crate) fn with_voters(voter_count: usize) -> Self {
         Self {
-            quorums: QuorumSystem::majority(ReplicaSet::first(voters)),
-            observers: 0,
+            quorums: QuorumSystem::majority(ReplicaSet::first(voter_count)),
+            observer_count: 0,
             seed: 1,
             message_bytes_max: 1 << 20,
             retained_bytes_max: 1 << 20,
             window_max: 8,
             first_leader: None,
-            fresh: true,
+            is_first_boot: true,
         }
     }
 
-    pub(crate) fn replicas(&self) -> usize {
-        self.quorums.voters.len() + self.observers
+    pub(crate) fn replica_count(&self) -> usize {
+        self.quorums.voters.len() + self.observer_count
     }
 }
 
@@ -73,8 +73,8 @@ pub(crate) fn config<P: TestProtocol>(setup: &Setup, i: usize) -> Config {
         epoch: Epoch(0),
         me: replica_id(i),
         quorums: setup.quorums.clone(),
-        heartbeat: HEARTBEAT,
-        election: P::ELECTION,
+        heartbeat: HEARTBEAT_INTERVAL,
+        election: P::ELECTION_TIMEOUT,
         window_max: setup.window_max,
         message_bytes_max: setup.message_bytes_max,
         retained_bytes_max: setup.retained_bytes_max,
@@ -94,8 +94,8 @@ pub(crate) fn batch(origin: usize, number: u64) -> Value {
     Value::Batch(Batch { id: batch_id(origin, number), logged_ms: 0, footprint: Footprint::Everything, commands })
 }
 
-/// The mark after `executed` instances, of which the last has the order `last`.
-pub(crate) fn mark<O>(executed: u64, last: O) -> Mark<O> {
-    let orders = if executed == 0 { vec![] } else { vec![Some(last)] };
-    Mark { frontier: Frontier::slots(Epoch(0), executed), orders }
+/// The mark after `applied_count` instances, of which the last has the order `last_order`.
+pub(crate) fn mark<O>(applied_count: u64, last_order: O) -> Mark<O> {
+    let orders = if applied_count == 0 { vec![] } else { vec![Some(last_order)] };
+    Mark { frontier: Frontier::slots(Epoch(0), applied_count), orders }
 }

@@ -15,78 +15,86 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use world::{Setup, World};
 
-fn setup(voters: usize, seed: u64) -> Setup {
+fn setup(voter_count: usize, seed: u64) -> Setup {
     Setup {
-        voters,
+        voter_count,
         seed,
-        clients: 2 * voters,
-        keys: 3,
-        writes: 3,
+        client_count: 2 * voter_count,
+        key_count: 3,
+        writes_per_client: 3,
         retained_bytes_max: 1 << 20,
         fault_duration: Duration::from_millis(1500),
     }
 }
 
 /// The number of seeds to run, which is lower in debug builds.
-fn seed_count(debug: u64, optimised: u64) -> u64 {
+fn seed_count(debug_count: u64, release_count: u64) -> u64 {
     let override_seeds = std::env::var("EPAXOS_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    override_seeds.unwrap_or(if cfg!(debug_assertions) { debug } else { optimised })
+    override_seeds.unwrap_or(if cfg!(debug_assertions) { debug_count } else { release_count })
 }
 
-fn sweep(name: &str, count: u64, setup: impl Fn(u64) -> Setup) -> BTreeMap<&'static str, u64> {
-    let mut notes = BTreeMap::new();
-    let (mut installs, mut component_max) = (0, 0);
+fn sweep_seeds(name: &str, count: u64, setup: impl Fn(u64) -> Setup) -> BTreeMap<&'static str, u64> {
+    let mut trace_note_counts = BTreeMap::new();
+    let (mut snapshot_install_count, mut largest_scc_size) = (0, 0);
     for seed in 0..count {
         let mut world = World::new(setup(seed));
-        world.run(Duration::from_secs(60));
-        world.check_end();
-        for (note, times) in &world.notes {
-            *notes.entry(*note).or_default() += times;
+        world.run_to_completion(Duration::from_secs(60));
+        world.check_final_state();
+        for (note, note_count) in &world.trace_note_counts {
+            *trace_note_counts.entry(*note).or_default() += note_count;
         }
-        installs += world.installs;
-        component_max = component_max.max(world.component_max);
+        snapshot_install_count += world.snapshot_install_count;
+        largest_scc_size = largest_scc_size.max(world.largest_scc_size);
     }
-    println!("{name}: {count} seeds, {notes:?}, state installed {installs} times, largest component {component_max}");
-    notes
+    println!(
+        "{name}: {count} seeds, {trace_note_counts:?}, {snapshot_install_count} snapshots installed, largest component {largest_scc_size}"
+    );
+    trace_note_counts
 }
 
 #[test]
 fn random_faults_lose_and_block_nothing() {
-    for voters in [3, 5] {
-        let notes = sweep(&format!("{voters} voters"), seed_count(60, 1000), |seed| setup(voters, seed));
+    for voter_count in [3, 5] {
+        let trace_note_counts = sweep_seeds(&format!("{voter_count} voters"), seed_count(60, 1000), |seed| setup(voter_count, seed));
         for transition in EPaxos::TRAITS.transitions {
-            assert!(notes.contains_key(transition), "{voters} voters never covered: {transition}");
+            assert!(trace_note_counts.contains_key(transition), "{voter_count} voters never covered: {transition}");
         }
     }
 }
 
 #[test]
 fn groups_of_any_size_decide() {
-    for voters in [1, 2, 4, 6, 7] {
-        sweep(&format!("{voters} voters"), seed_count(12, 100), |seed| setup(voters, seed));
+    for voter_count in [1, 2, 4, 6, 7] {
+        sweep_seeds(&format!("{voter_count} voters"), seed_count(12, 100), |seed| setup(voter_count, seed));
     }
 }
 
 #[test]
 fn lagging_replica_fetches_a_snapshot() {
-    for voters in [3, 5] {
-        let setup = |seed| Setup { retained_bytes_max: 2000, ..setup(voters, seed) };
-        sweep(&format!("{voters} voters with low retention"), seed_count(40, 500), setup);
+    for voter_count in [3, 5] {
+        let setup = |seed| Setup { retained_bytes_max: 2000, ..setup(voter_count, seed) };
+        sweep_seeds(&format!("{voter_count} voters with low retention"), seed_count(40, 500), setup);
     }
 }
 
 #[test]
 fn one_key_takes_writes_of_64_clients() {
-    for keys in [0, 1] {
-        let hot = |seed| Setup { clients: 64, keys, writes: 20, fault_duration: Duration::from_millis(400), ..setup(3, seed) };
-        sweep("sixty-four clients, one key", seed_count(2, 20), hot);
+    for key_count in [0, 1] {
+        let hot_key_setup = |seed| Setup {
+            client_count: 64,
+            key_count,
+            writes_per_client: 20,
+            fault_duration: Duration::from_millis(400),
+            ..setup(3, seed)
+        };
+        sweep_seeds("sixty-four clients, one key", seed_count(2, 20), hot_key_setup);
     }
 }
 
 #[test]
 fn fast_path_decides_everything_without_faults_or_conflicts() {
-    let setup = |seed| Setup { keys: 1 << 40, fault_duration: Duration::ZERO, writes: 50, ..setup(3, seed) };
-    let notes = sweep("calm", 2, setup);
-    assert_eq!(notes.get("slow path"), None);
-    assert_eq!(notes["fast path"], 2 * 6 * 50);
+    let setup = |seed| Setup { key_count: 1 << 40, fault_duration: Duration::ZERO, writes_per_client: 50, ..setup(3, seed) };
+    let trace_note_counts = sweep_seeds("no faults", 2, setup);
+    assert_eq!(trace_note_counts.get("slow path"), None);
+    assert_eq!(trace_note_counts["fast path"], 2 * 6 * 50);
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 const ME: ReplicaId = ReplicaId(1);
 
-/// Starts replica 1 of three from `records`, with a state that has applied `executed` instances of each lane.
-fn start(records: Vec<Record>, executed: [u64; 3]) -> (EPaxos, Context<EPaxos>) {
+/// Starts replica 1 of three from `records`, with a state that has applied `applied_counts` instances of each lane.
+fn start(records: Vec<Record>, applied_counts: [u64; 3]) -> (EPaxos, Context<EPaxos>) {
     let config = Config {
         group: GroupId(1),
         epoch: Epoch(1),
@@ -22,12 +22,12 @@ fn start(records: Vec<Record>, executed: [u64; 3]) -> (EPaxos, Context<EPaxos>) 
         retained_bytes_max: 0,
     };
     let mut cx = Context::new(Time(0), Rng::new(1), Arc::new(config));
-    let frontier = Frontier { epoch: Epoch(1), lanes: executed.map(|below| Lane { below, beyond: RangeSet::new() }).to_vec() };
+    let frontier = Frontier { epoch: Epoch(1), lanes: applied_counts.map(|below| Lane { below, beyond: RangeSet::new() }).to_vec() };
     let mark = Mark { frontier, orders: vec![None; 3] };
     let boot = Boot { records, mark, first: None, fresh: false, boot: BootCount(2) };
-    let core = EPaxos::recover(boot, &mut cx).expect("valid records");
+    let protocol = EPaxos::recover(boot, &mut cx).expect("the replica recovers from the records");
     cx.take_effects();
-    (core, cx)
+    (protocol, cx)
 }
 
 fn instance(lane: u8, number: u64) -> Instance {
@@ -38,17 +38,17 @@ fn no_deps() -> Deps {
     Deps(vec![0; 3])
 }
 
-fn write(origin: u8, number: u64) -> Value {
+fn write_batch(origin: u8, number: u64) -> Value {
     let id = BatchId { origin: ReplicaId(origin), boot: BootCount(1), number };
     Value::Batch(Batch { id, logged_ms: 0, footprint: Footprint::write(Bytes::from_static(b"k")), commands: Bytes::new() })
 }
 
-fn pre_accepted(instance: Instance, value: Value) -> Record {
+fn pre_accepted_record(instance: Instance, value: Value) -> Record {
     Record::PreAccepted { instance, value, initial_deps: no_deps(), deps: None }
 }
 
-fn step(core: &mut EPaxos, cx: &mut Context<EPaxos>, input: Input<EPaxos>) -> Vec<Message> {
-    core.step(input, cx);
+fn step(protocol: &mut EPaxos, cx: &mut Context<EPaxos>, input: Input<EPaxos>) -> Vec<Message> {
+    protocol.step(input, cx);
     let message = |effect| match effect {
         Effect::Send { message, .. } | Effect::Solicit { message, .. } => Some(message),
         _ => None,
@@ -61,11 +61,11 @@ fn step(core: &mut EPaxos, cx: &mut Context<EPaxos>, input: Input<EPaxos>) -> Ve
 /// no-op.
 #[test]
 fn restarted_coordinator_lists_its_noops_as_dependencies() {
-    let own = instance(1, 0);
-    let decided = Record::Committed { instance: own, payload: Payload::Noop, deps: no_deps() };
-    let (mut core, mut cx) = start(vec![pre_accepted(own, write(1, 0)), decided], [0; 3]);
-    let message = Message::PreAccept { instance: instance(0, 0), value: write(0, 0), deps: no_deps() };
-    let responses = step(&mut core, &mut cx, Input::Receive { from: ReplicaId(0), message });
+    let own_instance = instance(1, 0);
+    let commit_record = Record::Committed { instance: own_instance, payload: Payload::Noop, deps: no_deps() };
+    let (mut protocol, mut cx) = start(vec![pre_accepted_record(own_instance, write_batch(1, 0)), commit_record], [0; 3]);
+    let message = Message::PreAccept { instance: instance(0, 0), value: write_batch(0, 0), deps: no_deps() };
+    let responses = step(&mut protocol, &mut cx, Input::Receive { from: ReplicaId(0), message });
     let expected = Message::PreAcceptOk { instance: instance(0, 0), deps: Some(Deps(vec![0, 1, 0])) };
     assert!(responses.contains(&expected), "{responses:?}");
 }
@@ -75,7 +75,7 @@ fn restarted_coordinator_lists_its_noops_as_dependencies() {
 fn applied_reconfig_entry_blocks_no_proposal() {
     let id = BatchId { origin: ReplicaId(0), boot: BootCount(1), number: 0 };
     let reconfig = Value::Seal(ReconfigEntry { id, body: Bytes::from_static(b"next") });
-    let (mut core, mut cx) = start(vec![pre_accepted(instance(0, 0), reconfig)], [1, 0, 0]);
-    let proposed = step(&mut core, &mut cx, Input::Submit(write(1, 0)));
-    assert!(proposed.iter().any(|message| matches!(message, Message::PreAccept { .. })), "{proposed:?}");
+    let (mut protocol, mut cx) = start(vec![pre_accepted_record(instance(0, 0), reconfig)], [1, 0, 0]);
+    let sent_messages = step(&mut protocol, &mut cx, Input::Submit(write_batch(1, 0)));
+    assert!(sent_messages.iter().any(|message| matches!(message, Message::PreAccept { .. })), "{sent_messages:?}");
 }

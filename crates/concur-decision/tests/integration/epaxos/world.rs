@@ -1,5 +1,6 @@
-//! A small world for EPaxos cores, with virtual time; links that delay, lose and duplicate messages; partitions; slow disks; crashes that
-//! keep any prefix of the unsynced records; clients that write and read; execution by dependency graph; and periodic snapshots.
+//! A small world for EPaxos protocol instances, with virtual time; links that delay, lose and duplicate messages; partitions; slow disks;
+//! crashes that keep any prefix of the unsynced records; clients that write and read; execution by dependency graph; and periodic
+//! snapshots.
 //!
 //! The world checks that no instance is decided differently, that conflicting commands are applied in the same order, and that a read sees
 //! every write acknowledged before it began. The simulator uses encoded bytes, the real log and more faults; this world uses typed values.
@@ -12,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-const HEARTBEAT: Duration = Duration::from_millis(20);
-const ELECTION: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Setup {
-    pub(crate) voters: usize,
+    pub(crate) voter_count: usize,
     pub(crate) seed: u64,
-    pub(crate) clients: usize,
+    pub(crate) client_count: usize,
     /// The number of keys that clients choose from. If 0, every command conflicts with all others.
-    pub(crate) keys: u64,
+    pub(crate) key_count: u64,
     /// The number of writes that each client makes after the faults end.
-    pub(crate) writes: u64,
+    pub(crate) writes_per_client: u64,
     pub(crate) retained_bytes_max: usize,
     /// How long faults are injected.
     pub(crate) fault_duration: Duration,
@@ -34,48 +35,48 @@ pub(crate) struct World {
     rng: Rng,
     now: Time,
     events: BTreeMap<(Time, u64), Event>,
-    sequence: u64,
+    event_sequence: u64,
     nodes: Vec<Node>,
     clients: Vec<Client>,
     /// The directed links that are down.
     cut_links: BTreeSet<(usize, usize)>,
-    faulty: bool,
-    decided: BTreeMap<Instance, (Value, Deps)>,
+    is_injecting_faults: bool,
+    decisions: BTreeMap<Instance, (Value, Deps)>,
     /// For each key, the order in which conflicting batches must be applied: that of the first replica to apply them.
-    history: BTreeMap<Option<u64>, Vec<BatchId>>,
-    acknowledged: BTreeMap<Option<u64>, BTreeSet<BatchId>>,
-    pub(crate) notes: BTreeMap<&'static str, u64>,
-    pub(crate) component_max: usize,
-    pub(crate) installs: u64,
+    apply_orders: BTreeMap<Option<u64>, Vec<BatchId>>,
+    acknowledged_writes: BTreeMap<Option<u64>, BTreeSet<BatchId>>,
+    pub(crate) trace_note_counts: BTreeMap<&'static str, u64>,
+    pub(crate) largest_scc_size: usize,
+    pub(crate) snapshot_install_count: u64,
 }
 
 struct Node {
-    core: Option<EPaxos>,
+    protocol: Option<EPaxos>,
     cx: Context<EPaxos>,
-    run: u64,
+    boot_count: u64,
     timers: BTreeMap<Timer, Time>,
     disk: ModelDisk<Record, Message>,
-    syncing: bool,
+    is_syncing: bool,
     graph: DependencyGraph,
-    state: State,
-    saved: (Frontier, State),
-    reads: BTreeMap<u64, (Frontier, Option<u64>, BTreeSet<BatchId>)>,
-    pending_reads: BTreeMap<u64, (Option<u64>, BTreeSet<BatchId>)>,
+    state: AppliedState,
+    snapshot: (Frontier, AppliedState),
+    reads_awaiting_apply: BTreeMap<u64, (Frontier, Option<u64>, BTreeSet<BatchId>)>,
+    reads_awaiting_frontier: BTreeMap<u64, (Option<u64>, BTreeSet<BatchId>)>,
 }
 
 /// The applied batches of each key, in order.
 #[derive(Debug, Clone, Default)]
-struct State {
+struct AppliedState {
     logs: BTreeMap<Option<u64>, Vec<BatchId>>,
-    applied: BTreeSet<BatchId>,
+    applied_ids: BTreeSet<BatchId>,
 }
 
 struct Client {
     node: usize,
     number: u64,
     key: Option<u64>,
-    waiting: Option<Value>,
-    done: u64,
+    pending_write: Option<Value>,
+    completed_writes: u64,
     generation: u64,
 }
 
@@ -84,102 +85,124 @@ enum Event {
         from: usize,
         to: usize,
         message: Message,
-        run: u64,
+        boot_count: u64,
     },
     Sync {
         node: usize,
-        run: u64,
+        boot_count: u64,
     },
     Timer {
         node: usize,
         timer: Timer,
         due: Time,
-        run: u64,
+        boot_count: u64,
     },
     /// A client continues or retries, unless its generation has changed since.
     Client(usize, u64),
     Read(usize),
-    Save(usize),
+    Snapshot(usize),
     Restart(usize),
     Fault,
-    Heal,
+    EndFaults,
 }
 
 impl World {
     pub(crate) fn new(setup: Setup) -> Self {
         let mut rng = Rng::new(setup.seed);
-        let nodes = (0..setup.voters).map(|id| Node::new(id, &setup, rng.fork())).collect();
-        let clients = (0..setup.clients)
-            .map(|client| Client { node: client % setup.voters, number: client as u64, key: None, waiting: None, done: 0, generation: 0 })
+        let nodes = (0..setup.voter_count).map(|id| Node::new(id, &setup, rng.fork())).collect();
+        let clients = (0..setup.client_count)
+            .map(|client| Client {
+                node: client % setup.voter_count,
+                number: client as u64,
+                key: None,
+                pending_write: None,
+                completed_writes: 0,
+                generation: 0,
+            })
             .collect();
         let mut world = Self {
             rng,
             now: Time(0),
             events: BTreeMap::new(),
-            sequence: 0,
+            event_sequence: 0,
             nodes,
             clients,
             cut_links: BTreeSet::new(),
-            faulty: setup.fault_duration > Duration::ZERO,
-            decided: BTreeMap::new(),
-            history: BTreeMap::new(),
-            acknowledged: BTreeMap::new(),
-            notes: BTreeMap::new(),
-            component_max: 0,
-            installs: 0,
+            is_injecting_faults: setup.fault_duration > Duration::ZERO,
+            decisions: BTreeMap::new(),
+            apply_orders: BTreeMap::new(),
+            acknowledged_writes: BTreeMap::new(),
+            trace_note_counts: BTreeMap::new(),
+            largest_scc_size: 0,
+            snapshot_install_count: 0,
             setup,
         };
-        for node in 0..world.setup.voters {
+        for node in 0..world.setup.voter_count {
             world.restart(node);
-            world.schedule(Duration::from_millis(30 + node as u64), Event::Save(node));
+            world.schedule(Duration::from_millis(30 + node as u64), Event::Snapshot(node));
             world.schedule(Duration::from_millis(5 + node as u64), Event::Read(node));
         }
         for client in 0..world.clients.len() {
             world.schedule_client(client, Duration::from_millis(1));
         }
-        if world.faulty {
+        if world.is_injecting_faults {
             world.schedule(Duration::from_millis(10), Event::Fault);
-            world.schedule(world.setup.fault_duration, Event::Heal);
+            world.schedule(world.setup.fault_duration, Event::EndFaults);
         }
         world
     }
 
     /// Runs until every client has made its writes after the faults and every replica has applied them. Panics if that takes longer than
     /// `limit`.
-    pub(crate) fn run(&mut self, limit: Duration) -> Duration {
+    pub(crate) fn run_to_completion(&mut self, limit: Duration) -> Duration {
         while let Some((&(at, sequence), _)) = self.events.first_key_value() {
             let event = self.events.remove(&(at, sequence)).expect("the key was just read");
             self.now = at;
             self.handle_event(event);
-            if !self.faulty && self.is_settled() {
+            if !self.is_injecting_faults && self.is_finished() {
                 return at.since(Time(0));
             }
-            assert!(at.since(Time(0)) < limit, "seed {}: stuck\n{}", self.setup.seed, self.describe());
+            assert!(
+                at.since(Time(0)) < limit,
+                "seed {}: the run did not finish within its time limit\n{}",
+                self.setup.seed,
+                self.describe_state()
+            );
         }
-        panic!("seed {}: no events are left\n{}", self.setup.seed, self.describe());
+        panic!("seed {}: no events are left\n{}", self.setup.seed, self.describe_state());
     }
 
-    fn is_settled(&self) -> bool {
-        let idle = self.clients.iter().all(|client| client.done >= self.setup.writes);
-        idle && self.nodes.iter().all(|node| {
-            let decided = self.decided.keys().all(|&instance| node.graph.frontier().contains(instance));
-            node.core.is_some() && node.pending_reads.is_empty() && node.reads.is_empty() && decided && node.graph.waiting() == 0
-        })
+    fn is_finished(&self) -> bool {
+        let are_clients_finished = self.clients.iter().all(|client| client.completed_writes >= self.setup.writes_per_client);
+        are_clients_finished
+            && self.nodes.iter().all(|node| {
+                let has_applied_all = self.decisions.keys().all(|&instance| node.graph.frontier().contains(instance));
+                node.protocol.is_some()
+                    && node.reads_awaiting_frontier.is_empty()
+                    && node.reads_awaiting_apply.is_empty()
+                    && has_applied_all
+                    && node.graph.waiting_count() == 0
+            })
     }
 
-    fn describe(&self) -> String {
-        let mut out = String::new();
+    fn describe_state(&self) -> String {
+        let mut description = String::new();
         for (id, node) in self.nodes.iter().enumerate() {
-            let wanted: Vec<_> = node.graph.wanted().take(5).collect();
-            let inspection = node.core.as_ref().map(Protocol::inspect);
-            out += &format!("{id}: {:?} waiting {} wants {wanted:?} {inspection:?}\n", node.graph.frontier(), node.graph.waiting());
+            let missing_decisions: Vec<_> = node.graph.missing_decisions().take(5).collect();
+            let inspection = node.protocol.as_ref().map(Protocol::inspect);
+            description += &format!(
+                "{id}: {:?}, {} instances waiting, missing {missing_decisions:?} {inspection:?}\n",
+                node.graph.frontier(),
+                node.graph.waiting_count()
+            );
         }
-        out + &format!("clients {:?}", self.clients.iter().map(|client| client.done).collect::<Vec<_>>())
+        description
+            + &format!("completed writes per client: {:?}", self.clients.iter().map(|client| client.completed_writes).collect::<Vec<_>>())
     }
 
     fn schedule(&mut self, after: Duration, event: Event) {
-        self.sequence += 1;
-        self.events.insert((self.now + after, self.sequence), event);
+        self.event_sequence += 1;
+        self.events.insert((self.now + after, self.event_sequence), event);
     }
 
     fn random_micros(&mut self, low: u64, high: u64) -> Duration {
@@ -188,34 +211,34 @@ impl World {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Deliver { from, to, message, run } => {
-                let own = from == to;
-                if self.nodes[to].core.is_some() && (!own || self.nodes[to].run == run) {
+            Event::Deliver { from, to, message, boot_count } => {
+                let is_to_self = from == to;
+                if self.nodes[to].protocol.is_some() && (!is_to_self || self.nodes[to].boot_count == boot_count) {
                     self.step(to, Input::Receive { from: ReplicaId(from as u8), message });
                 }
             }
-            Event::Sync { node, run } => self.sync(node, run),
-            Event::Timer { node, timer, due, run } => {
-                if self.nodes[node].run == run && self.nodes[node].timers.get(&timer) == Some(&due) {
+            Event::Sync { node, boot_count } => self.sync(node, boot_count),
+            Event::Timer { node, timer, due, boot_count } => {
+                if self.nodes[node].boot_count == boot_count && self.nodes[node].timers.get(&timer) == Some(&due) {
                     self.nodes[node].timers.remove(&timer);
                     self.step(node, Input::Expired(timer));
                 }
             }
-            Event::Client(client, turn) => {
-                if self.clients[client].generation == turn {
+            Event::Client(client, generation) => {
+                if self.clients[client].generation == generation {
                     self.run_client(client);
                 }
             }
-            Event::Read(node) => self.read(node),
-            Event::Save(node) => self.save(node),
+            Event::Read(node) => self.start_read(node),
+            Event::Snapshot(node) => self.save_snapshot(node),
             Event::Restart(node) => self.restart(node),
-            Event::Fault => self.fault(),
-            Event::Heal => {
-                self.faulty = false;
+            Event::Fault => self.inject_fault(),
+            Event::EndFaults => {
+                self.is_injecting_faults = false;
                 self.cut_links.clear();
-                self.clients.iter_mut().for_each(|client| client.done = 0);
+                self.clients.iter_mut().for_each(|client| client.completed_writes = 0);
                 for node in 0..self.nodes.len() {
-                    if self.nodes[node].core.is_none() {
+                    if self.nodes[node].protocol.is_none() {
                         self.restart(node);
                     }
                 }
@@ -226,73 +249,73 @@ impl World {
     fn step(&mut self, at: usize, input: Input<EPaxos>) {
         let node = &mut self.nodes[at];
         node.cx.now = self.now;
-        let Some(core) = &mut node.core else { return };
-        core.step(input, &mut node.cx);
+        let Some(protocol) = &mut node.protocol else { return };
+        protocol.step(input, &mut node.cx);
         self.perform_effects(at);
     }
 
     fn perform_effects(&mut self, at: usize) {
-        let mut decided = false;
+        let mut has_new_decision = false;
         for effect in self.nodes[at].cx.take_effects() {
             match effect {
                 Effect::Persist(record) => {
                     // Round-trip the record through its encoding.
-                    self.nodes[at].disk.persist(Record::from_bytes(&record.to_bytes()).expect("readable"));
+                    self.nodes[at].disk.persist(Record::from_bytes(&record.to_bytes()).expect("an encoded record or message decodes"));
                     self.begin_sync(at);
                 }
                 Effect::Send { to, message, after } => self.nodes[at].disk.send(after, to, message),
                 Effect::Solicit { message, after, .. } => {
-                    let voters = ReplicaSet::first(self.setup.voters);
+                    let voters = ReplicaSet::first(self.setup.voter_count);
                     self.nodes[at].disk.send(after, voters, message);
                 }
                 Effect::Arm { timer, due } => {
                     self.nodes[at].timers.insert(timer, due);
-                    let run = self.nodes[at].run;
-                    self.schedule(due.since(self.now), Event::Timer { node: at, timer, due, run });
+                    let boot_count = self.nodes[at].boot_count;
+                    self.schedule(due.since(self.now), Event::Timer { node: at, timer, due, boot_count });
                 }
                 Effect::Disarm { timer } => drop(self.nodes[at].timers.remove(&timer)),
                 Effect::Decide { run, value, order } => {
-                    self.decide(at, run.first, value, order);
-                    decided = true;
+                    self.record_decision(at, run.first, value, order);
+                    has_new_decision = true;
                 }
                 Effect::ReadAt { id, frontier } => {
-                    if let Some((key, seen)) = self.nodes[at].pending_reads.remove(&id.number) {
-                        self.nodes[at].reads.insert(id.number, (frontier, key, seen));
+                    if let Some((key, acknowledged_before_read)) = self.nodes[at].reads_awaiting_frontier.remove(&id.number) {
+                        self.nodes[at].reads_awaiting_apply.insert(id.number, (frontier, key, acknowledged_before_read));
                     }
                 }
-                Effect::RefuseRead { id, .. } => drop(self.nodes[at].pending_reads.remove(&id.number)),
+                Effect::RefuseRead { id, .. } => drop(self.nodes[at].reads_awaiting_frontier.remove(&id.number)),
                 Effect::Refuse { id, .. } => {
-                    let client = self.clients.iter().position(|client| client.waiting.as_ref().and_then(Value::id) == Some(id));
+                    let client = self.clients.iter().position(|client| client.pending_write.as_ref().and_then(Value::id) == Some(id));
                     if let Some(client) = client {
                         let after = self.random_micros(500, 20_000);
                         self.schedule_client(client, after);
                     }
                 }
-                Effect::Fetch { from, frontier } => self.fetch(at, usize::from(from.0), &frontier),
-                Effect::Note { name, .. } => *self.notes.entry(name).or_default() += 1,
+                Effect::Fetch { from, frontier } => self.fetch_snapshot(at, usize::from(from.0), &frontier),
+                Effect::Note { name, .. } => *self.trace_note_counts.entry(name).or_default() += 1,
             }
         }
         self.release_messages(at);
-        self.execute(at);
-        if decided && self.nodes[at].core.is_some() {
-            let wanted: Vec<Instance> = self.nodes[at].graph.wanted().collect();
-            wanted.into_iter().for_each(|instance| self.step(at, Input::Wanted(instance)));
+        self.apply_decisions(at);
+        if has_new_decision && self.nodes[at].protocol.is_some() {
+            let missing_decisions: Vec<Instance> = self.nodes[at].graph.missing_decisions().collect();
+            missing_decisions.into_iter().for_each(|instance| self.step(at, Input::Wanted(instance)));
         }
     }
 
     fn begin_sync(&mut self, at: usize) {
-        if !std::mem::replace(&mut self.nodes[at].syncing, true) {
-            let (after, run) = (self.random_micros(100, 3_000), self.nodes[at].run);
-            self.schedule(after, Event::Sync { node: at, run });
+        if !std::mem::replace(&mut self.nodes[at].is_syncing, true) {
+            let (delay, boot_count) = (self.random_micros(100, 3_000), self.nodes[at].boot_count);
+            self.schedule(delay, Event::Sync { node: at, boot_count });
         }
     }
 
-    fn sync(&mut self, at: usize, run: u64) {
+    fn sync(&mut self, at: usize, boot_count: u64) {
         let node = &mut self.nodes[at];
-        if node.run != run || node.core.is_none() {
+        if node.boot_count != boot_count || node.protocol.is_none() {
             return;
         }
-        node.syncing = false;
+        node.is_syncing = false;
         node.disk.sync();
         self.release_messages(at);
     }
@@ -304,66 +327,66 @@ impl World {
     }
 
     fn transmit(&mut self, from: usize, to: usize, message: Message) {
-        let run = self.nodes[to].run;
+        let boot_count = self.nodes[to].boot_count;
         if from == to {
-            return self.schedule(Duration::ZERO, Event::Deliver { from, to, message, run });
+            return self.schedule(Duration::ZERO, Event::Deliver { from, to, message, boot_count });
         }
-        if self.cut_links.contains(&(from, to)) || (self.faulty && self.rng.chance(30_000)) {
+        if self.cut_links.contains(&(from, to)) || (self.is_injecting_faults && self.rng.chance(30_000)) {
             return;
         }
-        let message = Message::from_bytes(&message.to_bytes()).expect("readable");
-        let slow = self.faulty && self.rng.chance(20_000);
-        let mut after = if slow { self.random_micros(5_000, 400_000) } else { self.random_micros(500, 4_000) };
-        if self.faulty && self.rng.chance(20_000) {
-            self.schedule(after, Event::Deliver { from, to, message: message.clone(), run });
-            after = self.random_micros(500, 100_000);
+        let message = Message::from_bytes(&message.to_bytes()).expect("an encoded record or message decodes");
+        let is_delayed = self.is_injecting_faults && self.rng.chance(20_000);
+        let mut delay = if is_delayed { self.random_micros(5_000, 400_000) } else { self.random_micros(500, 4_000) };
+        if self.is_injecting_faults && self.rng.chance(20_000) {
+            self.schedule(delay, Event::Deliver { from, to, message: message.clone(), boot_count });
+            delay = self.random_micros(500, 100_000);
         }
-        self.schedule(after, Event::Deliver { from, to, message, run });
+        self.schedule(delay, Event::Deliver { from, to, message, boot_count });
     }
 
-    fn decide(&mut self, at: usize, instance: Instance, value: Value, deps: Deps) {
-        if let Some((theirs, their_deps)) = self.decided.get(&instance) {
-            assert!(*theirs == value && *their_deps == deps, "seed {}: {instance} is decided differently", self.setup.seed);
+    fn record_decision(&mut self, at: usize, instance: Instance, value: Value, deps: Deps) {
+        if let Some((first_value, first_deps)) = self.decisions.get(&instance) {
+            assert!(*first_value == value && *first_deps == deps, "seed {}: {instance} is decided differently", self.setup.seed);
         }
         self.nodes[at].graph.add_decision(instance, value.clone(), deps.0.clone());
-        self.decided.insert(instance, (value, deps));
+        self.decisions.insert(instance, (value, deps));
     }
 
-    fn execute(&mut self, at: usize) {
-        let mut component = 0;
+    fn apply_decisions(&mut self, at: usize) {
+        let mut component_size = 0;
         while let Some((_, value)) = self.nodes[at].graph.next() {
-            component += 1;
-            self.component_max = self.component_max.max(component);
+            component_size += 1;
+            self.largest_scc_size = self.largest_scc_size.max(component_size);
             if self.nodes[at].graph.is_between_components() {
-                component = 0;
+                component_size = 0;
             }
             let id = value.id().expect("the graph does not return no-ops");
             let node = &mut self.nodes[at];
-            if node.state.applied.insert(id) {
+            if node.state.applied_ids.insert(id) {
                 let key = key_of(&value);
                 let log = node.state.logs.entry(key).or_default();
-                let history = self.history.entry(key).or_default();
+                let apply_order = self.apply_orders.entry(key).or_default();
                 assert!(
-                    log.len() >= history.len() || history[log.len()] == id,
+                    log.len() >= apply_order.len() || apply_order[log.len()] == id,
                     "seed {}: {at} applies {id:?} out of order",
                     self.setup.seed
                 );
                 log.push(id);
-                if log.len() > history.len() {
-                    history.push(id);
+                if log.len() > apply_order.len() {
+                    apply_order.push(id);
                 }
             }
-            self.acknowledge(at, id);
+            self.acknowledge_write(at, id);
         }
         self.serve_reads(at);
     }
 
-    fn acknowledge(&mut self, at: usize, id: BatchId) {
-        let is_waiting = |client: &Client| client.node == at && client.waiting.as_ref().and_then(Value::id) == Some(id);
+    fn acknowledge_write(&mut self, at: usize, id: BatchId) {
+        let is_waiting = |client: &Client| client.node == at && client.pending_write.as_ref().and_then(Value::id) == Some(id);
         if let Some(client) = self.clients.iter().position(is_waiting) {
-            self.acknowledged.entry(self.clients[client].key).or_default().insert(id);
-            self.clients[client].waiting = None;
-            self.clients[client].done += 1;
+            self.acknowledged_writes.entry(self.clients[client].key).or_default().insert(id);
+            self.clients[client].pending_write = None;
+            self.clients[client].completed_writes += 1;
             let after = self.random_micros(10, 200);
             self.schedule_client(client, after);
         }
@@ -377,39 +400,39 @@ impl World {
 
     fn run_client(&mut self, client: usize) {
         let state = &mut self.clients[client];
-        if state.waiting.is_none() {
-            if !self.faulty && state.done >= self.setup.writes {
+        if state.pending_write.is_none() {
+            if !self.is_injecting_faults && state.completed_writes >= self.setup.writes_per_client {
                 return;
             }
             state.number += 1 << 16;
-            state.key = (self.setup.keys > 0).then(|| self.rng.below(self.setup.keys));
+            state.key = (self.setup.key_count > 0).then(|| self.rng.below(self.setup.key_count));
             let id = BatchId { origin: ReplicaId(state.node as u8), boot: BootCount(1), number: state.number };
             let key = |key: u64| Footprint::write(Bytes::from(key.to_be_bytes().to_vec()));
             let footprint = state.key.map_or(Footprint::Everything, key);
-            state.waiting = Some(Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::from_static(&[7; 100]) }));
+            state.pending_write = Some(Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::from_static(&[7; 100]) }));
         }
-        let (at, value) = (state.node, state.waiting.clone().expect("set above"));
-        if self.nodes[at].state.applied.contains(&value.id().expect("a batch")) {
-            return self.acknowledge(at, value.id().expect("a batch"));
+        let (at, value) = (state.node, state.pending_write.clone().expect("the pending write was set above"));
+        if self.nodes[at].state.applied_ids.contains(&value.id().expect("a client's write is a batch, which has an id")) {
+            return self.acknowledge_write(at, value.id().expect("a client's write is a batch, which has an id"));
         }
         // Schedule a retry, in case the client's replica crashes or installs a snapshot.
         self.schedule_client(client, Duration::from_millis(700));
         self.step(at, Input::Submit(value));
     }
 
-    fn read(&mut self, at: usize) {
+    fn start_read(&mut self, at: usize) {
         let after = self.random_micros(20_000, 60_000);
         self.schedule(after, Event::Read(at));
-        if self.nodes[at].core.is_none() || self.is_settled() {
+        if self.nodes[at].protocol.is_none() || self.is_finished() {
             return;
         }
-        let key = (self.setup.keys > 0).then(|| self.rng.below(self.setup.keys));
-        let seen = self.acknowledged.get(&key).cloned().unwrap_or_default();
-        self.sequence += 1;
-        let number = self.sequence;
-        self.nodes[at].pending_reads.insert(number, (key, seen));
+        let key = (self.setup.key_count > 0).then(|| self.rng.below(self.setup.key_count));
+        let acknowledged_before_read = self.acknowledged_writes.get(&key).cloned().unwrap_or_default();
+        self.event_sequence += 1;
+        let number = self.event_sequence;
+        self.nodes[at].reads_awaiting_frontier.insert(number, (key, acknowledged_before_read));
         let footprint = key.map_or(Footprint::Everything, |key| Footprint::read(Bytes::from(key.to_be_bytes().to_vec())));
-        let id = ReadId { boot: BootCount(self.nodes[at].run), number };
+        let id = ReadId { boot: BootCount(self.nodes[at].boot_count), number };
         self.step(at, Input::Read { id, footprint });
     }
 
@@ -417,56 +440,59 @@ impl World {
         let node = &mut self.nodes[at];
         let state = &node.state;
         let seed = self.setup.seed;
-        node.reads.retain(|_, (frontier, _, seen)| {
+        node.reads_awaiting_apply.retain(|_, (frontier, _, acknowledged_before_read)| {
             let is_ready = node.graph.frontier().covers(frontier);
-            assert!(!is_ready || seen.is_subset(&state.applied), "seed {seed}: a read at {at} misses an acknowledged write");
+            assert!(
+                !is_ready || acknowledged_before_read.is_subset(&state.applied_ids),
+                "seed {seed}: a read at {at} misses an acknowledged write"
+            );
             !is_ready
         });
     }
 
     /// Saves the applied state, as an engine would, and sometimes makes a checkpoint of the log.
-    fn save(&mut self, at: usize) {
+    fn save_snapshot(&mut self, at: usize) {
         let after = self.random_micros(20_000, 80_000);
-        self.schedule(after, Event::Save(at));
+        self.schedule(after, Event::Snapshot(at));
         let node = &mut self.nodes[at];
-        if node.core.is_none() || !node.graph.is_between_components() {
+        if node.protocol.is_none() || !node.graph.is_between_components() {
             return;
         }
-        node.saved = (node.graph.frontier().clone(), node.state.clone());
-        let frontier = node.saved.0.clone();
+        node.snapshot = (node.graph.frontier().clone(), node.state.clone());
+        let frontier = node.snapshot.0.clone();
         self.step(at, Input::Floor(frontier));
         if self.rng.below(4) == 0 {
             let node = &mut self.nodes[at];
-            let (run, records) = (node.run, node.core.as_ref().expect("runs").checkpoint());
-            self.sync(at, run);
+            let (boot_count, records) = (node.boot_count, node.protocol.as_ref().expect("the node is running").checkpoint());
+            self.sync(at, boot_count);
             self.nodes[at].disk.durable = records;
         }
     }
 
-    fn fetch(&mut self, at: usize, from: usize, frontier: &Frontier) {
+    fn fetch_snapshot(&mut self, at: usize, from: usize, frontier: &Frontier) {
         let source = &self.nodes[from];
-        let (theirs, state) = (source.graph.frontier().clone(), source.state.clone());
-        let is_usable = theirs.covers(frontier) && theirs.covers(self.nodes[at].graph.frontier());
-        if source.core.is_none() || !is_usable || self.cut_links.contains(&(from, at)) || !source.graph.is_between_components() {
+        let (source_frontier, state) = (source.graph.frontier().clone(), source.state.clone());
+        let is_usable = source_frontier.covers(frontier) && source_frontier.covers(self.nodes[at].graph.frontier());
+        if source.protocol.is_none() || !is_usable || self.cut_links.contains(&(from, at)) || !source.graph.is_between_components() {
             return;
         }
-        self.installs += 1;
+        self.snapshot_install_count += 1;
         let node = &mut self.nodes[at];
         node.state = state.clone();
-        node.graph.install(theirs.clone());
-        node.saved = (theirs.clone(), state);
-        self.step(at, Input::Installed(Mark { frontier: theirs, orders: Vec::new() }));
+        node.graph.install_snapshot(source_frontier.clone());
+        node.snapshot = (source_frontier.clone(), state);
+        self.step(at, Input::Installed(Mark { frontier: source_frontier, orders: Vec::new() }));
     }
 
-    fn fault(&mut self) {
-        if !self.faulty {
+    fn inject_fault(&mut self) {
+        if !self.is_injecting_faults {
             return;
         }
         let after = self.random_micros(5_000, 150_000);
         self.schedule(after, Event::Fault);
         let at = self.rng.below(self.nodes.len() as u64) as usize;
         match self.rng.below(8) {
-            0 | 1 if self.nodes[at].core.is_some() => self.crash(at),
+            0 | 1 if self.nodes[at].protocol.is_some() => self.crash(at),
             2 => {
                 for other in 0..self.nodes.len() {
                     self.cut_links.insert((at, other));
@@ -491,28 +517,28 @@ impl World {
         let surviving_records = self.rng.below(self.nodes[at].disk.unsynced.len() as u64 + 1) as usize;
         let node = &mut self.nodes[at];
         node.disk.crash(surviving_records);
-        node.core = None;
-        node.run += 1;
+        node.protocol = None;
+        node.boot_count += 1;
         let after = self.random_micros(1_000, 400_000);
         self.schedule(after, Event::Restart(at));
     }
 
     fn restart(&mut self, at: usize) {
-        if self.nodes[at].core.is_some() {
+        if self.nodes[at].protocol.is_some() {
             return;
         }
-        let fresh = Node::new(at, &self.setup, self.rng.fork());
-        let run = self.nodes[at].run + 1;
-        let old = std::mem::replace(&mut self.nodes[at], fresh);
+        let new_node = Node::new(at, &self.setup, self.rng.fork());
+        let boot_count = self.nodes[at].boot_count + 1;
+        let old_node = std::mem::replace(&mut self.nodes[at], new_node);
         let node = &mut self.nodes[at];
-        (node.run, node.disk, node.saved) = (run, old.disk, old.saved);
-        node.state = node.saved.1.clone();
-        node.graph = DependencyGraph::new(node.saved.0.clone());
+        (node.boot_count, node.disk, node.snapshot) = (boot_count, old_node.disk, old_node.snapshot);
+        node.state = node.snapshot.1.clone();
+        node.graph = DependencyGraph::new(node.snapshot.0.clone());
         node.cx.now = self.now;
-        let mark = Mark { frontier: node.saved.0.clone(), orders: Vec::new() };
-        let boot = Boot { records: node.disk.durable.clone(), mark, first: None, fresh: false, boot: BootCount(run) };
+        let mark = Mark { frontier: node.snapshot.0.clone(), orders: Vec::new() };
+        let boot = Boot { records: node.disk.durable.clone(), mark, first: None, fresh: false, boot: BootCount(boot_count) };
         let seed = self.setup.seed;
-        node.core = Some(EPaxos::recover(boot, &mut node.cx).unwrap_or_else(|corrupt| panic!("seed {seed}: {corrupt}")));
+        node.protocol = Some(EPaxos::recover(boot, &mut node.cx).unwrap_or_else(|corrupt| panic!("seed {seed}: {corrupt}")));
         self.perform_effects(at);
         for client in 0..self.clients.len() {
             if self.clients[client].node == at && self.now > Time(0) {
@@ -522,11 +548,19 @@ impl World {
     }
 
     /// Checks that all replicas applied the same batches in the same order, and that no acknowledged write is missing.
-    pub(crate) fn check_end(&self) {
+    pub(crate) fn check_final_state(&self) {
         for node in &self.nodes {
-            assert_eq!(node.state.logs, self.history, "seed {}", self.setup.seed);
-            for (key, ids) in &self.acknowledged {
-                assert!(ids.iter().all(|id| self.history[key].contains(id)), "seed {}: an acknowledged write is lost", self.setup.seed);
+            assert_eq!(
+                node.state.logs, self.apply_orders,
+                "seed {}: a replica applied other batches, or in another order",
+                self.setup.seed
+            );
+            for (key, ids) in &self.acknowledged_writes {
+                assert!(
+                    ids.iter().all(|id| self.apply_orders[key].contains(id)),
+                    "seed {}: an acknowledged write is lost",
+                    self.setup.seed
+                );
             }
         }
     }
@@ -538,31 +572,31 @@ impl Node {
             group: GroupId(1),
             epoch: Epoch(1),
             me: ReplicaId(id as u8),
-            quorums: EPaxos::quorums(ReplicaSet::first(setup.voters)),
-            heartbeat: HEARTBEAT,
-            election: ELECTION,
+            quorums: EPaxos::quorums(ReplicaSet::first(setup.voter_count)),
+            heartbeat: HEARTBEAT_INTERVAL,
+            election: ELECTION_TIMEOUT,
             window_max: 64,
             message_bytes_max: 4096,
             retained_bytes_max: setup.retained_bytes_max,
         };
         let start = Frontier::start(Epoch(1));
         Self {
-            core: None,
+            protocol: None,
             cx: Context::new(Time(0), rng, Arc::new(config)),
-            run: 0,
+            boot_count: 0,
             timers: BTreeMap::new(),
             disk: ModelDisk::new(Vec::new()),
-            syncing: false,
+            is_syncing: false,
             graph: DependencyGraph::new(start.clone()),
-            state: State::default(),
-            saved: (start, State::default()),
-            reads: BTreeMap::new(),
-            pending_reads: BTreeMap::new(),
+            state: AppliedState::default(),
+            snapshot: (start, AppliedState::default()),
+            reads_awaiting_apply: BTreeMap::new(),
+            reads_awaiting_frontier: BTreeMap::new(),
         }
     }
 }
 
 fn key_of(value: &Value) -> Option<u64> {
     let Footprint::Spans { writes, .. } = value.footprint() else { return None };
-    writes.first().map(|span| u64::from_be_bytes(span.start()[..].try_into().expect("eight bytes")))
+    writes.first().map(|span| u64::from_be_bytes(span.start()[..].try_into().expect("a key has eight bytes")))
 }

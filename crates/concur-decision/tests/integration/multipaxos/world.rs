@@ -4,14 +4,14 @@ use crate::common::TestProtocol;
 use concur_core::{Ballot, Corrupt, Input, Mark, QuorumRule, QuorumSystem, ReplicaSet, Value};
 use concur_decision::multipaxos::{Message, MultiPaxos, Record, Timer};
 
-pub(crate) use crate::common::{HEARTBEAT, Setup, batch, replica_id};
+pub(crate) use crate::common::{HEARTBEAT_INTERVAL, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<MultiPaxos>;
 
 impl TestProtocol for MultiPaxos {
     /// No client has a reply for a decision that no replica has applied.
     fn required_read_position(world: &World) -> u64 {
-        world.executed
+        world.applied_count_max
     }
 
     fn votes(record: &Record) -> Vec<(u64, Ballot, Value)> {
@@ -43,25 +43,25 @@ pub(crate) fn records(promised: Ballot, votes: &[(u64, Ballot, u64)]) -> Vec<Rec
     vote_records.chain([Record::Promised { ballot: promised }]).collect()
 }
 
-pub(crate) fn mark(executed: u64) -> Mark<()> {
-    crate::common::mark(executed, ())
+pub(crate) fn mark(applied_count: u64) -> Mark<()> {
+    crate::common::mark(applied_count, ())
 }
 
-/// Recovers a standalone core from records and an applied state.
-pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<MultiPaxos, Corrupt> {
-    World::recover(setup, i, records, mark(executed))
+/// Recovers a standalone protocol instance from records and an applied state.
+pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, applied_count: u64) -> Result<MultiPaxos, Corrupt> {
+    World::recover(setup, i, records, mark(applied_count))
 }
 
 impl World {
-    /// Delivers messages in order, holding back those that match `stop`. A replica's messages to itself are never held.
-    pub(crate) fn settle_until(&mut self, stop: impl Fn(&Message) -> bool) {
-        self.settle_except(|from, to, message| from != to && stop(message));
+    /// Delivers messages in order, holding back those that match `is_held`. A replica's messages to itself are never held.
+    pub(crate) fn deliver_all_but(&mut self, is_held: impl Fn(&Message) -> bool) {
+        self.deliver_all_except(|from, to, message| from != to && is_held(message));
     }
 
     /// Fires only the election timer of replica `i`.
     pub(crate) fn campaign(&mut self, i: usize) {
-        self.now = self.now + MultiPaxos::ELECTION * 3;
-        self.input(i, Input::Expired(Timer::Election));
+        self.now = self.now + MultiPaxos::ELECTION_TIMEOUT * 3;
+        self.step(i, Input::Expired(Timer::Election));
     }
 
     pub(crate) fn role(&self, i: usize) -> &'static str {
@@ -74,6 +74,6 @@ impl World {
 
     /// The batch numbers of the decided values; 0 is a no-op.
     pub(crate) fn decided_batch_numbers(&self) -> Vec<u64> {
-        self.chosen.values().map(|value| value.id().map_or(0, |id| id.number)).collect()
+        self.chosen_values.values().map(|value| value.id().map_or(0, |id| id.number)).collect()
     }
 }

@@ -5,7 +5,7 @@ use concur_core::{Corrupt, Input, Mark, Protocol};
 use concur_decision::raft::{Entry, LogPosition, Message, Raft, Record, Term, Timer};
 use std::sync::Arc;
 
-pub(crate) use crate::common::{HEARTBEAT, Setup, batch, replica_id};
+pub(crate) use crate::common::{HEARTBEAT_INTERVAL, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<Raft>;
 
@@ -19,28 +19,28 @@ pub(crate) fn entries(terms: &[u64]) -> Vec<Entry> {
 
 /// The records of a replica in `term` whose log has entries with `terms`.
 pub(crate) fn records(term: u64, terms: &[u64]) -> Vec<Record> {
-    vec![Record::HardState { term: Term(term), vote: None }, Record::Append { at: 0, entries: entries(terms) }]
+    vec![Record::HardState { term: Term(term), voted_for: None }, Record::Append { first_position: 0, entries: entries(terms) }]
 }
 
-pub(crate) fn mark(point: LogPosition) -> Mark<Term> {
-    crate::common::mark(point.length, point.term)
+pub(crate) fn mark(position: LogPosition) -> Mark<Term> {
+    crate::common::mark(position.length, position.term)
 }
 
-/// Recovers a standalone core from records and an applied state.
-pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: LogPosition) -> Result<Raft, Corrupt> {
-    World::recover(setup, i, records, mark(executed))
+/// Recovers a standalone protocol instance from records and an applied state.
+pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, applied_position: LogPosition) -> Result<Raft, Corrupt> {
+    World::recover(setup, i, records, mark(applied_position))
 }
 
 impl World {
-    /// Delivers messages in order, holding back those that match `stop`. A replica's messages to itself are never held.
-    pub(crate) fn settle_until(&mut self, stop: impl Fn(&Message) -> bool) {
-        self.settle_except(|from, to, message| from != to && stop(message));
+    /// Delivers messages in order, holding back those that match `is_held`. A replica's messages to itself are never held.
+    pub(crate) fn deliver_all_but(&mut self, is_held: impl Fn(&Message) -> bool) {
+        self.deliver_all_except(|from, to, message| from != to && is_held(message));
     }
 
     /// Fires only the election timer of replica `i`.
     pub(crate) fn campaign(&mut self, i: usize) {
-        self.now = self.now + Raft::ELECTION * 3;
-        self.input(i, Input::Expired(Timer::Election));
+        self.now = self.now + Raft::ELECTION_TIMEOUT * 3;
+        self.step(i, Input::Expired(Timer::Election));
     }
 
     pub(crate) fn role(&self, i: usize) -> &'static str {
@@ -52,8 +52,8 @@ impl World {
     }
 
     /// The terms of the retained log entries.
-    pub(crate) fn log(&self, i: usize) -> Vec<u64> {
-        let records = self.nodes[i].core.as_ref().expect("running").checkpoint();
+    pub(crate) fn log_terms(&self, i: usize) -> Vec<u64> {
+        let records = self.nodes[i].protocol.as_ref().expect("the replica is running").checkpoint();
         let terms_per_record = records.iter().flat_map(|record| match record {
             Record::Append { entries, .. } => entries.iter().map(|entry| entry.term.0).collect(),
             _ => Vec::new(),

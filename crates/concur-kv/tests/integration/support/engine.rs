@@ -56,12 +56,17 @@ impl StoredState for TestEngine {
     }
 }
 
-pub fn assert_same(cold: &Kv, hot: &Kv) {
-    assert!(cold.state_entries().eq(hot.state_entries()));
-    let (from, to) = (hot.compacted(), hot.revision());
-    let Ok(expected) = hot.history(from, to) else { return };
+pub fn assert_same_state(disk_backed_store: &Kv, in_memory_store: &Kv) {
+    assert!(disk_backed_store.state_entries().eq(in_memory_store.state_entries()));
+    let (from, to) = (in_memory_store.compacted(), in_memory_store.revision());
+    let Ok(expected) = in_memory_store.history(from, to) else { return };
     let expected: Vec<_> = expected.collect();
-    assert_eq!(cold.history(from, to).unwrap().collect::<Vec<_>>(), expected);
-    assert!(cold.changes_between(from, to).unwrap().eq(hot.changes_between(from, to).unwrap()));
-    assert!(expected.iter().flat_map(|changes| changes.records).all(|record| cold.previous(record) == hot.previous(record)));
+    assert_eq!(disk_backed_store.history(from, to).unwrap().collect::<Vec<_>>(), expected);
+    assert!(disk_backed_store.changes_between(from, to).unwrap().eq(in_memory_store.changes_between(from, to).unwrap()));
+    assert!(
+        expected
+            .iter()
+            .flat_map(|changes| changes.records)
+            .all(|record| disk_backed_store.previous(record) == in_memory_store.previous(record))
+    );
 }

@@ -97,7 +97,7 @@ impl TestStore {
         self.run(Command::Compact { revision: Revision(revision) })
     }
 
-    pub fn grant(&mut self, id: i64, ttl_s: i64, time_ms: u64) -> Reply {
+    pub fn grant_lease(&mut self, id: i64, ttl_s: i64, time_ms: u64) -> Reply {
         self.run_at(time_ms, Command::LeaseGrant { id: LeaseId(id), ttl_s })
     }
 
@@ -107,8 +107,8 @@ impl TestStore {
 
     /// Formats a range as `key=value` pairs.
     pub fn format_range(&self, query: RangeQuery) -> String {
-        let show = |kv: &KeyValue| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii());
-        self.range(query).kvs.iter().map(show).collect::<Vec<_>>().join(" ")
+        let format_pair = |kv: &KeyValue| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii());
+        self.range(query).kvs.iter().map(format_pair).collect::<Vec<_>>().join(" ")
     }
 
     /// Formats the changes from a revision on: `revision:+key` for a put, `revision:-key` for a delete.
@@ -128,16 +128,16 @@ impl TestStore {
 /// Generates random commands over a few keys, so that they conflict.
 pub struct CommandGenerator {
     pub rng: Rng,
-    pub keys: u64,
+    pub key_count: u64,
 }
 
 impl CommandGenerator {
     pub fn new(seed: u64) -> Self {
-        Self { rng: Rng::new(seed), keys: 6 }
+        Self { rng: Rng::new(seed), key_count: 6 }
     }
 
     pub fn key(&mut self) -> Bytes {
-        bytes(&format!("k{}", self.rng.below(self.keys)))
+        bytes(&format!("k{}", self.rng.below(self.key_count)))
     }
 
     fn range_end(&mut self) -> Bytes {
@@ -152,9 +152,9 @@ impl CommandGenerator {
         LeaseId(if self.rng.chance(300_000) { 1 + self.rng.below(3) as i64 } else { 0 })
     }
 
-    fn revision(&mut self, current: Revision) -> Revision {
+    fn revision(&mut self, current_revision: Revision) -> Revision {
         match self.rng.below(3) {
-            0 => Revision(self.rng.between(0, 8) as i64 + current.0 - 7),
+            0 => Revision(self.rng.between(0, 8) as i64 + current_revision.0 - 7),
             1 => Revision(self.rng.below(3) as i64 - 1),
             _ => Revision(0),
         }
@@ -178,61 +178,61 @@ impl CommandGenerator {
         DeleteRange { key: self.key(), range_end: self.range_end(), prev_kv: self.rng.chance(500_000) }
     }
 
-    pub fn range(&mut self, current: Revision) -> RangeQuery {
-        let filter = |this: &mut Self| if this.rng.chance(100_000) { this.revision(current) } else { Revision(0) };
+    pub fn range(&mut self, current_revision: Revision) -> RangeQuery {
+        let revision_filter = |this: &mut Self| if this.rng.chance(100_000) { this.revision(current_revision) } else { Revision(0) };
         RangeQuery {
             key: self.key(),
             range_end: self.range_end(),
             limit: self.rng.below(4) as i64 - 1,
-            revision: self.revision(current),
+            revision: self.revision(current_revision),
             sort_order: [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][self.rng.below(3) as usize],
             sort_target: [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value]
                 [self.rng.below(5) as usize],
             keys_only: self.rng.chance(100_000),
             count_only: self.rng.chance(100_000),
-            min_mod_revision: filter(self),
-            max_mod_revision: filter(self),
-            min_create_revision: filter(self),
-            max_create_revision: filter(self),
+            min_mod_revision: revision_filter(self),
+            max_mod_revision: revision_filter(self),
+            min_create_revision: revision_filter(self),
+            max_create_revision: revision_filter(self),
         }
     }
 
-    fn compare(&mut self, current: Revision) -> Compare {
+    fn compare(&mut self, current_revision: Revision) -> Compare {
         let relations = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
         let n = self.rng.below(4) as i64;
         let target = match self.rng.below(5) {
             0 => Target::Version(n),
-            1 => Target::Create(self.revision(current)),
-            2 => Target::Mod(self.revision(current)),
+            1 => Target::Create(self.revision(current_revision)),
+            2 => Target::Mod(self.revision(current_revision)),
             3 => Target::Lease(LeaseId(n)),
             _ => Target::Value(bytes(&format!("v{}", self.rng.below(100)))),
         };
         Compare { key: self.key(), range_end: self.range_end(), relation: relations[self.rng.below(4) as usize], target }
     }
 
-    pub fn txn(&mut self, current: Revision, depth: u64) -> Txn {
+    pub fn txn(&mut self, current_revision: Revision, depth: u64) -> Txn {
         let ops = |this: &mut Self| {
             let count = this.rng.below(4);
             (0..count)
                 .map(|_| match this.rng.below(6 + u64::from(depth > 0)) {
-                    0 | 1 => Op::Range(this.range(current)),
+                    0 | 1 => Op::Range(this.range(current_revision)),
                     2..=4 => Op::Put(this.put()),
                     5 => Op::DeleteRange(this.delete()),
-                    _ => Op::Txn(this.txn(current, depth - 1)),
+                    _ => Op::Txn(this.txn(current_revision, depth - 1)),
                 })
                 .collect()
         };
-        let compares = self.rng.below(3);
-        Txn { compare: (0..compares).map(|_| self.compare(current)).collect(), success: ops(self), failure: ops(self) }
+        let compare_count = self.rng.below(3);
+        Txn { compare: (0..compare_count).map(|_| self.compare(current_revision)).collect(), success: ops(self), failure: ops(self) }
     }
 
     pub fn command(&mut self, kv: &Kv, now_ms: u64) -> Command {
-        let current = kv.revision();
+        let current_revision = kv.revision();
         match self.rng.below(40) {
             0..=14 => Command::Put(self.put()),
             15..=18 => Command::DeleteRange(self.delete()),
-            19..=26 => Command::Txn(self.txn(current, 2)),
-            27 => Command::Compact { revision: Revision(current.0 - self.rng.below(12) as i64 + 1) },
+            19..=26 => Command::Txn(self.txn(current_revision, 2)),
+            27 => Command::Compact { revision: Revision(current_revision.0 - self.rng.below(12) as i64 + 1) },
             28 | 29 => Command::LeaseGrant { id: LeaseId(self.rng.below(4) as i64), ttl_s: self.rng.below(20) as i64 },
             30 => Command::LeaseRevoke { id: self.lease() },
             31 => Command::LeaseRenew { ids: vec![LeaseId(1), self.lease()] },
@@ -242,7 +242,7 @@ impl CommandGenerator {
             36 if kv.alarms().next().is_some() => Command::AlarmDisarm { alarm: kv.alarms().next().unwrap() },
             36 => Command::Forget,
             37 => Command::Read(Query::Status),
-            _ => Command::Read(Query::Range(self.range(current))),
+            _ => Command::Read(Query::Range(self.range(current_revision))),
         }
     }
 }

@@ -41,7 +41,7 @@ impl Host {
         self.disk_space.corruption.clone().map_or(Ok(()), Err)?;
         let Some(reason) = self.engine_error.as_ref().filter(|_| self.disk_space.stalled_bytes > STALLED_BYTES_MAX) else { return Ok(()) };
         let message = format!("{reason}, and the limit is {} MiB. Check the disk, then restart this node", STALLED_BYTES_MAX >> 20);
-        Err(EngineError { operation: "hold more changes in memory", full: self.disk_space.engine_full, message })
+        Err(EngineError { operation: "hold more changes in memory", full: self.disk_space.is_engine_full, message })
     }
 
     /// Handles a permanent engine failure. The node rejects writes until it is restarted; if the file is corrupt, it stops.
@@ -52,7 +52,7 @@ impl Host {
         if error.is_damage() || self.resources.write_behind.lock().has_failed() {
             return;
         }
-        for (group, request) in std::mem::take(&mut self.engine_requests).pending.into_values() {
+        for (group, request) in std::mem::take(&mut self.engine_requests).by_id.into_values() {
             self.fail_engine_request(group, request);
         }
         self.resources.write_behind.lock().mark_engine_failed();
@@ -65,23 +65,23 @@ impl Host {
         if error.full {
             tracing::error!("{error}; changes remain in memory and in the log, and the state will be rewritten once the disk has space");
             self.engine_error = Some("the state engine is waiting for disk space".into());
-            (self.disk_space.rewrite_at, self.disk_space.is_stalled) = (Some(Instant::now()), true);
-            self.set_full(self.disk_space.log_full, true);
+            (self.disk_space.rewrite_at, self.disk_space.is_engine_stalled) = (Some(Instant::now()), true);
+            self.set_disk_full(self.disk_space.is_log_full, true);
         } else {
             tracing::error!("{error}; writes are rejected but reads are served. Check the disk, then restart this node");
-            (self.engine_error, self.disk_space.rewrite_at, self.disk_space.is_stalled) = (Some(error.to_string()), None, false);
+            (self.engine_error, self.disk_space.rewrite_at, self.disk_space.is_engine_stalled) = (Some(error.to_string()), None, false);
         }
         self.publish_storage_status();
     }
 
     /// Records whether the log lacks the space for another spare segment.
-    pub(super) fn set_log_full(&mut self, full: bool) {
-        self.set_full(full, self.disk_space.engine_full);
+    pub(super) fn set_log_full(&mut self, is_full: bool) {
+        self.set_disk_full(is_full, self.disk_space.is_engine_full);
     }
 
-    fn set_full(&mut self, log_full: bool, engine_full: bool) {
+    fn set_disk_full(&mut self, log_full: bool, engine_full: bool) {
         let was_full = self.disk_space.is_full();
-        (self.disk_space.log_full, self.disk_space.engine_full) = (log_full, engine_full);
+        (self.disk_space.is_log_full, self.disk_space.is_engine_full) = (log_full, engine_full);
         if self.disk_space.is_full() == was_full {
             return;
         }
@@ -89,11 +89,11 @@ impl Host {
             tracing::info!("the disk has free space again: all writes are accepted");
         } else {
             tracing::error!(
-                directory = %self.resources.dir.root().display(),
+                directory = %self.resources.data_dir.root().display(),
                 "the disk is full: writes that need space are rejected, but reads and deletions are served. Free space on this file system"
             );
-            self.disk_space.reserve_used = true;
-            if let Err(error) = self.resources.dir.release_reserve() {
+            self.disk_space.is_reserve_released = true;
+            if let Err(error) = self.resources.data_dir.release_reserve() {
                 tracing::error!("{error}");
             }
         }
@@ -105,49 +105,49 @@ impl Host {
         let is_full = self.disk_space.is_full();
         let rejects_growth = is_full || self.engine_error.is_some() || self.resources.write_behind.lock().is_over_limit();
         self.resources.write_behind.lock().defers_maintenance =
-            rejects_growth || self.disk_space.reserve_used || self.engine_requests.is_defragmenting();
-        let full = is_full.then(|| "the disk is full".to_owned());
-        let errors = full.iter().chain(&self.engine_error).chain(&self.disk_rejection).cloned().collect();
+            rejects_growth || self.disk_space.is_reserve_released || self.engine_requests.is_defragmenting();
+        let disk_full_error = is_full.then(|| "the disk is full".to_owned());
+        let errors = disk_full_error.iter().chain(&self.engine_error).chain(&self.disk_rejection).cloned().collect();
         let status = StorageStatus { rejects_growth, is_engine_stalled: self.engine_error.is_some(), errors };
         if status != self.published_status {
             self.published_status = status.clone();
-            self.notify_all(GroupNotice::StorageStatus(Box::new(status)));
+            self.notify_all_groups(GroupNotice::StorageStatus(Box::new(status)));
         }
     }
 
     /// Checks whether a full disk has regained enough space for the log, the engine and the reserve.
     pub(super) fn check_disk_space(&mut self, now: Instant) -> Result<(), NodeError> {
-        if now < self.disk_space.next_check_at || !(self.disk_space.is_full() || self.disk_space.reserve_used) {
+        if now < self.disk_space.next_check_at || !(self.disk_space.is_full() || self.disk_space.is_reserve_released) {
             return Ok(());
         }
         self.disk_space.next_check_at = now + SPACE_CHECK_INTERVAL;
-        let free_bytes = self.resources.dir.free_bytes().unwrap_or(0);
+        let free_bytes = self.resources.data_dir.free_bytes().unwrap_or(0);
         if self
             .disk_space
             .rewrite_at
-            .is_some_and(|at| now >= at || free_bytes > self.disk_space.free_bytes_at_last_rewrite + FREED_BYTES_MIN)
+            .is_some_and(|rewrite_at| now >= rewrite_at || free_bytes > self.disk_space.free_bytes_at_last_rewrite + FREED_BYTES_MIN)
         {
             (self.disk_space.rewrite_at, self.disk_space.free_bytes_at_last_rewrite) = (None, free_bytes);
             self.with_engine(|write_behind| write_behind.enqueue(EngineCommand::Rewrite(free_bytes)));
         }
         let segment_bytes = self.resources.log.segment_bytes();
-        if self.disk_space.log_full && free_bytes >= segment_bytes {
+        if self.disk_space.is_log_full && free_bytes >= segment_bytes {
             self.resources.log.refill_spares()?;
             if self.resources.log.pending_bytes() > 0 {
-                self.persist()?;
+                self.persist_log()?;
             }
         }
-        let engine_full = self.disk_space.engine_full && (self.engine_error.is_some() || free_bytes < ENGINE_FREE_BYTES_MIN);
-        self.set_full(self.resources.log.is_full(), engine_full);
+        let engine_full = self.disk_space.is_engine_full && (self.engine_error.is_some() || free_bytes < ENGINE_FREE_BYTES_MIN);
+        self.set_disk_full(self.resources.log.is_full(), engine_full);
         let reserve_bytes = self.resources.reserve_bytes.min(8 * segment_bytes);
         if !self.disk_space.is_full() && free_bytes > reserve_bytes + 2 * segment_bytes {
-            self.disk_space.reserve_used = !self.resources.dir.ensure_reserve(reserve_bytes)?;
+            self.disk_space.is_reserve_released = !self.resources.data_dir.ensure_reserve(reserve_bytes)?;
         }
         Ok(())
     }
 
     /// Defragments a stalled engine by rewriting its file without backoff, unless a rewrite is already running.
-    pub(super) fn rewrite_now(&mut self, reply: oneshot::Sender<Result<(), DefragmentError>>) {
+    pub(super) fn request_immediate_rewrite(&mut self, reply: oneshot::Sender<Result<(), DefragmentError>>) {
         self.disk_space.rewrite_at = self.disk_space.rewrite_at.map(|_| Instant::now());
         self.engine_requests.rewrite_waiters.push(reply);
     }
@@ -163,7 +163,7 @@ impl Host {
             Ok(()) => {
                 tracing::info!("the state engine's file was rewritten and is complete");
                 (self.engine_error, self.disk_space.rewrite_backoff, self.disk_space.stalled_bytes) = (None, REWRITE_BACKOFF_MIN, 0);
-                self.disk_space.is_stalled = false;
+                self.disk_space.is_engine_stalled = false;
                 self.publish_storage_status();
             }
             Err(error) if error.full => {

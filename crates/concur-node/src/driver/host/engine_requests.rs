@@ -25,24 +25,27 @@ impl Host {
         let id = self.engine_requests.next_id;
         let command = match request {
             // A stalled engine is still readable: it keeps the unwritten changes in memory.
-            EngineRequest::Snapshot(..) if self.disk_space.is_stalled => EngineCommand::Barrier(id),
-            EngineRequest::Defragment(reply) if self.disk_space.is_stalled => return self.rewrite_now(reply),
+            EngineRequest::Snapshot(..) if self.disk_space.is_engine_stalled => EngineCommand::Barrier(id),
+            EngineRequest::Defragment(reply) if self.disk_space.is_engine_stalled => return self.request_immediate_rewrite(reply),
             _ if self.engine_error.is_some() => return self.fail_engine_request(group, request),
             // Defragmentation moves data before it frees any, so the engine would run out of space.
-            EngineRequest::Defragment(reply) if self.resources.dir.free_bytes().is_ok_and(|free| free < DEFRAGMENT_FREE_BYTES_MIN) => {
+            EngineRequest::Defragment(reply)
+                if self.resources.data_dir.free_bytes().is_ok_and(|free_bytes| free_bytes < DEFRAGMENT_FREE_BYTES_MIN) =>
+            {
                 let _ = reply.send(Err(DefragmentError::NoSpace));
                 return;
             }
             EngineRequest::Defragment(reply) if self.engine_requests.is_defragmenting() => {
                 return self.engine_requests.defragment_waiters.push(reply);
             }
-            EngineRequest::Defragment(_) => {
-                EngineCommand::Defragment(id, self.resources.dir.free_bytes().map_or(0, |free| free - (free / 2).min(LOG_HEADROOM_BYTES)))
-            }
-            EngineRequest::Snapshot(..) | EngineRequest::View(_) | EngineRequest::StartGroup => EngineCommand::Barrier(id),
+            EngineRequest::Defragment(_) => EngineCommand::Defragment(
+                id,
+                self.resources.data_dir.free_bytes().map_or(0, |free_bytes| free_bytes - (free_bytes / 2).min(LOG_HEADROOM_BYTES)),
+            ),
+            EngineRequest::Snapshot(..) | EngineRequest::OpenView(_) | EngineRequest::StartGroup => EngineCommand::Barrier(id),
         };
         self.engine_requests.next_id += 1;
-        self.engine_requests.pending.insert(id, (group, request));
+        self.engine_requests.by_id.insert(id, (group, request));
         self.publish_storage_status();
         self.with_engine(|write_behind| write_behind.enqueue(command));
     }
@@ -50,28 +53,28 @@ impl Host {
     /// Drops a request that the engine will not complete.
     pub(super) fn fail_engine_request(&mut self, group: GroupId, request: EngineRequest) {
         match request {
-            EngineRequest::View(view) => self.notify(group, GroupNotice::ViewUnavailable(view)),
+            EngineRequest::OpenView(view) => self.notify_group(group, GroupNotice::ViewUnavailable(view)),
             EngineRequest::StartGroup => self.fail_start(group, GroupError::StorageUnavailable),
             EngineRequest::Snapshot(..) | EngineRequest::Defragment(_) => {}
         }
     }
 
-    fn complete_engine_request(&mut self, id: u64, succeeded: bool) {
-        let Some((group, request)) = self.engine_requests.pending.remove(&id) else { return };
+    fn complete_engine_request(&mut self, id: u64, has_succeeded: bool) {
+        let Some((group, request)) = self.engine_requests.by_id.remove(&id) else { return };
         match request {
-            EngineRequest::Snapshot(reply, caught_up) => {
+            EngineRequest::Snapshot(reply, is_caught_up) => {
                 if let Some(engine) = self.resources.write_behind.lock().reader() {
-                    let _ = reply.send(SnapshotSource { engine, group, caught_up });
+                    let _ = reply.send(SnapshotSource { engine, group, caught_up: is_caught_up });
                 }
             }
             EngineRequest::Defragment(reply) => {
                 // An open snapshot still needs its pages.
-                let result = if succeeded { Ok(()) } else { Err(DefragmentError::Busy) };
+                let result = if has_succeeded { Ok(()) } else { Err(DefragmentError::Busy) };
                 for reply in self.engine_requests.defragment_waiters.drain(..).chain([reply]) {
                     let _ = reply.send(result);
                 }
             }
-            EngineRequest::View(view) => self.notify(group, GroupNotice::OpenView(view)),
+            EngineRequest::OpenView(view) => self.notify_group(group, GroupNotice::OpenView(view)),
             EngineRequest::StartGroup => self.launch_group(group),
         }
     }
@@ -87,17 +90,17 @@ impl Host {
     pub(super) fn handle_engine_event(&mut self, event: EngineEvent) {
         match event {
             EngineEvent::Durable(group, mark) => {
-                if let Err(error) = self.resources.dir.mark_state_created() {
+                if let Err(error) = self.resources.data_dir.mark_state_created() {
                     tracing::warn!("{error}; the existence of the state file will be recorded later");
                 }
                 if let Ok(mark) = Mark::<Bytes>::from_bytes(&mark) {
-                    self.notify(group, GroupNotice::Stored(Box::new(mark.frontier)));
+                    self.notify_group(group, GroupNotice::StateStored(Box::new(mark.frontier)));
                 }
             }
             EngineEvent::Failed(error) => self.handle_engine_failure(&error),
             EngineEvent::Stalled(error) => self.handle_engine_stall(&error),
             EngineEvent::Rewritten(result) => self.handle_rewrite_result(result),
-            EngineEvent::Completed(id, succeeded) => self.complete_engine_request(id, succeeded),
+            EngineEvent::Completed(id, has_succeeded) => self.complete_engine_request(id, has_succeeded),
             EngineEvent::Synced(elapsed) => (self.resources.sync_observer)(SyncTarget::Engine, elapsed),
             EngineEvent::Written(..) => {}
         }

@@ -17,8 +17,8 @@ use std::time::Instant;
 const IDLE_CHECKPOINT_INTERVALS: u64 = 4;
 
 impl Host {
-    pub(super) fn append(&mut self, group: GroupId, record: &[u8]) {
-        self.group(group).logged_bytes += record.len() as u64;
+    pub(super) fn append_record(&mut self, group: GroupId, record: &[u8]) {
+        self.hosted_group_mut(group).logged_bytes += record.len() as u64;
         self.resources.log.append(group, record);
     }
 
@@ -30,19 +30,19 @@ impl Host {
                 // Let messages and replies be sent while the disk is busy.
                 tokio::task::yield_now().await;
             }
-            self.persist()?;
+            self.persist_log()?;
         }
         self.needs_flush = false;
-        for driver in self.flush_waiters.drain(..) {
-            let _ = driver.send(());
+        for waiter in self.flush_waiters.drain(..) {
+            let _ = waiter.send(());
         }
         Ok(())
     }
 
     /// Makes the appended records durable and notifies the replicas. If the disk is full, the records stay in the log's buffer.
-    pub(super) fn persist(&mut self) -> Result<(), NodeError> {
+    pub(super) fn persist_log(&mut self) -> Result<(), NodeError> {
         let resources = &mut self.resources;
-        let padding = (BLOCK_BYTES - resources.log.pending_bytes() % BLOCK_BYTES) as u64;
+        let padding_bytes = (BLOCK_BYTES - resources.log.pending_bytes() % BLOCK_BYTES) as u64;
         match resources.log.write() {
             Ok(_) => {}
             Err(LogError::Full { .. }) => {
@@ -55,14 +55,14 @@ impl Host {
         resources.log.sync()?;
         let elapsed = start.elapsed();
         (resources.sync_observer)(SyncTarget::Log, elapsed);
-        let mut synced = std::mem::take(&mut self.unsynced);
-        if let Some(first) = synced.first().and_then(|(id, _)| self.groups.get_mut(id)) {
+        let mut synced_tickets = std::mem::take(&mut self.unsynced_tickets);
+        if let Some(first_group) = synced_tickets.first().and_then(|(id, _)| self.groups.get_mut(id)) {
             // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints
             // than the log recycles.
-            first.logged_bytes += padding;
+            first_group.logged_bytes += padding_bytes;
         }
-        synced.drain(..).for_each(|(group, through)| self.notify(group, GroupNotice::Durable(through)));
-        self.unsynced = synced;
+        synced_tickets.drain(..).for_each(|(group, ticket)| self.notify_group(group, GroupNotice::LogDurable(ticket)));
+        self.unsynced_tickets = synced_tickets;
         self.set_log_full(self.resources.log.is_full());
         self.request_due_checkpoint();
         Ok(())
@@ -82,18 +82,20 @@ impl Host {
         if self.awaited_checkpoint.is_some() || log.is_checkpointing() {
             return;
         }
-        let idle_group =
-            log.oldest_retained().filter(|(_, at)| log.written().0 - at.0 > IDLE_CHECKPOINT_INTERVALS * checkpoint_bytes).map(|(id, _)| id);
-        if let Some((&id, records)) = idle_group.and_then(|id| self.stopped.get_key_value(&id)) {
+        let idle_group = log
+            .oldest_retaining_group()
+            .filter(|(_, position)| log.written_position().0 - position.0 > IDLE_CHECKPOINT_INTERVALS * checkpoint_bytes)
+            .map(|(id, _)| id);
+        if let Some((&id, records)) = idle_group.and_then(|id| self.stopped_groups.get_key_value(&id)) {
             return self.resources.log.checkpoint_lazily(id, records.clone().into_iter());
         }
         let is_due = |id, group: &HostedGroup| match group.logged_bytes >= group.checkpoint_threshold_bytes {
-            true => group.condition.stored_at > group.checkpoint_stored,
+            true => group.condition.stored_position > group.stored_position_at_checkpoint,
             false => idle_group == Some(id),
         };
         if let Some(id) = self.groups.iter().find_map(|(&id, group)| is_due(id, group).then_some(id)) {
             self.awaited_checkpoint = Some(id);
-            self.notify(id, GroupNotice::Checkpoint);
+            self.notify_group(id, GroupNotice::WriteCheckpoint);
         }
     }
 
@@ -101,7 +103,7 @@ impl Host {
     pub(crate) fn checkpoint(&mut self, id: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
         self.awaited_checkpoint = None;
         self.resources.log.checkpoint_lazily(id, records);
-        let group = self.group(id);
-        (group.logged_bytes, group.checkpoint_stored) = (0, group.condition.stored_at);
+        let group = self.hosted_group_mut(id);
+        (group.logged_bytes, group.stored_position_at_checkpoint) = (0, group.condition.stored_position);
     }
 }

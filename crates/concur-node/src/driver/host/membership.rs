@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// How long a removed node waits for the remaining voters, and how long it then has to respond to in-flight requests.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
-const RELEASE_GRACE: Duration = Duration::from_secs(1);
+const RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long the other nodes stay connected to a removed node.
 const REMOVED_PEER_RETENTION: Duration = Duration::from_secs(30);
 
@@ -25,7 +25,7 @@ const MEMBERSHIP_QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Host {
     /// Records the configuration that a group has applied.
-    pub(super) fn reconfigure(&mut self, group: GroupId, configuration: Arc<Configuration>) {
+    pub(super) fn handle_configuration(&mut self, group: GroupId, configuration: Arc<Configuration>) {
         if let Some(listing) =
             self.membership.listings.iter_mut().find(|listing| listing.id == group && listing.configuration != configuration)
         {
@@ -36,51 +36,51 @@ impl Host {
 
     /// Records a group's condition. A group that starts on a ready node has participated once it has a leader.
     pub(super) fn handle_condition(&mut self, id: GroupId, condition: GroupCondition) {
-        let had_leader = std::mem::replace(&mut self.group(id).condition, condition).has_leader;
+        let had_leader = std::mem::replace(&mut self.hosted_group_mut(id).condition, condition).has_leader;
         if condition.has_leader
             && !had_leader
-            && *self.resources.ready.borrow()
-            && let Some(listing) = self.membership.listings.iter_mut().find(|listing| listing.id == id && listing.is_unused_founder)
+            && *self.resources.ready_sender.borrow()
+            && let Some(listing) = self.membership.listings.iter_mut().find(|listing| listing.id == id && listing.is_new_founder)
         {
-            listing.is_unused_founder = false;
+            listing.is_new_founder = false;
             self.update_peers();
         }
     }
 
     /// Records that this node has participated in its groups, so its data belongs to its current member ids.
     pub(super) fn record_participation(&mut self) {
-        self.membership.listings.iter_mut().for_each(|listing| listing.is_unused_founder = false);
+        self.membership.listings.iter_mut().for_each(|listing| listing.is_new_founder = false);
         self.update_peers();
     }
 
     /// Queries an unknown peer that connected. If it joined while this node was down, it knows the current membership.
     pub(super) fn handle_unknown_peer(&mut self, address: String) {
         let membership = &mut self.membership;
-        if membership.queried_at.is_none_or(|at| at.elapsed() >= MEMBERSHIP_QUERY_INTERVAL) {
-            membership.queried_at = Some(Instant::now());
+        if membership.last_query_at.is_none_or(|queried_at| queried_at.elapsed() >= MEMBERSHIP_QUERY_INTERVAL) {
+            membership.last_query_at = Some(Instant::now());
             self.resources.peers.query_membership(address);
         }
     }
 
     /// Handles the configurations reported by a member. Newer ones are used only to connect to their members, from which the replica then
     /// fetches the committed entries.
-    pub(super) fn handle_membership_report(&mut self, reported: MembershipReport) {
+    pub(super) fn handle_membership_report(&mut self, report: MembershipReport) {
         // Another cluster may now use the same address and the same namespace name.
-        if reported.cluster != self.resources.peers.cluster() {
+        if report.link_cluster_id != self.resources.peers.link_cluster_id() {
             return;
         }
         let mut members = BTreeMap::new();
-        for (id, configuration) in reported.configurations {
+        for (id, configuration) in report.configurations {
             if !self.membership.listings.iter().any(|listing| listing.id == id && listing.configuration.epoch < configuration.epoch) {
                 continue;
             }
             for member in &configuration.members {
-                let node = member_id(reported.cluster, &member.name);
+                let node = member_id(report.link_cluster_id, &member.name);
                 let peer =
-                    Peer { votes: member.role.votes(), incarnation: member.incarnation, ..Peer::new(node, &member.name, &member.peer) };
+                    Peer { is_voter: member.role.votes(), incarnation: member.incarnation, ..Peer::new(node, &member.name, &member.peer) };
                 members.insert(node, peer);
             }
-            self.notify(id, GroupNotice::NewerConfiguration(Box::new(configuration)));
+            self.notify_group(id, GroupNotice::NewerConfiguration(Box::new(configuration)));
         }
         if !members.is_empty() {
             self.membership.reported_peers = members;
@@ -93,14 +93,15 @@ impl Host {
     pub(super) fn update_peers(&mut self) {
         let mut members: BTreeMap<u64, Peer> = BTreeMap::new();
         for configuration in self.membership.listings.iter().map(|listing| &listing.configuration) {
-            // Founders may reach one member at different addresses. Automatic reconfigurations must not replace these with the proposer's.
-            let is_founding = configuration.level >= OPERATOR_CHANGE_LEVEL && configuration.asked == configuration.history;
+            // The initial members may reach one member at different addresses. Automatic reconfigurations must not replace these with the
+            // proposer's.
+            let has_initial_members = configuration.level >= OPERATOR_CHANGE_LEVEL && configuration.asked == configuration.history;
             for member in &configuration.members {
-                let node = member_id(self.resources.peers.cluster(), &member.name);
-                let address = self.membership.initial_addresses.get(&member.name).filter(|_| is_founding).unwrap_or(&member.peer);
+                let node = member_id(self.resources.peers.link_cluster_id(), &member.name);
+                let address = self.membership.initial_addresses.get(&member.name).filter(|_| has_initial_members).unwrap_or(&member.peer);
                 let entry = members.entry(node).or_insert_with(|| Peer::new(node, &member.name, address));
                 entry.add_fallback(address);
-                entry.votes |= member.role.votes();
+                entry.is_voter |= member.role.votes();
                 entry.incarnation = entry.incarnation.max(if member.role.votes() { member.incarnation } else { 0 });
             }
         }
@@ -115,9 +116,9 @@ impl Host {
         membership
             .removed_peers
             .retain(|node, (_, since)| !members.contains_key(node) && now.duration_since(*since) < REMOVED_PEER_RETENTION);
-        let leaving = membership.removed_peers.values().map(|(peer, _)| peer.clone());
-        let reported = membership.reported_peers.values().cloned();
-        let peers = members.into_values().chain(leaving).chain(reported).collect();
+        let removed_peers = membership.removed_peers.values().map(|(peer, _)| peer.clone());
+        let reported_peers = membership.reported_peers.values().cloned();
+        let peers = members.into_values().chain(removed_peers).chain(reported_peers).collect();
         self.resources.peers.set_peers(peers, membership.listings.clone());
     }
 
@@ -127,25 +128,26 @@ impl Host {
             self.update_peers();
         }
         let is_rejected = self.resources.peers.is_removed();
-        let all = |predicate: fn(&GroupCondition) -> bool| {
+        let holds_for_all_groups = |predicate: fn(&GroupCondition) -> bool| {
             is_rejected || !self.groups.is_empty() && self.groups.values().all(|group| predicate(&group.condition))
         };
-        let (removed, released) = (all(|condition| condition.is_removed), all(|condition| condition.is_released));
-        self.membership.released_at = released.then(|| self.membership.released_at.unwrap_or(now));
+        let (is_removed, is_released) =
+            (holds_for_all_groups(|condition| condition.is_removed), holds_for_all_groups(|condition| condition.is_released));
+        self.membership.released_at = is_released.then(|| self.membership.released_at.unwrap_or(now));
         match self.membership.removed_at {
-            None if removed => {
+            None if is_removed => {
                 tracing::warn!("this node was removed from the cluster and is stopping. To add it again, delete its data directory first");
                 self.membership.removed_at = Some(now);
-                self.resources.ready.send_replace(false);
+                self.resources.ready_sender.send_replace(false);
             }
-            Some(_) if !removed => self.membership.removed_at = None,
+            Some(_) if !is_removed => self.membership.removed_at = None,
             _ => {}
         }
     }
 
     /// Whether this node was removed and its grace period has elapsed.
     pub(super) fn is_removal_complete(&self) -> bool {
-        let has_passed = |since: Option<Instant>, wait| since.is_some_and(|since| since.elapsed() >= wait);
-        has_passed(self.membership.released_at, RELEASE_GRACE) || has_passed(self.membership.removed_at, REMOVAL_TIMEOUT)
+        let has_passed = |since: Option<Instant>, duration| since.is_some_and(|since| since.elapsed() >= duration);
+        has_passed(self.membership.released_at, RELEASE_GRACE_PERIOD) || has_passed(self.membership.removed_at, REMOVAL_TIMEOUT)
     }
 }

@@ -12,10 +12,10 @@ use std::time::Instant;
 impl Host {
     /// Returns true if shutdown has just been requested, or the listeners have just drained.
     pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> bool {
-        match self.phase {
-            ShutdownPhase::Running if self.resources.stop.as_mut().poll(cx).is_ready() => self.begin_shutdown(Instant::now()),
-            ShutdownPhase::Draining(start) if self.resources.drained.as_mut().poll(cx).is_ready() => {
-                self.phase = ShutdownPhase::Drained(start)
+        match self.shutdown_phase {
+            ShutdownPhase::Running if self.resources.shutdown_signal.as_mut().poll(cx).is_ready() => self.begin_shutdown(Instant::now()),
+            ShutdownPhase::DrainingListeners(started_at) if self.resources.drain_listeners.as_mut().poll(cx).is_ready() => {
+                self.shutdown_phase = ShutdownPhase::DrainingGroups(started_at)
             }
             _ => return false,
         }
@@ -24,31 +24,31 @@ impl Host {
 
     /// Advances to the next phase when the groups are ready or the timeout has elapsed.
     pub(super) fn advance_shutdown(&mut self, now: Instant) {
-        let time_max = self.resources.stop_time_max;
-        let is_drained = |start| now > start + time_max / 2 || self.groups.values().all(|group| group.condition.is_drained);
-        match self.phase {
+        let timeout = self.resources.shutdown_timeout;
+        let is_drained = |started_at| now > started_at + timeout / 2 || self.groups.values().all(|group| group.condition.is_drained);
+        match self.shutdown_phase {
             ShutdownPhase::Running if self.is_removal_complete() => self.begin_shutdown(now),
-            ShutdownPhase::Leaving(start) if is_drained(start) => {
-                self.phase = ShutdownPhase::Draining(start);
-                self.notify_all(GroupNotice::CloseStreams);
+            ShutdownPhase::TransferringLeadership(started_at) if is_drained(started_at) => {
+                self.shutdown_phase = ShutdownPhase::DrainingListeners(started_at);
+                self.notify_all_groups(GroupNotice::CloseStreams);
             }
-            ShutdownPhase::Draining(start) if now >= start + time_max => self.stop_threads(),
-            ShutdownPhase::Drained(start) if is_drained(start) => self.stop_threads(),
+            ShutdownPhase::DrainingListeners(started_at) if now >= started_at + timeout => self.stop_threads(),
+            ShutdownPhase::DrainingGroups(started_at) if is_drained(started_at) => self.stop_threads(),
             _ => {}
         }
-        if self.phase == ShutdownPhase::Stopping && self.resources.threads.iter().all(GroupThread::has_ended) {
+        if self.shutdown_phase == ShutdownPhase::StoppingThreads && self.resources.threads.iter().all(GroupThread::has_ended) {
             self.notices.push_back(Notice::Stop);
         }
     }
 
     fn begin_shutdown(&mut self, now: Instant) {
-        self.phase = ShutdownPhase::Leaving(now);
+        self.shutdown_phase = ShutdownPhase::TransferringLeadership(now);
         self.cancel_pending_starts();
-        self.notify_all(GroupNotice::Leave);
+        self.notify_all_groups(GroupNotice::BeginShutdown);
     }
 
     fn stop_threads(&mut self) {
-        self.phase = ShutdownPhase::Stopping;
+        self.shutdown_phase = ShutdownPhase::StoppingThreads;
         self.resources.threads.iter().for_each(|thread| thread.notify(Notice::Stop));
     }
 }

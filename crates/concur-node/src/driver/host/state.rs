@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Prepares the start of a group while the node runs.
 pub(crate) trait LaunchGroup {
-    /// `records` are the group's log records. They and the group's state in the engine must be durable.
+    /// Prepares a group's start. `records` are its log records. They and the group's state in the engine must be durable.
     fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError>;
 }
 
@@ -39,40 +39,40 @@ pub(crate) struct HostResources {
     pub(crate) log: Log<FileDisk>,
     pub(crate) write_behind: SharedWriteBehind,
     /// Declared after its writers, because dropping it releases the directory lock.
-    pub(crate) dir: DataDir,
+    pub(crate) data_dir: DataDir,
     pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     pub(crate) peers: Peers,
     pub(crate) launcher: Box<dyn LaunchGroup>,
-    pub(crate) table: Groups,
-    pub(crate) control: mpsc::Receiver<ControlRequest>,
+    pub(crate) group_table: Groups,
+    pub(crate) control_requests: mpsc::Receiver<ControlRequest>,
     pub(crate) sync_observer: SyncObserver,
     /// The group whose addresses take precedence.
     pub(crate) primary_group: GroupId,
     pub(crate) checkpoint_bytes: u64,
     pub(crate) reserve_bytes: u64,
-    pub(crate) stop_time_max: Duration,
-    /// Set to true once every group on this node knows its proposer.
-    pub(crate) ready: watch::Sender<bool>,
+    pub(crate) shutdown_timeout: Duration,
+    /// Set to true once every group on this node knows its leader or acting leader.
+    pub(crate) ready_sender: watch::Sender<bool>,
     /// Completes when shutdown is requested.
-    pub(crate) stop: Pin<Box<dyn Future<Output = ()>>>,
+    pub(crate) shutdown_signal: Pin<Box<dyn Future<Output = ()>>>,
     /// Closes the listeners, and completes once their in-flight requests have finished.
-    pub(crate) drained: Pin<Box<dyn Future<Output = ()>>>,
+    pub(crate) drain_listeners: Pin<Box<dyn Future<Output = ()>>>,
 }
 
 /// The host of one node.
 pub(crate) struct Host {
     pub(super) resources: HostResources,
     pub(super) groups: BTreeMap<GroupId, HostedGroup>,
-    pub(super) starting: BTreeMap<GroupId, StartingGroup>,
+    pub(super) starting_groups: BTreeMap<GroupId, StartingGroup>,
     /// The groups that are finishing their work. They remain in `groups` until their driver has removed them.
-    pub(super) stopping: BTreeMap<GroupId, StoppingGroup>,
+    pub(super) stopping_groups: BTreeMap<GroupId, StoppingGroup>,
     /// The log records of the groups that have data here but do not run. The host rewrites them when they hold back log truncation.
-    pub(super) stopped: BTreeMap<GroupId, Vec<Bytes>>,
+    pub(super) stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
     /// Notices for this thread's driver, which takes them in every iteration.
     pub(super) notices: VecDeque<Notice>,
     pub(super) peer_events: Vec<PeerEvent>,
     /// The reachable nodes, as last published to the drivers.
-    pub(super) connected: BTreeSet<u64>,
+    pub(super) connected_nodes: BTreeSet<u64>,
     /// The latest information about each node, for groups that start later.
     pub(super) peer_info: BTreeMap<u64, PeerInfo>,
     pub(super) attributes: BTreeMap<u64, Attributes>,
@@ -82,12 +82,12 @@ pub(crate) struct Host {
     pub(super) needs_flush: bool,
     pub(super) flush_waiters: Vec<oneshot::Sender<()>>,
     /// The tickets of records that are in the log's buffer and not yet durable.
-    pub(super) unsynced: Vec<(GroupId, Ticket)>,
+    pub(super) unsynced_tickets: Vec<(GroupId, Ticket)>,
     /// The group whose checkpoint was requested and has not arrived yet.
     pub(super) awaited_checkpoint: Option<GroupId>,
-    pub(super) membership: Membership,
+    pub(super) membership: NodeMembership,
     pub(super) engine_requests: PendingEngineRequests,
-    pub(super) sync_at: Instant,
+    pub(super) next_sync_at: Instant,
 
     pub(super) disk_space: DiskSpace,
     /// The storage status, as last published to the drivers.
@@ -96,7 +96,7 @@ pub(crate) struct Host {
     pub(super) engine_error: Option<String>,
     /// The reason why peers reject this node's disk.
     pub(super) disk_rejection: Option<String>,
-    pub(super) phase: ShutdownPhase,
+    pub(super) shutdown_phase: ShutdownPhase,
 }
 
 /// The host's state for one group.
@@ -109,14 +109,21 @@ pub(super) struct HostedGroup {
     pub(super) logged_bytes: u64,
     pub(super) checkpoint_threshold_bytes: u64,
     /// The engine's stored position at the last checkpoint.
-    pub(super) checkpoint_stored: (u64, u64),
+    pub(super) stored_position_at_checkpoint: (u64, u64),
 }
 
 impl HostedGroup {
     pub(super) fn new(thread: usize, registration: &GroupRegistration) -> Self {
         let GroupRegistration { logged_bytes, checkpoint_bytes: checkpoint_threshold_bytes, .. } = *registration;
         let name = registration.listing.namespace.clone();
-        Self { name, thread, condition: GroupCondition::default(), logged_bytes, checkpoint_threshold_bytes, checkpoint_stored: (0, 0) }
+        Self {
+            name,
+            thread,
+            condition: GroupCondition::default(),
+            logged_bytes,
+            checkpoint_threshold_bytes,
+            stored_position_at_checkpoint: (0, 0),
+        }
     }
 }
 
@@ -124,14 +131,14 @@ impl HostedGroup {
 pub(super) struct StartingGroup {
     pub(super) options: GroupOptions,
     pub(super) reply: StartReply,
-    /// The thread that was told to start the group; `None` while the engine syncs.
+    /// The thread that was instructed to start the group; `None` while the engine syncs.
     pub(super) thread: Option<usize>,
 }
 
 /// A group whose stop was requested.
 pub(super) struct StoppingGroup {
     pub(super) reply: StopReply,
-    /// When the group is removed even if it has work left; `None` once its driver was told to remove it.
+    /// When the group is removed even if it has work left; `None` once its driver was instructed to remove it.
     pub(super) deadline: Option<Instant>,
 }
 
@@ -140,13 +147,13 @@ pub(super) struct StoppingGroup {
 pub(super) enum ShutdownPhase {
     Running,
     /// The groups are transferring leadership.
-    Leaving(Instant),
+    TransferringLeadership(Instant),
     /// The listeners are finishing their in-flight requests.
-    Draining(Instant),
+    DrainingListeners(Instant),
     /// The groups are responding to requests that arrived during the drain.
-    Drained(Instant),
+    DrainingGroups(Instant),
     /// The additional threads are running their last iteration.
-    Stopping,
+    StoppingThreads,
 }
 
 /// The initial backoff after a rewrite of the engine's file fails for lack of space.
@@ -155,12 +162,12 @@ pub(crate) const REWRITE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The state of the disk's free space.
 pub(crate) struct DiskSpace {
     /// Whether the log and the engine, respectively, are out of space.
-    pub(crate) log_full: bool,
-    pub(crate) engine_full: bool,
+    pub(crate) is_log_full: bool,
+    pub(crate) is_engine_full: bool,
     /// The engine is waiting for space to write a new file, and has no other failure.
-    pub(crate) is_stalled: bool,
+    pub(crate) is_engine_stalled: bool,
     /// The node released its reserve and has yet to restore it.
-    pub(crate) reserve_used: bool,
+    pub(crate) is_reserve_released: bool,
     pub(crate) next_check_at: Instant,
     /// When to rewrite the engine's file, if the engine ran out of space.
     pub(crate) rewrite_at: Option<Instant>,
@@ -174,12 +181,12 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     pub(crate) fn new(now: Instant) -> Self {
-        let (log_full, engine_full, reserve_used) = (false, false, false);
+        let (is_log_full, is_engine_full, is_reserve_released) = (false, false, false);
         Self {
-            log_full,
-            engine_full,
-            is_stalled: false,
-            reserve_used,
+            is_log_full,
+            is_engine_full,
+            is_engine_stalled: false,
+            is_reserve_released,
             next_check_at: now,
             rewrite_at: None,
             rewrite_backoff: REWRITE_BACKOFF_MIN,
@@ -190,7 +197,7 @@ impl DiskSpace {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.log_full || self.engine_full
+        self.is_log_full || self.is_engine_full
     }
 }
 
@@ -198,7 +205,7 @@ impl DiskSpace {
 #[derive(Default)]
 pub(crate) struct PendingEngineRequests {
     pub(crate) next_id: u64,
-    pub(crate) pending: BTreeMap<u64, (GroupId, EngineRequest)>,
+    pub(crate) by_id: BTreeMap<u64, (GroupId, EngineRequest)>,
     /// Callers that requested a defragmentation while one was running. They share its result.
     pub(crate) defragment_waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
     /// Callers that requested a defragmentation while the engine was stalled.
@@ -207,13 +214,13 @@ pub(crate) struct PendingEngineRequests {
 
 impl PendingEngineRequests {
     pub(crate) fn is_defragmenting(&self) -> bool {
-        self.pending.values().any(|(_, request)| matches!(request, EngineRequest::Defragment(_)))
+        self.by_id.values().any(|(_, request)| matches!(request, EngineRequest::Defragment(_)))
     }
 }
 
 /// The node's current and recently removed peers, and the progress of its own removal.
 #[derive(Debug, Default)]
-pub(crate) struct Membership {
+pub(crate) struct NodeMembership {
     /// The groups, each with its last applied configuration. The primary group comes first.
     pub(crate) listings: Vec<GroupListing>,
     pub(crate) current_peers: BTreeMap<u64, Peer>,
@@ -225,13 +232,13 @@ pub(crate) struct Membership {
     pub(crate) initial_addresses: BTreeMap<String, String>,
     /// The members of peer-reported configurations that this node has not applied yet, and the time of the last query.
     pub(crate) reported_peers: BTreeMap<u64, Peer>,
-    pub(crate) queried_at: Option<Instant>,
+    pub(crate) last_query_at: Option<Instant>,
 }
 
-impl Membership {
+impl NodeMembership {
     pub(super) fn new(mut listings: Vec<GroupListing>, primary_group: GroupId) -> Self {
-        listings.sort_by_key(|listed| listed.id != primary_group);
-        let members = listings.iter().rev().flat_map(|listed| &listed.configuration.members);
+        listings.sort_by_key(|listing| listing.id != primary_group);
+        let members = listings.iter().rev().flat_map(|listing| &listing.configuration.members);
         let initial_addresses = members.map(|member| (member.name.clone(), member.peer.clone())).collect();
         Self { listings, initial_addresses, ..Self::default() }
     }

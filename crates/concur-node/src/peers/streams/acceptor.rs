@@ -29,14 +29,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status, Streaming};
 use tower_service::Service;
 
-/// How long a caller may take to send its hello.
+/// How long a dialling peer may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node closes a framed connection that has been idle for this many ping intervals.
-const SILENT_INTERVALS_MAX: u32 = 8;
+const IDLE_INTERVALS_MAX: u32 = 8;
 /// An envelope of this size is passed to the driver before the next is read, so that a snapshot's sender gets each chunk acknowledged and
 /// keeps the socket full.
 const LARGE_ENVELOPE_BYTES: usize = 512 << 10;
-/// The maximum number of callers whose last rejection the node remembers.
+/// The maximum number of peers whose last rejection the node remembers.
 const LOGGED_REJECTIONS_MAX: usize = 64;
 
 /// Serves the peers' listener.
@@ -51,8 +51,8 @@ impl Acceptor {
         Self { server: PeerServer::new(inbound.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), inbound }
     }
 
-    /// Serves the framed connections of a listener, and leaves the others to HTTP.
-    pub(crate) fn divert(&self) -> ConnectionInterceptor {
+    /// Returns an interceptor that serves the framed connections of a listener, and leaves the others to HTTP.
+    pub(crate) fn interceptor(&self) -> ConnectionInterceptor {
         let inbound = self.inbound.clone();
         ConnectionInterceptor::new(move |mut stream| {
             let inbound = inbound.clone();
@@ -86,18 +86,18 @@ impl Service<Request<Incoming>> for Acceptor {
 #[derive(Debug, Clone)]
 pub(super) struct InboundHandler {
     shared: SharedPeerState,
-    /// The sequence number of each caller's newest stream. Older streams are no longer read.
+    /// The sequence number of each peer's newest stream. Older streams are no longer read.
     newest_streams: Arc<Mutex<BTreeMap<u64, u64>>>,
-    /// The reason for each caller's last rejection. Callers retry continually, and each reason is logged only once.
+    /// The reason for each peer's last rejection. Peers retry continually, and each reason is logged only once.
     last_rejections: Arc<Mutex<BTreeMap<u64, String>>>,
 }
 
 /// The stream of an admitted peer.
 struct InboundStream {
     node: u64,
-    stream: u64,
+    sequence_number: u64,
     path: DeliveryPath,
-    received: Counter,
+    received_bytes: Counter,
     _guard: IncomingGuard,
 }
 
@@ -115,23 +115,23 @@ impl InboundHandler {
         if let Err(HelloRejection { kind, reason }) = self.handle_hello(&hello).await {
             return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.code()).into()).await;
         }
-        let from = (!hello.reverse).then(|| self.register(hello.node));
-        send_frame(&mut writer, Tag::HELLO, self.shared.hello(hello.node).encode_to_vec().into()).await?;
-        match from {
-            Some(from) => self.read_framed(&from, reader, writer).await,
+        let inbound_stream = (!hello.reverse).then(|| self.register_stream(hello.node));
+        send_frame(&mut writer, Tag::HELLO, self.shared.build_hello(hello.node).encode_to_vec().into()).await?;
+        match inbound_stream {
+            Some(inbound_stream) => self.read_framed(&inbound_stream, reader, writer).await,
             None => {
-                self.shared.reverse.offer(hello.node, (reader, writer));
+                self.shared.reverse_connections.offer(hello.node, (reader, writer));
                 Ok(())
             }
         }
     }
 
     /// Receives on a reverse connection that this node has dialled.
-    pub(super) async fn receive(&self, node: u64, reader: Reader, writer: Writer) -> io::Result<()> {
-        self.read_framed(&self.register(node), reader, writer).await
+    pub(super) async fn read_reverse_connection(&self, node: u64, reader: Reader, writer: Writer) -> io::Result<()> {
+        self.read_framed(&self.register_stream(node), reader, writer).await
     }
 
-    /// Admits or rejects a caller, and notifies the driver.
+    /// Admits or rejects a dialling peer, and notifies the driver.
     async fn handle_hello(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let peer_info = self.admit(hello).await.inspect_err(|rejection| {
             if self.is_unknown_peer(hello) {
@@ -139,28 +139,34 @@ impl InboundHandler {
             }
             self.log_rejection(hello, &rejection.reason);
         })?;
-        let sent = self.shared.inbox.send(PeerEvent::Hello(hello.node, peer_info)).await;
-        sent.map_err(|_| HelloRejection { kind: RejectionKind::General, reason: "the node is stopping".into() })
+        let send_result = self.shared.inbox.send(PeerEvent::Hello(hello.node, peer_info)).await;
+        send_result.map_err(|_| HelloRejection { kind: RejectionKind::Other, reason: "the node is stopping".into() })
     }
 
     /// Registers a new stream as the only one to be read from a peer.
-    fn register(&self, node: u64) -> InboundStream {
-        let stream = *lock(&self.newest_streams).entry(node).and_modify(|stream| *stream += 1).or_default();
+    fn register_stream(&self, node: u64) -> InboundStream {
+        let sequence_number = *lock(&self.newest_streams).entry(node).and_modify(|stream| *stream += 1).or_default();
         let shared = &self.shared;
         let path = DeliveryPath::new(shared.inbox.clone(), shared.emulated_round_trip(node));
-        InboundStream { node, stream, path, received: shared.metrics.received_bytes(node), _guard: shared.reverse.count_incoming(node) }
+        InboundStream {
+            node,
+            sequence_number,
+            path,
+            received_bytes: shared.metrics.received_bytes(node),
+            _guard: shared.reverse_connections.count_incoming(node),
+        }
     }
 
     async fn admit(&self, hello: &Hello) -> Result<PeerInfo, HelloRejection> {
-        if let Some(reason) = &lock(&self.shared.peer_verdicts).stale_disk {
-            return Err(HelloRejection { kind: RejectionKind::General, reason: format!("this node has isolated itself: {reason}") });
+        if let Some(reason) = &lock(&self.shared.peer_verdicts).stale_disk_reason {
+            return Err(HelloRejection { kind: RejectionKind::Other, reason: format!("this node has isolated itself: {reason}") });
         }
-        let peer_info = self.shared.admit(hello, Side::Caller).await?;
+        let peer_info = self.shared.admit(hello, Side::Dialler).await?;
         lock(&self.last_rejections).remove(&hello.node);
         Ok(peer_info)
     }
 
-    /// Logs a rejection, unless the caller's last one had the same reason.
+    /// Logs a rejection, unless the peer's last one had the same reason.
     fn log_rejection(&self, hello: &Hello, reason: &String) {
         let mut rejections = lock(&self.last_rejections);
         if rejections.get(&hello.node) != Some(reason) {
@@ -173,58 +179,58 @@ impl InboundHandler {
         }
     }
 
-    /// Whether the caller belongs to this cluster but is in no known configuration. It may have joined while this node was down.
+    /// Whether the peer belongs to this cluster but is in no known configuration. It may have joined while this node was down.
     fn is_unknown_peer(&self, hello: &Hello) -> bool {
         let directory = lock(&self.shared.directory);
-        let is_same_cluster = hello.cluster == self.shared.me.cluster && hello.to == self.shared.me.node;
+        let is_same_cluster = hello.cluster == self.shared.local_identity.link_cluster_id && hello.to == self.shared.local_identity.node_id;
         is_same_cluster && !hello.peer.is_empty() && hello.peer.len() <= 256 && !directory.peers.contains_key(&hello.node)
     }
 
-    /// The groups that list the caller, by name or by peer address.
-    fn groups_of(&self, request: &ClusterRequest) -> Vec<Group> {
+    /// The groups that list the requesting node, by name or by peer address.
+    fn groups_listing_peer(&self, request: &ClusterRequest) -> Vec<Group> {
         let directory = lock(&self.shared.directory);
-        let lists_caller = |listed: &&GroupListing| {
-            let members = &listed.configuration.members;
+        let lists_peer = |listing: &&GroupListing| {
+            let members = &listing.configuration.members;
             members.iter().any(|member| member.name == request.name || request.peers.contains(&member.peer))
         };
-        let group = |listed: &GroupListing| Group {
-            id: listed.id.0,
-            namespace: listed.namespace.clone(),
-            per_key: listed.per_key,
-            configuration: listed.configuration.to_bytes(),
+        let group = |listing: &GroupListing| Group {
+            id: listing.id.0,
+            namespace: listing.namespace.clone(),
+            per_key: listing.is_per_key,
+            configuration: listing.configuration.to_bytes(),
         };
-        directory.groups.iter().filter(lists_caller).map(group).collect()
+        directory.groups.iter().filter(lists_peer).map(group).collect()
     }
 
     /// The feature level that a member of these groups must support.
-    fn required_level(&self, groups: &[Group]) -> u32 {
+    fn required_feature_level(&self, groups: &[Group]) -> u32 {
         let directory = lock(&self.shared.directory);
-        let matching = directory.groups.iter().filter(|listed| groups.iter().any(|group| group.id == listed.id.0));
-        matching.map(|listed| listed.configuration.level).max().unwrap_or(0)
+        let matching_groups = directory.groups.iter().filter(|listing| groups.iter().any(|group| group.id == listing.id.0));
+        matching_groups.map(|listing| listing.configuration.level).max().unwrap_or(0)
     }
 
-    fn is_newest(&self, id: u64, stream: u64) -> bool {
+    fn is_newest_stream(&self, id: u64, stream: u64) -> bool {
         lock(&self.newest_streams).get(&id) == Some(&stream) && !lock(&self.shared.peer_verdicts).must_isolate()
     }
 
     /// Passes the envelopes of each read to the driver as one batch, and responds to pings.
-    async fn read_framed(&self, from: &InboundStream, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
+    async fn read_framed(&self, inbound_stream: &InboundStream, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
         reader.body_bytes_max = MESSAGE_BYTES_MAX;
-        let mut intervals = tokio::time::interval(PING_INTERVAL);
-        intervals.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut silent_intervals = 0;
-        while silent_intervals <= SILENT_INTERVALS_MAX {
+        let mut ping_interval = tokio::time::interval(PING_INTERVAL);
+        ping_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut idle_intervals = 0;
+        while idle_intervals <= IDLE_INTERVALS_MAX {
             let (mut envelopes, mut log_durable) = (Vec::new(), 0);
-            while let Some((tag, mut body)) = reader.take()? {
+            while let Some((tag, mut body)) = reader.take_frame()? {
                 match tag {
                     Tag::ENVELOPE => envelopes.push(body),
-                    Tag::DURABLE => log_durable = body.try_get_u64_le()?,
+                    Tag::DURABLE_POSITION => log_durable = body.try_get_u64_le()?,
                     Tag::PING => send_frame(&mut writer, Tag::PONG, body).await?,
                     _ => {}
                 }
             }
             let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
-            if !self.deliver(from, envelopes, log_durable).await {
+            if !self.deliver(inbound_stream, envelopes, log_durable).await {
                 return Ok(());
             }
             if is_large {
@@ -232,50 +238,55 @@ impl InboundHandler {
             }
             tokio::select! {
                 biased;
-                _ = intervals.tick() => {
-                    if silent_intervals == 0 {
-                        send_frame(&mut writer, Tag::RECEIVING, Bytes::new()).await?;
+                _ = ping_interval.tick() => {
+                    if idle_intervals == 0 {
+                        send_frame(&mut writer, Tag::KEEPALIVE, Bytes::new()).await?;
                     }
-                    silent_intervals += 1;
+                    idle_intervals += 1;
                 }
-                filled = reader.fill() => {
-                    filled?;
-                    silent_intervals = 0;
+                fill_result = reader.fill_buffer() => {
+                    fill_result?;
+                    idle_intervals = 0;
                 }
             }
         }
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    async fn read_grpc(self, from: InboundStream, mut frames: Streaming<Frames>, _open: mpsc::Sender<Result<Frames, Status>>) {
+    async fn read_grpc(
+        self,
+        inbound_stream: InboundStream,
+        mut frames: Streaming<Frames>,
+        _response_sender: mpsc::Sender<Result<Frames, Status>>,
+    ) {
         while let Ok(Some(message)) = frames.message().await {
-            if !self.deliver(&from, message.frames, message.log_durable).await {
+            if !self.deliver(&inbound_stream, message.frames, message.log_durable).await {
                 return;
             }
         }
     }
 
-    /// Returns whether the node still reads this stream.
-    async fn deliver(&self, from: &InboundStream, envelopes: Vec<Bytes>, log_durable: u64) -> bool {
-        if !self.is_newest(from.node, from.stream) {
+    /// Passes envelopes and a durable log position to the node. Returns whether the node still reads this stream.
+    async fn deliver(&self, inbound_stream: &InboundStream, envelopes: Vec<Bytes>, log_durable: u64) -> bool {
+        if !self.is_newest_stream(inbound_stream.node, inbound_stream.sequence_number) {
             return false;
         }
         if log_durable > 0 {
-            self.shared.disk_history.record_durable(from.node, log_durable);
+            self.shared.disk_history.record_durable(inbound_stream.node, log_durable);
         }
-        from.received.inc_by(envelopes.iter().map(|envelope| envelope.len() as u64).sum());
-        envelopes.is_empty() || from.path.send(PeerEvent::Frames(from.node, envelopes)).await
+        inbound_stream.received_bytes.inc_by(envelopes.iter().map(|envelope| envelope.len() as u64).sum());
+        envelopes.is_empty() || inbound_stream.path.send(PeerEvent::Frames(inbound_stream.node, envelopes)).await
     }
 }
 
-/// Sends a frame to the caller. A caller that stops reading is disconnected.
+/// Sends a frame to the peer. A peer that stops reading is disconnected.
 async fn send_frame(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()> {
     timeout(HELLO_TIMEOUT, writer.send(tag, body)).await?
 }
 
 fn rejection_status(HelloRejection { kind, reason }: HelloRejection) -> Status {
     let mut metadata = MetadataMap::new();
-    if kind != RejectionKind::General
+    if kind != RejectionKind::Other
         && let Ok(code) = kind.code().parse()
     {
         metadata.insert(REJECTION_METADATA_KEY, code);
@@ -289,15 +300,17 @@ impl PeerService for InboundHandler {
 
     async fn stream(&self, request: tonic::Request<Streaming<Frames>>) -> Result<Response<Self::StreamStream>, Status> {
         let mut frames = request.into_inner();
-        let first = timeout(HELLO_TIMEOUT, frames.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for a hello"))??;
-        let hello = first.and_then(|first| first.hello).ok_or_else(|| Status::invalid_argument("a stream must start with a hello"))?;
+        let first_message = timeout(HELLO_TIMEOUT, frames.message()).await;
+        let first_message = first_message.map_err(|_| Status::deadline_exceeded("timed out waiting for a hello"))??;
+        let hello = first_message
+            .and_then(|first_message| first_message.hello)
+            .ok_or_else(|| Status::invalid_argument("a stream must start with a hello"))?;
         self.handle_hello(&hello).await.map_err(rejection_status)?;
-        let from = self.register(hello.node);
-        let (open, responses) = mpsc::channel(INBOX_MAX);
-        let response = Frames { hello: Some(self.shared.hello(hello.node)), ..Frames::default() };
-        open.try_send(Ok(response)).map_err(|_| Status::internal("cannot queue the hello"))?;
-        tokio::spawn(self.clone().read_grpc(from, frames, open));
+        let inbound_stream = self.register_stream(hello.node);
+        let (response_sender, responses) = mpsc::channel(INBOX_MAX);
+        let response = Frames { hello: Some(self.shared.build_hello(hello.node)), ..Frames::default() };
+        response_sender.try_send(Ok(response)).map_err(|_| Status::internal("cannot queue the hello"))?;
+        tokio::spawn(self.clone().read_grpc(inbound_stream, frames, response_sender));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 
@@ -307,27 +320,27 @@ impl PeerService for InboundHandler {
 
     async fn cluster(&self, request: tonic::Request<ClusterRequest>) -> Result<Response<ClusterReply>, Status> {
         let request = request.into_inner();
-        // As in etcd, the token matters only for founding a cluster: a node that was added by its address does not need it.
-        let is_listed = |listed: &GroupListing| listed.configuration.members.iter().any(|member| request.peers.contains(&member.peer));
-        if request.token != self.shared.me.token && !lock(&self.shared.directory).groups.iter().any(is_listed) {
+        // As in etcd, the token matters only for bootstrapping a cluster: a node that was added by its address does not need it.
+        let is_listed = |listing: &GroupListing| listing.configuration.members.iter().any(|member| request.peers.contains(&member.peer));
+        if request.token != self.shared.local_identity.token && !lock(&self.shared.directory).groups.iter().any(is_listed) {
             return Err(Status::failed_precondition("this cluster has a different token: correct --initial-cluster-token"));
         }
-        let groups = self.groups_of(&request);
+        let groups = self.groups_listing_peer(&request);
         if groups.is_empty() {
             return Err(Status::not_found(format!(
                 "this cluster has no member named {0}: run `concur member add {0} PEER-URL`",
                 request.name
             )));
         }
-        let required_level = self.required_level(&groups);
+        let required_level = self.required_feature_level(&groups);
         if request.level < required_level {
             return Err(Status::failed_precondition(format!(
                 "this cluster uses feature level {required_level}, but {} supports only level {}: upgrade concur on that node",
                 request.name, request.level
             )));
         }
-        let mut other_groups: Vec<u64> = lock(&self.shared.directory).groups.iter().map(|listed| listed.id.0).collect();
+        let mut other_groups: Vec<u64> = lock(&self.shared.directory).groups.iter().map(|listing| listing.id.0).collect();
         other_groups.retain(|id| groups.iter().all(|group| group.id != *id));
-        Ok(Response::new(ClusterReply { cluster: self.shared.me.cluster, groups, other_groups }))
+        Ok(Response::new(ClusterReply { cluster: self.shared.local_identity.link_cluster_id, groups, other_groups }))
     }
 }

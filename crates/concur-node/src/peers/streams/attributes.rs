@@ -17,14 +17,14 @@ const ENTRIES_MAX: usize = 256;
 const URLS_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 256;
 
-type ByNode = BTreeMap<u64, Attributes>;
+type AttributesByNode = BTreeMap<u64, Attributes>;
 
 #[derive(Debug)]
 pub(crate) struct AttributeStore {
     path: PathBuf,
-    known: Mutex<ByNode>,
+    current_attributes: Mutex<AttributesByNode>,
     /// The file's contents; locked while it is written.
-    written: Mutex<ByNode>,
+    persisted_attributes: Mutex<AttributesByNode>,
 }
 
 impl AttributeStore {
@@ -33,29 +33,29 @@ impl AttributeStore {
         let path = directory.join("members");
         let entries =
             read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
-        let known: ByNode = entries.into_iter().flatten().collect();
-        Self { path, written: Mutex::new(known.clone()), known: Mutex::new(known) }
+        let by_node: AttributesByNode = entries.into_iter().flatten().collect();
+        Self { path, persisted_attributes: Mutex::new(by_node.clone()), current_attributes: Mutex::new(by_node) }
     }
 
-    pub(super) fn all(&self) -> ByNode {
-        lock(&self.known).clone()
+    pub(super) fn all(&self) -> AttributesByNode {
+        lock(&self.current_attributes).clone()
     }
 
     pub(super) fn get(&self, node: u64) -> Option<Attributes> {
-        lock(&self.known).get(&node).cloned()
+        lock(&self.current_attributes).get(&node).cloned()
     }
 
     pub(super) fn insert(&self, node: u64, attributes: Attributes, is_member: impl Fn(u64) -> bool) {
-        let mut known = lock(&self.known);
-        if known.len() >= ENTRIES_MAX {
-            known.retain(|&node, _| is_member(node));
+        let mut by_node = lock(&self.current_attributes);
+        if by_node.len() >= ENTRIES_MAX {
+            by_node.retain(|&node, _| is_member(node));
         }
-        known.insert(node, attributes);
+        by_node.insert(node, attributes);
     }
 
     /// Persists the changes. After a failure the next call tries again.
     pub(super) async fn persist(self: &Arc<Self>) {
-        if lock(&self.known).eq(&self.written.try_lock().map(|written| written.clone()).unwrap_or_default()) {
+        if lock(&self.current_attributes).eq(&self.persisted_attributes.try_lock().map(|persisted| persisted.clone()).unwrap_or_default()) {
             return;
         }
         let store = self.clone();
@@ -65,10 +65,10 @@ impl AttributeStore {
     }
 
     fn write(&self) -> std::io::Result<()> {
-        let mut written = lock(&self.written);
-        let known = self.all();
-        write_checksummed(&self.path, &known.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
-        *written = known;
+        let mut persisted = lock(&self.persisted_attributes);
+        let by_node = self.all();
+        write_checksummed(&self.path, &by_node.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
+        *persisted = by_node;
         Ok(())
     }
 }

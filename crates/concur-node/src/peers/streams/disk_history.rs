@@ -25,20 +25,20 @@ type DisksByNode = BTreeMap<u64, DiskRecord>;
 #[derive(Debug)]
 pub(crate) struct DiskHistory {
     directory: PathBuf,
-    seen: Mutex<DisksByNode>,
+    records: Mutex<DisksByNode>,
     /// The contents of the files; locked while they are written.
-    written: Mutex<DisksByNode>,
+    persisted_records: Mutex<DisksByNode>,
 }
 
-fn lock(seen: &Mutex<DisksByNode>) -> MutexGuard<'_, DisksByNode> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(records: &Mutex<DisksByNode>) -> MutexGuard<'_, DisksByNode> {
+    records.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DiskHistory {
     /// Reads the files in a data directory.
     pub(crate) fn read(directory: &Path) -> Self {
-        let text = |path: &Path| std::fs::read(path).map(Some);
-        let peers = FileContents::parse(text(&directory.join("peers")), parse_peers);
+        let read_file = |path: &Path| std::fs::read(path).map(Some);
+        let peers = FileContents::parse(read_file(&directory.join("peers")), parse_peers);
         let runs = FileContents::parse(read_checksummed(&directory.join("runs")), parse_runs);
         if matches!(
             (&peers, &runs),
@@ -50,24 +50,24 @@ impl DiskHistory {
                 If another member's disk was restored from a copy in the meantime, only the remaining members can detect that"
             );
         }
-        let seen = merge(peers.unwrap_or_default(), runs.unwrap_or_default());
-        Self { directory: directory.to_owned(), seen: Mutex::new(seen), written: Mutex::default() }
+        let records = merge(peers.unwrap_or_default(), runs.unwrap_or_default());
+        Self { directory: directory.to_owned(), records: Mutex::new(records), persisted_records: Mutex::default() }
     }
 
     /// The last known state of a peer's disk.
     pub(crate) fn get(&self, node: u64) -> DiskRecord {
-        lock(&self.seen).get(&node).copied().unwrap_or_default()
+        lock(&self.records).get(&node).copied().unwrap_or_default()
     }
 
     /// Records the start of an admitted peer.
-    pub(crate) fn record_start(&self, node: u64, start: &DiskReport) {
-        lock(&self.seen).entry(node).or_default().record_boot(start);
+    pub(crate) fn record_start(&self, node: u64, disk_report: &DiskReport) {
+        lock(&self.records).entry(node).or_default().record_boot(disk_report);
     }
 
     /// Records a peer's durable log position.
-    pub(crate) fn record_durable(&self, node: u64, log_durable: u64) {
-        if let Some(seen) = lock(&self.seen).get_mut(&node) {
-            seen.record_durable(log_durable);
+    pub(crate) fn record_durable(&self, node: u64, durable_position: u64) {
+        if let Some(records) = lock(&self.records).get_mut(&node) {
+            records.record_durable(durable_position);
         }
     }
 
@@ -81,17 +81,17 @@ impl DiskHistory {
     }
 
     fn write(&self) -> std::io::Result<()> {
-        let mut written = lock(&self.written);
-        let seen = lock(&self.seen).clone();
-        if *written == seen {
+        let mut persisted_records = lock(&self.persisted_records);
+        let records = lock(&self.records).clone();
+        if *persisted_records == records {
             return Ok(());
         }
-        write_checksummed(&self.directory.join("runs"), runs_text(&seen).as_bytes())?;
-        let peers = peers_text(&seen);
-        if peers_text(&written) != peers {
+        write_checksummed(&self.directory.join("runs"), runs_text(&records).as_bytes())?;
+        let peers = peers_text(&records);
+        if peers_text(&persisted_records) != peers {
             write_atomic(&self.directory.join("peers"), peers.as_bytes())?;
         }
-        *written = seen;
+        *persisted_records = records;
         Ok(())
     }
 }
@@ -105,8 +105,8 @@ enum FileContents {
 }
 
 impl FileContents {
-    fn parse(read: std::io::Result<Option<Vec<u8>>>, parse: fn(&str) -> Option<DisksByNode>) -> Self {
-        match read {
+    fn parse(read_result: std::io::Result<Option<Vec<u8>>>, parse: fn(&str) -> Option<DisksByNode>) -> Self {
+        match read_result {
             Ok(None) => Self::Missing,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::Missing,
             Ok(Some(bytes)) => std::str::from_utf8(&bytes).ok().and_then(parse).map_or(Self::Corrupt, Self::Valid),
@@ -115,58 +115,58 @@ impl FileContents {
     }
 
     fn unwrap_or_default(self) -> DisksByNode {
-        if let Self::Valid(seen) = self { seen } else { DisksByNode::new() }
+        if let Self::Valid(records) = self { records } else { DisksByNode::new() }
     }
 }
 
 /// Keeps the later start of each member. A durable log position remains valid for every later start on the same disk.
 fn merge(peers: DisksByNode, mut runs: DisksByNode) -> DisksByNode {
     for (node, disk) in peers {
-        let known = runs.entry(node).or_insert(disk);
-        if (disk.incarnation, disk.boot) > (known.incarnation, known.boot) {
-            let log_durable = if disk.incarnation == known.incarnation { known.log_durable } else { 0 };
-            *known = DiskRecord { log_durable, ..disk };
+        let latest = runs.entry(node).or_insert(disk);
+        if (disk.incarnation, disk.boot_count) > (latest.incarnation, latest.boot_count) {
+            let durable_position = if disk.incarnation == latest.incarnation { latest.durable_log_end } else { 0 };
+            *latest = DiskRecord { durable_log_end: durable_position, ..disk };
         }
     }
     runs
 }
 
-fn peers_text(seen: &DisksByNode) -> String {
+fn peers_text(records: &DisksByNode) -> String {
     let mut text = String::new();
-    for (node, DiskRecord { incarnation, boot, .. }) in seen {
-        let _ = writeln!(text, "{node:016x} {incarnation} {boot}");
+    for (node, DiskRecord { incarnation, boot_count, .. }) in records {
+        let _ = writeln!(text, "{node:016x} {incarnation} {boot_count}");
     }
-    let _ = writeln!(text, "end {}", seen.len());
+    let _ = writeln!(text, "end {}", records.len());
     text
 }
 
 fn parse_peers(text: &str) -> Option<DisksByNode> {
-    let mut seen = DisksByNode::new();
-    let (lines, end) = text.trim_end().rsplit_once('\n').unwrap_or(("", text.trim_end()));
+    let mut records = DisksByNode::new();
+    let (lines, end_line) = text.trim_end().rsplit_once('\n').unwrap_or(("", text.trim_end()));
     for line in lines.lines() {
-        let mut words = line.split(' ');
-        let node = u64::from_str_radix(words.next()?, 16).ok()?;
-        let (incarnation, boot) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        seen.insert(node, DiskRecord { incarnation, boot, ..DiskRecord::default() });
+        let mut fields = line.split(' ');
+        let node = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let (incarnation, boot_count) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        records.insert(node, DiskRecord { incarnation, boot_count, ..DiskRecord::default() });
     }
-    (end == format!("end {}", seen.len())).then_some(seen)
+    (end_line == format!("end {}", records.len())).then_some(records)
 }
 
-fn runs_text(seen: &DisksByNode) -> String {
+fn runs_text(records: &DisksByNode) -> String {
     let mut text = String::new();
-    for (node, DiskRecord { incarnation, boot, nonce, log_durable }) in seen {
-        let _ = writeln!(text, "{node:016x} {incarnation} {boot} {nonce:016x} {log_durable}");
+    for (node, DiskRecord { incarnation, boot_count, nonce, durable_log_end: durable_position }) in records {
+        let _ = writeln!(text, "{node:016x} {incarnation} {boot_count} {nonce:016x} {durable_position}");
     }
     text
 }
 
 fn parse_runs(text: &str) -> Option<DisksByNode> {
     let line = |line: &str| {
-        let mut words = line.split(' ');
-        let node = u64::from_str_radix(words.next()?, 16).ok()?;
-        let (incarnation, boot) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        let nonce = u64::from_str_radix(words.next()?, 16).ok()?;
-        Some((node, DiskRecord { incarnation, boot, nonce, log_durable: words.next()?.parse().ok()? }))
+        let mut fields = line.split(' ');
+        let node = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let (incarnation, boot_count) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let nonce = u64::from_str_radix(fields.next()?, 16).ok()?;
+        Some((node, DiskRecord { incarnation, boot_count, nonce, durable_log_end: fields.next()?.parse().ok()? }))
     };
     text.lines().map(line).collect()
 }
@@ -175,27 +175,37 @@ fn parse_runs(text: &str) -> Option<DisksByNode> {
 mod tests {
     use super::*;
 
-    fn seen() -> DisksByNode {
-        let disk = |boot| DiskRecord { incarnation: 17, boot, nonce: 0xfeed, log_durable: 4096 };
+    fn sample_records() -> DisksByNode {
+        let disk = |boot_count| DiskRecord { incarnation: 17, boot_count, nonce: 0xfeed, durable_log_end: 4096 };
         DisksByNode::from([(1, disk(2)), (u64::MAX, disk(9))])
     }
 
     #[test]
     fn files_round_trip_and_truncation_is_detected() {
-        let (peers, runs) = (peers_text(&seen()), runs_text(&seen()));
-        assert_eq!(parse_runs(&runs), Some(seen()));
-        assert_eq!(merge(parse_peers(&peers).unwrap(), DisksByNode::new())[&1], DiskRecord { nonce: 0, log_durable: 0, ..seen()[&1] });
-        assert_eq!(parse_peers("0 17 2\n2 18 1\nend 2\n").map(|seen| seen.len()), Some(2), "the format of the first release");
-        for n in 0..peers.len() - 1 {
-            assert!(parse_peers(&peers[..n]).is_none(), "{n}");
+        let (peers, runs) = (peers_text(&sample_records()), runs_text(&sample_records()));
+        assert_eq!(parse_runs(&runs), Some(sample_records()));
+        assert_eq!(
+            merge(parse_peers(&peers).unwrap(), DisksByNode::new())[&1],
+            DiskRecord { nonce: 0, durable_log_end: 0, ..sample_records()[&1] }
+        );
+        assert_eq!(
+            parse_peers("0 17 2\n2 18 1\nend 2\n").map(|records| records.len()),
+            Some(2),
+            "the `peers` format from before feature levels"
+        );
+        for length in 0..peers.len() - 1 {
+            assert!(parse_peers(&peers[..length]).is_none(), "{length}");
         }
     }
 
     #[test]
     fn merge_prefers_the_later_start() {
-        let disk = |incarnation, boot| DisksByNode::from([(1, DiskRecord { incarnation, boot, ..DiskRecord::default() })]);
-        assert_eq!(merge(disk(17, 2), seen())[&1], seen()[&1]);
-        assert_eq!(merge(disk(17, 3), seen())[&1], DiskRecord { incarnation: 17, boot: 3, nonce: 0, log_durable: 4096 });
-        assert_eq!(merge(disk(18, 1), seen())[&1], DiskRecord { incarnation: 18, boot: 1, nonce: 0, log_durable: 0 });
+        let disk = |incarnation, boot_count| DisksByNode::from([(1, DiskRecord { incarnation, boot_count, ..DiskRecord::default() })]);
+        assert_eq!(merge(disk(17, 2), sample_records())[&1], sample_records()[&1]);
+        assert_eq!(
+            merge(disk(17, 3), sample_records())[&1],
+            DiskRecord { incarnation: 17, boot_count: 3, nonce: 0, durable_log_end: 4096 }
+        );
+        assert_eq!(merge(disk(18, 1), sample_records())[&1], DiskRecord { incarnation: 18, boot_count: 1, nonce: 0, durable_log_end: 0 });
     }
 }

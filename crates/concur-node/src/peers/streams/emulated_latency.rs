@@ -1,4 +1,4 @@
-//! Emulated latency: delays a peer's messages by a configured time, so that a multi-region system can be tested on one machine.
+//! Emulated latency: delays a peer's messages by a configured time, so that a multi-region cluster can be tested on one machine.
 
 use crate::peers::peer_info::{INBOX_MAX, PeerEvent};
 use std::time::Duration;
@@ -21,8 +21,8 @@ impl DeliveryPath {
         }
         let (sender, mut in_flight) = mpsc::channel::<(Instant, PeerEvent)>(INBOX_MAX);
         tokio::spawn(async move {
-            while let Some((arrival, message)) = in_flight.recv().await {
-                tokio::time::sleep_until(arrival).await;
+            while let Some((arrives_at, message)) = in_flight.recv().await {
+                tokio::time::sleep_until(arrives_at).await;
                 if inbox.send(message).await.is_err() {
                     return;
                 }
@@ -49,7 +49,7 @@ mod tests {
 
     #[tokio::test]
     async fn delayed_messages_are_in_flight_concurrently() {
-        let (inbox, mut received) = mpsc::channel(INBOX_MAX);
+        let (inbox, mut receiver) = mpsc::channel(INBOX_MAX);
         let path = DeliveryPath::new(inbox, Duration::from_millis(200));
         let start = Instant::now();
         for _ in 0..200 {
@@ -57,7 +57,7 @@ mod tests {
         }
         let receive_all = async {
             for _ in 0..200 {
-                received.recv().await.expect("the message is in flight");
+                receiver.recv().await.expect("the message is in flight");
                 assert!(start.elapsed() >= Duration::from_millis(100));
             }
         };

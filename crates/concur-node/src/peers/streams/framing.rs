@@ -42,31 +42,31 @@ impl Tag {
     pub(super) const REJECTION: Self = Self(2);
     pub(super) const ENVELOPE: Self = Self(3);
     /// The sender's durable log position, as a little-endian `u64`.
-    pub(super) const DURABLE: Self = Self(4);
+    pub(super) const DURABLE_POSITION: Self = Self(4);
     /// The accepting side returns the body in a pong.
     pub(super) const PING: Self = Self(5);
     pub(super) const PONG: Self = Self(6);
     /// A keepalive: the accepting side is still receiving bytes. On a slow link, a ping can be stuck behind a large envelope for a long
     /// time.
-    pub(super) const RECEIVING: Self = Self(7);
+    pub(super) const KEEPALIVE: Self = Self(7);
 }
 
-/// Whether the caller begins with the preface's first byte. Consumes nothing.
+/// Whether the connection begins with the preface's first byte. Consumes nothing.
 pub(super) async fn starts_with_preface(stream: &mut Stream) -> io::Result<bool> {
-    let mut first = [0];
+    let mut first_byte = [0];
     match stream {
-        Stream::Plain(stream) => Ok(stream.peek(&mut first).await? == 1 && first[0] == PREFACE[0]),
+        Stream::Plain(stream) => Ok(stream.peek(&mut first_byte).await? == 1 && first_byte[0] == PREFACE[0]),
         Stream::Tls(stream) => Ok(stream.fill_buf().await?.first() == PREFACE.first()),
     }
 }
 
 /// Sends the preface, and the hello if one is given. Fails at the first received byte that does not match the preface.
 pub(super) async fn open(mut stream: Stream, hello: Option<&[u8]>) -> io::Result<(Reader, Writer)> {
-    let opening = hello.map_or(PREFACE.to_vec(), |hello| [PREFACE.as_slice(), &header(Tag::HELLO, hello), hello].concat());
-    stream.write_all(&opening).await?;
+    let initial_bytes = hello.map_or(PREFACE.to_vec(), |hello| [PREFACE.as_slice(), &header(Tag::HELLO, hello), hello].concat());
+    stream.write_all(&initial_bytes).await?;
     stream.flush().await?;
-    let (read, write) = tokio::io::split(stream);
-    Ok((Reader::open(read).await?, Writer { socket: write, frames: VecDeque::new(), written: 0 }))
+    let (read_half, write_half) = tokio::io::split(stream);
+    Ok((Reader::open(read_half).await?, Writer { socket: write_half, frames: VecDeque::new(), written_bytes: 0 }))
 }
 
 fn header(tag: Tag, body: &[u8]) -> [u8; HEADER_BYTES] {
@@ -81,7 +81,7 @@ pub(super) struct Reader<S = ReadHalf<Stream>> {
     socket: S,
     buffer: BytesMut,
     /// The frame whose body is being read, with the body's full length.
-    partial: Option<(Tag, usize, Vec<u8>)>,
+    partial_frame: Option<(Tag, usize, Vec<u8>)>,
     /// A longer frame is an error.
     pub(super) body_bytes_max: usize,
 }
@@ -89,12 +89,13 @@ pub(super) struct Reader<S = ReadHalf<Stream>> {
 impl<S: AsyncRead + Unpin> Reader<S> {
     /// Reads the other side's preface.
     pub(super) async fn open(socket: S) -> io::Result<Self> {
-        let mut reader = Self { socket, buffer: BytesMut::with_capacity(BUFFER_BYTES), partial: None, body_bytes_max: HELLO_BYTES_MAX };
+        let mut reader =
+            Self { socket, buffer: BytesMut::with_capacity(BUFFER_BYTES), partial_frame: None, body_bytes_max: HELLO_BYTES_MAX };
         while !reader.buffer.starts_with(PREFACE) {
             if !PREFACE.starts_with(&reader.buffer) {
                 return Err(io::Error::new(ErrorKind::InvalidData, "the peer uses a different protocol"));
             }
-            reader.fill().await?;
+            reader.fill_buffer().await?;
         }
         reader.buffer.advance(PREFACE.len());
         Ok(reader)
@@ -103,16 +104,16 @@ impl<S: AsyncRead + Unpin> Reader<S> {
     /// Waits for one frame.
     pub(super) async fn next(&mut self) -> io::Result<(Tag, Bytes)> {
         loop {
-            if let Some(frame) = self.take()? {
+            if let Some(frame) = self.take_frame()? {
                 return Ok(frame);
             }
-            self.fill().await?;
+            self.fill_buffer().await?;
         }
     }
 
     /// Returns the next frame if it has been read completely.
-    pub(super) fn take(&mut self) -> io::Result<Option<(Tag, Bytes)>> {
-        if self.partial.is_none() && self.buffer.len() >= HEADER_BYTES {
+    pub(super) fn take_frame(&mut self) -> io::Result<Option<(Tag, Bytes)>> {
+        if self.partial_frame.is_none() && self.buffer.len() >= HEADER_BYTES {
             let (tag, length) = (Tag(self.buffer.get_u8()), self.buffer.get_u32_le() as usize);
             if length > self.body_bytes_max {
                 let reason = format!("the peer sent a frame of {length} bytes, and the limit is {}", self.body_bytes_max);
@@ -121,22 +122,22 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             let mut body = Vec::with_capacity(length);
             body.extend_from_slice(&self.buffer[..length.min(self.buffer.len())]);
             self.buffer.advance(body.len());
-            self.partial = Some((tag, length, body));
+            self.partial_frame = Some((tag, length, body));
         }
-        Ok(self.partial.take_if(|(_, length, body)| body.len() == *length).map(|(tag, _, body)| (tag, body.into())))
+        Ok(self.partial_frame.take_if(|(_, length, body)| body.len() == *length).map(|(tag, _, body)| (tag, body.into())))
     }
 
     /// Reads from the socket once. The caller must have taken all complete frames first.
-    pub(super) async fn fill(&mut self) -> io::Result<()> {
-        let read = if let Some((_, length, body)) = &mut self.partial {
-            let missing = *length - body.len();
-            self.socket.read_buf(&mut body.limit(missing)).await?
+    pub(super) async fn fill_buffer(&mut self) -> io::Result<()> {
+        let byte_count = if let Some((_, length, body)) = &mut self.partial_frame {
+            let missing_bytes = *length - body.len();
+            self.socket.read_buf(&mut body.limit(missing_bytes)).await?
         } else {
             // The buffer is not shared, so this reuses its allocation.
             self.buffer.reserve(BUFFER_BYTES - PREFACE.len());
             self.socket.read_buf(&mut self.buffer).await?
         };
-        if read == 0 { Err(io::Error::new(ErrorKind::UnexpectedEof, "the peer closed the stream")) } else { Ok(()) }
+        if byte_count == 0 { Err(io::Error::new(ErrorKind::UnexpectedEof, "the peer closed the stream")) } else { Ok(()) }
     }
 }
 
@@ -146,7 +147,7 @@ pub(super) struct Writer {
     socket: WriteHalf<Stream>,
     frames: VecDeque<([u8; HEADER_BYTES], Bytes)>,
     /// The bytes of the first frame that have been written to the socket.
-    written: usize,
+    written_bytes: usize,
 }
 
 impl Writer {
@@ -168,15 +169,16 @@ impl Writer {
     /// Ready once all queued frames have been written to the socket.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.frames.is_empty() {
-            let parts = self.frames.iter().flat_map(|(header, body)| [&header[..], &body[..]]);
-            let mut slices = &mut parts.take(SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()[..];
-            IoSlice::advance_slices(&mut slices, self.written);
+            let buffers = self.frames.iter().flat_map(|(header, body)| [&header[..], &body[..]]);
+            let mut slices = &mut buffers.take(SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()[..];
+            IoSlice::advance_slices(&mut slices, self.written_bytes);
             match ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
-                written => self.written += written,
+                byte_count => self.written_bytes += byte_count,
             }
-            while let Some(remainder) = self.frames.front().and_then(|(_, body)| self.written.checked_sub(HEADER_BYTES + body.len())) {
-                self.written = remainder;
+            while let Some(remainder) = self.frames.front().and_then(|(_, body)| self.written_bytes.checked_sub(HEADER_BYTES + body.len()))
+            {
+                self.written_bytes = remainder;
                 self.frames.pop_front();
             }
         }

@@ -31,18 +31,18 @@ pub(crate) struct PeerDirectory {
 /// The state shared by the accepting and dialling tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedPeerState {
-    pub(crate) me: LocalIdentity,
+    pub(crate) local_identity: LocalIdentity,
     pub(crate) directory: Arc<Mutex<PeerDirectory>>,
     pub(crate) disk_history: Arc<DiskHistory>,
     pub(crate) attributes: Arc<AttributeStore>,
-    pub(crate) reverse: Arc<ReverseConnections>,
-    /// For each peer, the run of the process that responded at its listed address.
+    pub(crate) reverse_connections: Arc<ReverseConnections>,
+    /// For each peer, the run id (a random id for one lifetime of a process) of the process that responded at its listed address.
     pub(crate) verified_runs: Arc<Mutex<BTreeMap<u64, u64>>>,
     pub(crate) peer_verdicts: Arc<Mutex<PeerVerdicts>>,
     pub(crate) inbox: mpsc::Sender<PeerEvent>,
     pub(crate) metrics: PeerMetrics,
     /// Emulated round-trip times to members, by name.
-    pub(crate) distances: Arc<BTreeMap<String, Duration>>,
+    pub(crate) emulated_rtts: Arc<BTreeMap<String, Duration>>,
 }
 
 impl PeerDirectory {
@@ -52,24 +52,27 @@ impl PeerDirectory {
 
     /// Rejects a node whose memberships have all ended. A node that has just been removed may still connect to finish its shutdown.
     ///
-    /// One ended membership is enough if a forced recovery ended it, because the caller would continue that group's old history.
-    fn check_removed(&self, me: &LocalIdentity, hello: &Hello, seen: &DiskRecord) -> Result<(), HelloRejection> {
-        let is_caller = |name: &str| member_id(me.cluster, name) == hello.node;
+    /// One ended membership is enough if a forced recovery ended it, because the peer would continue that group's old history.
+    fn check_removed(&self, identity: &LocalIdentity, hello: &Hello, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
+        let is_sender = |name: &str| member_id(identity.link_cluster_id, name) == hello.node;
         let has_ended = |membership: &Membership| {
             let group = self.groups.iter().find(|group| group.id.0 == membership.group);
-            group.is_some_and(|group| group.configuration.removed.iter().any(|(name, uid)| *uid == membership.uid && is_caller(name)))
+            group.is_some_and(|group| {
+                group.configuration.removed_members.iter().any(|(name, uid)| *uid == membership.uid && is_sender(name))
+            })
         };
-        let is_listed = self.groups.iter().flat_map(|group| &group.configuration.members).any(|member| is_caller(&member.name));
+        let is_listed = self.groups.iter().flat_map(|group| &group.configuration.members).any(|member| is_sender(&member.name));
         let is_leaving = self.peers.contains_key(&hello.node) && !is_listed;
-        let is_ours = hello.cluster == me.cluster && hello.to == me.node && hello.cluster_id == self.cluster_id();
-        // Without a stored cluster id, only the disk proves that the caller is not a member of another cluster with the same name.
-        let is_ours = is_ours && (hello.cluster_id != 0 || hello.incarnation == seen.incarnation);
+        let is_own_cluster =
+            hello.cluster == identity.link_cluster_id && hello.to == identity.node_id && hello.cluster_id == self.cluster_id();
+        // Without a stored cluster id, only the disk proves that the peer is not a member of another cluster with the same name.
+        let is_own_cluster = is_own_cluster && (hello.cluster_id != 0 || hello.incarnation == disk_record.incarnation);
         let is_superseded = |membership: &Membership| {
             has_ended(membership)
                 && self.groups.iter().any(|group| group.id.0 == membership.group && group.configuration.history.0 > membership.history)
         };
         let has_left_all = !is_leaving && !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended);
-        if !is_ours || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
+        if !is_own_cluster || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
         let reason = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
@@ -77,13 +80,13 @@ impl PeerDirectory {
     }
 
     /// Whether these attributes belong to the current member on that node.
-    fn is_current(&self, node: u64, attributes: &Attributes) -> bool {
+    fn is_current_member(&self, node: u64, attributes: &Attributes) -> bool {
         let Some(peer) = self.peers.get(&node) else { return false };
         self.groups.iter().filter_map(|group| group.configuration.member_by_name(&peer.name)).any(|member| attributes.belongs_to(member))
     }
 
     /// Rejects a peer that does not support its groups' feature level, because it would misinterpret their data.
-    fn check_level(&self, hello: &Hello) -> Result<(), HelloRejection> {
+    fn check_feature_level(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let Some(peer) = self.peers.get(&hello.node) else { return Ok(()) };
         let peer_groups = self.groups.iter().filter(|group| group.configuration.member_by_name(&peer.name).is_some());
         let required_level = peer_groups.map(|group| group.configuration.level).max().unwrap_or(0);
@@ -94,7 +97,7 @@ impl PeerDirectory {
             "{} supports only feature level {}, but its group uses level {required_level}: upgrade concur on that node",
             peer.name, hello.level
         );
-        Err(HelloRejection { kind: RejectionKind::General, reason })
+        Err(HelloRejection { kind: RejectionKind::Other, reason })
     }
 }
 
@@ -103,41 +106,41 @@ impl SharedPeerState {
     pub(super) fn emulated_round_trip(&self, node: u64) -> Duration {
         let directory = lock(&self.directory);
         let name = directory.peers.get(&node).map(|peer| &peer.name);
-        name.and_then(|name| self.distances.get(name)).copied().unwrap_or_default()
+        name.and_then(|name| self.emulated_rtts.get(name)).copied().unwrap_or_default()
     }
 
     /// Admits a peer on an incoming or outgoing connection, or returns the rejection. Persists the identity of the peer's disk before any
     /// of its messages is processed.
     pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<PeerInfo, HelloRejection> {
-        let learned = {
+        let new_attributes = {
             let directory = lock(&self.directory);
-            let (peer, seen) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
-            directory.check_removed(&self.me, hello, &seen)?;
-            let peer = check_hello(&self.me, hello, peer)?;
-            if side == Side::Caller {
-                self.check_caller(&directory, hello, peer, &seen)?;
+            let (peer, disk_record) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
+            directory.check_removed(&self.local_identity, hello, &disk_record)?;
+            let peer = check_hello(&self.local_identity, hello, peer)?;
+            if side == Side::Dialler {
+                self.check_dialler(&directory, hello, peer, &disk_record)?;
             }
-            check_disk(hello, peer, &seen)?;
-            directory.check_level(hello)?;
-            self.disk_history.record_start(hello.node, &disk_start_of(hello));
+            check_disk(hello, peer, &disk_record)?;
+            directory.check_feature_level(hello)?;
+            self.disk_history.record_start(hello.node, &disk_report_of(hello));
             self.learn_attributes(&directory, hello)
         };
         self.disk_history.persist().await;
         self.attributes.persist().await;
-        for (node, attributes) in learned {
+        for (node, attributes) in new_attributes {
             let _ = self.inbox.send(PeerEvent::Attributes(node, attributes)).await;
         }
-        Ok(PeerInfo { level: hello.level, cluster_id: hello.cluster_id })
+        Ok(PeerInfo { feature_level: hello.level, cluster_id: hello.cluster_id })
     }
 
-    /// Rejects a caller from another cluster that has the same token and member names. Any one proof is enough: the stored cluster id, a
-    /// known disk, the listed address, or being the process that responded at that address.
-    fn check_caller(&self, directory: &PeerDirectory, hello: &Hello, peer: &Peer, seen: &DiskRecord) -> Result<(), HelloRejection> {
-        let has_our_id = hello.cluster_id != 0 && hello.cluster_id == directory.cluster_id();
-        let has_known_disk = hello.incarnation == seen.incarnation || hello.incarnation == peer.incarnation;
-        let is_at_its_address =
+    /// Rejects a dialling peer from another cluster that has the same token and member names. Any one proof is enough: the stored cluster
+    /// id, a known disk, the listed address, or being the process that responded at that address.
+    fn check_dialler(&self, directory: &PeerDirectory, hello: &Hello, peer: &Peer, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
+        let has_same_cluster_id = hello.cluster_id != 0 && hello.cluster_id == directory.cluster_id();
+        let has_known_disk = hello.incarnation == disk_record.incarnation || hello.incarnation == peer.incarnation;
+        let is_at_listed_address =
             peer.addresses().any(|address| *address == hello.peer) || lock(&self.verified_runs).get(&hello.node) == Some(&hello.run);
-        if has_our_id || has_known_disk || is_at_its_address {
+        if has_same_cluster_id || has_known_disk || is_at_listed_address {
             return Ok(());
         }
         let reason = format!(
@@ -146,51 +149,56 @@ impl SharedPeerState {
             peer.address,
             stated_address(hello)
         );
-        Err(HelloRejection { kind: RejectionKind::Unverified { run: self.me.start.nonce }, reason })
+        Err(HelloRejection { kind: RejectionKind::Unverified { run: self.local_identity.disk.nonce }, reason })
     }
 
     /// Stores and returns the sender's attributes, and those of other members that this node lacks.
     fn learn_attributes(&self, directory: &PeerDirectory, hello: &Hello) -> Vec<(u64, Attributes)> {
-        let own = attributes::sanitize(&hello.name, &hello.client_urls, hello.memberships.iter().map(|membership| membership.uid));
-        let mut learned = BTreeMap::from([(hello.node, own)]);
-        for other in &hello.members {
-            let attributes = attributes::sanitize(&other.name, &other.client_urls, other.uids.iter().copied());
-            let is_known = self.attributes.get(other.node).is_some_and(|known| directory.is_current(other.node, &known));
-            if !is_known && directory.is_current(other.node, &attributes) {
-                learned.entry(other.node).or_insert(attributes);
+        let sender_attributes =
+            attributes::sanitize(&hello.name, &hello.client_urls, hello.memberships.iter().map(|membership| membership.uid));
+        let mut new_attributes = BTreeMap::from([(hello.node, sender_attributes)]);
+        for other_member in &hello.members {
+            let attributes = attributes::sanitize(&other_member.name, &other_member.client_urls, other_member.uids.iter().copied());
+            let is_known = self
+                .attributes
+                .get(other_member.node)
+                .is_some_and(|known_entry| directory.is_current_member(other_member.node, &known_entry));
+            if !is_known && directory.is_current_member(other_member.node, &attributes) {
+                new_attributes.entry(other_member.node).or_insert(attributes);
             }
         }
-        for (&node, attributes) in &learned {
+        for (&node, attributes) in &new_attributes {
             self.attributes.insert(node, attributes.clone(), |node| directory.peers.contains_key(&node));
         }
-        learned.into_iter().collect()
+        new_attributes.into_iter().collect()
     }
 
     /// This node's hello to a peer.
-    pub(super) fn hello(&self, to: u64) -> Hello {
-        let (me, directory) = (&self.me, lock(&self.directory));
+    pub(super) fn build_hello(&self, to: u64) -> Hello {
+        let (identity, directory) = (&self.local_identity, lock(&self.directory));
         let membership = |GroupListing { id, configuration, .. }: &GroupListing| {
-            Some(Membership { group: id.0, uid: configuration.member_by_name(&me.name)?.uid, history: configuration.history.0 })
+            Some(Membership { group: id.0, uid: configuration.member_by_name(&identity.name)?.member_id, history: configuration.history.0 })
         };
-        let others = self.attributes.all().into_iter().filter(|(node, attributes)| *node != to && directory.is_current(*node, attributes));
+        let other_members =
+            self.attributes.all().into_iter().filter(|(node, attributes)| *node != to && directory.is_current_member(*node, attributes));
         Hello {
-            cluster: me.cluster,
-            node: me.node,
-            incarnation: me.start.incarnation,
-            boot: me.start.boot,
-            run: me.start.nonce,
-            log_end: me.start.log_end,
+            cluster: identity.link_cluster_id,
+            node: identity.node_id,
+            incarnation: identity.disk.incarnation,
+            boot: identity.disk.boot_count,
+            run: identity.disk.nonce,
+            log_end: identity.disk.log_end,
             version: FRAMES_VERSION,
             version_min: FRAMES_VERSION,
             to,
-            client_urls: me.client_urls.clone(),
-            peer: me.peer.clone(),
-            level: me.level,
-            name: me.started_as.clone(),
+            client_urls: identity.client_urls.clone(),
+            peer: identity.peer_address.clone(),
+            level: identity.feature_level,
+            name: identity.display_name.clone(),
             cluster_id: directory.cluster_id(),
-            memberships: directory.groups.iter().filter(|group| !group.is_unused_founder).filter_map(membership).collect(),
+            memberships: directory.groups.iter().filter(|group| !group.is_new_founder).filter_map(membership).collect(),
             reverse: false,
-            members: others.map(attributes::to_message).collect(),
+            members: other_members.map(attributes::to_message).collect(),
         }
     }
 }
@@ -198,9 +206,9 @@ impl SharedPeerState {
 /// The side of a connection from which a hello came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
-    Caller,
+    Dialler,
     /// The peer responded at its listed address.
-    Callee,
+    Acceptor,
 }
 
 /// The peer address that a hello states. Error messages identify nodes by it, because `member list` does not show link ids.
@@ -208,8 +216,8 @@ pub(super) fn stated_address(hello: &Hello) -> String {
     hello.peer.chars().take(256).collect()
 }
 
-fn disk_start_of(hello: &Hello) -> DiskReport {
-    DiskReport { incarnation: hello.incarnation, boot: hello.boot, nonce: hello.run, log_end: hello.log_end }
+fn disk_report_of(hello: &Hello) -> DiskReport {
+    DiskReport { incarnation: hello.incarnation, boot_count: hello.boot, nonce: hello.run, log_end: hello.log_end }
 }
 
 /// The rejection of a hello, with a message that says what to do.
@@ -222,15 +230,15 @@ pub(crate) struct HelloRejection {
 /// The category of a rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RejectionKind {
-    /// A problem with the caller's identity or version, which the message describes.
-    General,
-    /// The caller is a voter whose disk was replaced.
-    OtherDisk,
-    /// The caller's disk is a stale copy.
+    /// A problem with the peer's identity or version, which the message describes.
+    Other,
+    /// The peer is a voter whose disk was replaced.
+    ReplacedDisk,
+    /// The peer's disk is a stale copy.
     StaleDisk,
-    /// The caller's data belongs to a member that was removed.
+    /// The peer's data belongs to a member that was removed.
     Removed,
-    /// The caller may belong to another cluster. The rejecting process includes its run, so that the caller can recognise it when it dials
+    /// The peer may belong to another cluster. The rejecting process includes its run id, so that the peer can recognise it when it dials
     /// back.
     Unverified { run: u64 },
 }
@@ -239,8 +247,8 @@ impl RejectionKind {
     /// The code sent with the rejection's message; empty if the message is sufficient.
     pub(crate) fn code(self) -> String {
         match self {
-            Self::General => String::new(),
-            Self::OtherDisk => "other-disk".into(),
+            Self::Other => String::new(),
+            Self::ReplacedDisk => "other-disk".into(),
             Self::StaleDisk => "old-copy".into(),
             Self::Removed => "removed".into(),
             Self::Unverified { run } => format!("unverified:{run}"),
@@ -249,52 +257,52 @@ impl RejectionKind {
 
     pub(crate) fn from_code(code: &str) -> Self {
         let unverified = code.strip_prefix("unverified:").and_then(|run| run.parse().ok()).map(|run| Self::Unverified { run });
-        [Self::OtherDisk, Self::StaleDisk, Self::Removed]
+        [Self::ReplacedDisk, Self::StaleDisk, Self::Removed]
             .into_iter()
             .find(|kind| kind.code() == code)
             .or(unverified)
-            .unwrap_or(Self::General)
+            .unwrap_or(Self::Other)
     }
 }
 
 /// Returns the member that a hello claims to be.
-fn check_hello<'p>(me: &LocalIdentity, hello: &Hello, peer: Option<&'p Peer>) -> Result<&'p Peer, HelloRejection> {
+fn check_hello<'p>(identity: &LocalIdentity, hello: &Hello, peer: Option<&'p Peer>) -> Result<&'p Peer, HelloRejection> {
     let reject = |kind, reason| Err(HelloRejection { kind, reason });
-    if hello.cluster != me.cluster {
+    if hello.cluster != identity.link_cluster_id {
         let reason = format!(
             "the node at {:?} belongs to a different cluster from {}: their member lists or tokens differ; correct the list",
             stated_address(hello),
-            me.name
+            identity.name
         );
-        return reject(RejectionKind::General, reason);
+        return reject(RejectionKind::Other, reason);
     }
     let Some(peer) = peer else {
         let reason = format!(
             "the node at {:?} is not a peer in this cluster: it was removed, or the member list on one of the two nodes is wrong",
             stated_address(hello)
         );
-        return reject(RejectionKind::General, reason);
+        return reject(RejectionKind::Other, reason);
     };
-    if hello.to != me.node {
+    if hello.to != identity.node_id {
         return reject(
-            RejectionKind::General,
-            format!("{} dialled another member but reached {}: correct the addresses", peer.name, me.name),
+            RejectionKind::Other,
+            format!("{} dialled another member but reached {}: correct the addresses", peer.name, identity.name),
         );
     }
     if hello.version < FRAMES_VERSION || hello.version_min > FRAMES_VERSION {
         let reason =
             format!("the caller uses protocol version {} and this node uses version {FRAMES_VERSION}: upgrade one of them", hello.version);
-        return reject(RejectionKind::General, reason);
+        return reject(RejectionKind::Other, reason);
     }
     Ok(peer)
 }
 
-fn check_disk(hello: &Hello, peer: &Peer, seen: &DiskRecord) -> Result<(), HelloRejection> {
+fn check_disk(hello: &Hello, peer: &Peer, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
     let reject = |kind, reason| Err(HelloRejection { kind, reason });
-    let expected_incarnation = if peer.incarnation != 0 { peer.incarnation } else { seen.incarnation };
-    if peer.votes && expected_incarnation != 0 && hello.incarnation != expected_incarnation {
+    let expected_incarnation = if peer.incarnation != 0 { peer.incarnation } else { disk_record.incarnation };
+    if peer.is_voter && expected_incarnation != 0 && hello.incarnation != expected_incarnation {
         return reject(
-            RejectionKind::OtherDisk,
+            RejectionKind::ReplacedDisk,
             format!(
                 "{0} has another disk than the one it voted with, so its earlier votes are lost: start it with its original data directory, or \
                 rebuild it from its peers with `concur member replace {0}`",
@@ -302,7 +310,7 @@ fn check_disk(hello: &Hello, peer: &Peer, seen: &DiskRecord) -> Result<(), Hello
             ),
         );
     }
-    seen.verify(&disk_start_of(hello)).or_else(|reason| reject(RejectionKind::StaleDisk, stale_disk_message(&peer.name, reason)))
+    disk_record.verify(&disk_report_of(hello)).or_else(|reason| reject(RejectionKind::StaleDisk, stale_disk_message(&peer.name, reason)))
 }
 
 #[cfg(test)]
@@ -312,19 +320,19 @@ mod tests {
 
     #[test]
     fn unknown_peers_and_replaced_or_stale_disks_are_rejected() {
-        let me = LocalIdentity {
-            cluster: 7,
+        let identity = LocalIdentity {
+            link_cluster_id: 7,
             token: String::new(),
             name: "n1".into(),
-            node: 10,
-            start: DiskReport { incarnation: 1, boot: 1, nonce: 1, log_end: Some(0) },
+            node_id: 10,
+            disk: DiskReport { incarnation: 1, boot_count: 1, nonce: 1, log_end: Some(0) },
             client_urls: Vec::new(),
-            peer: String::new(),
-            level: FEATURE_LEVEL,
-            started_as: String::new(),
+            peer_address: String::new(),
+            feature_level: FEATURE_LEVEL,
+            display_name: String::new(),
         };
-        let peer = Peer { votes: true, ..Peer::new(11, "n2", "") };
-        let known = DiskRecord { incarnation: 5, boot: 3, nonce: 8, log_durable: 100 };
+        let peer = Peer { is_voter: true, ..Peer::new(11, "n2", "") };
+        let known_entry = DiskRecord { incarnation: 5, boot_count: 3, nonce: 8, durable_log_end: 100 };
         let hello = Hello {
             cluster: 7,
             node: 11,
@@ -336,14 +344,14 @@ mod tests {
             version: FRAMES_VERSION,
             ..Hello::default()
         };
-        let check = |hello: &Hello, peer| check_hello(&me, hello, peer).and_then(|peer| check_disk(hello, peer, &known));
+        let check = |hello: &Hello, peer| check_hello(&identity, hello, peer).and_then(|peer| check_disk(hello, peer, &known_entry));
         assert_eq!(check(&hello, Some(&peer)), Ok(()));
         assert!(check(&Hello { boot: 3, run: 8, ..hello.clone() }, Some(&peer)).is_ok(), "the same run may reconnect");
-        let observer = Peer { votes: false, ..peer.clone() };
+        let observer = Peer { is_voter: false, ..peer.clone() };
         assert!(check(&Hello { incarnation: 6, ..hello.clone() }, Some(&observer)).is_ok(), "a non-voter has no promises to lose");
-        let named = Peer { incarnation: 6, ..peer.clone() };
-        assert!(check(&Hello { incarnation: 6, ..hello.clone() }, Some(&named)).is_ok(), "the configuration takes precedence");
-        let rejected = [
+        let listed_peer = Peer { incarnation: 6, ..peer.clone() };
+        assert!(check(&Hello { incarnation: 6, ..hello.clone() }, Some(&listed_peer)).is_ok(), "the configuration takes precedence");
+        let rejected_cases = [
             (Hello { cluster: 8, ..hello.clone() }, Some(&peer), "cluster"),
             (Hello { node: 12, ..hello.clone() }, None, "not a peer"),
             (Hello { to: 12, ..hello.clone() }, Some(&peer), "addresses"),
@@ -353,7 +361,7 @@ mod tests {
             (Hello { boot: 3, ..hello.clone() }, Some(&peer), "an old copy"),
             (Hello { log_end: Some(99), ..hello.clone() }, Some(&observer), "an old copy"),
         ];
-        for (hello, peer, reason) in rejected {
+        for (hello, peer, reason) in rejected_cases {
             let HelloRejection { kind, reason: message } = check(&hello, peer).expect_err(reason);
             assert!(message.contains(reason), "{message}");
             assert_eq!(RejectionKind::from_code(&kind.code()), kind);

@@ -4,7 +4,7 @@
 //! immediately. A gRPC stream drains the queues in its own task.
 //!
 //! A link is *busy* if its recent deferred envelopes were each soon followed by another envelope. On a busy link, deferred envelopes wait
-//! for the next immediate one, or for [`LINGER`], so that the peer is woken once for all of them.
+//! for the next immediate one, or for [`LINGER_TIME`], so that the peer is woken once for all of them.
 
 use super::framing::{Tag, Writer};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(5);
 /// A queue of this size is sent without lingering.
 const LINGER_BYTES_MAX: usize = 64 << 10;
 /// How long a deferred envelope waits. The timer rounds this up to the next millisecond.
-const LINGER: Duration = Duration::from_millis(2);
+const LINGER_TIME: Duration = Duration::from_millis(2);
 
 /// The queues of one link. The lock is never held across an await, and both sides are on one thread.
 #[derive(Debug, Default)]
@@ -52,21 +52,21 @@ struct Queues {
     latest_stream: u64,
     /// Wakes the writing task.
     waker: Option<Waker>,
-    framed: Option<FramedSender>,
+    framed_sender: Option<FramedSender>,
     /// An error from a flush, to be handled by the dial task.
-    failed: Option<io::Error>,
+    flush_error: Option<io::Error>,
     /// This node's durable log position.
-    log_durable: u64,
+    durable_position: u64,
     /// An envelope was pushed since the last flush.
     needs_flush: bool,
     /// When the last deferred envelope was pushed, and whether another envelope has followed it.
     last_deferred_at: Option<Instant>,
     is_followed: bool,
     /// The number of consecutive deferred envelopes that were soon followed by another.
-    short_gaps: u8,
+    short_gap_count: u8,
     /// A connection or an attempt has ended, and the next attempt has not begun.
-    unreachable: bool,
-    closed: bool,
+    is_unreachable: bool,
+    is_closed: bool,
 }
 
 /// The sending side of a framed connection.
@@ -74,13 +74,13 @@ struct Queues {
 struct FramedSender {
     writer: Writer,
     /// The durable log position last sent on this connection.
-    reported_durable: u64,
+    reported_durable_position: u64,
     /// The body of the next ping to send.
-    ping: Option<u64>,
+    pending_ping: Option<u64>,
     /// Wakes the task when a deferred envelope has waited long enough.
-    linger: Pin<Box<Sleep>>,
+    linger_timer: Pin<Box<Sleep>>,
     /// Counts the bytes of envelopes.
-    sent: Counter,
+    sent_bytes: Counter,
 }
 
 impl Outbox {
@@ -89,17 +89,17 @@ impl Outbox {
     }
 
     /// Queues a message, unless the peer is unreachable.
-    pub(super) fn push(&self, urgent: bool, bytes: Bytes) {
+    pub(super) fn push(&self, is_urgent: bool, bytes: Bytes) {
         let mut queues = self.queues();
-        if queues.unreachable {
+        if queues.is_unreachable {
             return;
         }
         queues.needs_flush = true;
-        if let Some(at) = queues.last_deferred_at.filter(|_| !queues.is_followed) {
+        if let Some(deferred_at) = queues.last_deferred_at.filter(|_| !queues.is_followed) {
             queues.is_followed = true;
-            queues.short_gaps = if at.elapsed() < BUSY_GAP_MAX { queues.short_gaps.saturating_add(1) } else { 0 };
+            queues.short_gap_count = if deferred_at.elapsed() < BUSY_GAP_MAX { queues.short_gap_count.saturating_add(1) } else { 0 };
         }
-        if urgent {
+        if is_urgent {
             if queues.urgent.len() >= FRAMES_MAX {
                 queues.urgent.pop_front();
             }
@@ -108,34 +108,34 @@ impl Outbox {
         queues.bulk_bytes += bytes.len();
         queues.bulk.push_back(bytes);
         while queues.bulk.len() > FRAMES_MAX || queues.bulk_bytes - queues.bulk[0].len() > BULK_BYTES_MAX {
-            let oldest = queues.bulk.pop_front().map_or(0, |bytes| bytes.len());
-            queues.bulk_bytes -= oldest;
+            let dropped_bytes = queues.bulk.pop_front().map_or(0, |bytes| bytes.len());
+            queues.bulk_bytes -= dropped_bytes;
         }
     }
 
     /// Queues a message that may be delayed and coalesced with the next.
     pub(super) fn push_deferred(&self, bytes: Bytes) {
-        let needed_flush = self.queues().needs_flush;
+        let had_pending_flush = self.queues().needs_flush;
         self.push(false, bytes);
         let (queues, now) = (&mut *self.queues(), Instant::now());
         queues.is_followed = false;
-        if queues.last_deferred_at.replace(now).is_some_and(|before| now - before > BUSY_TIMEOUT) {
-            queues.short_gaps = 0;
+        if queues.last_deferred_at.replace(now).is_some_and(|previous_at| now - previous_at > BUSY_TIMEOUT) {
+            queues.short_gap_count = 0;
         }
-        let should_linger = !needed_flush && queues.short_gaps >= BUSY_GAPS_MIN && queues.bulk_bytes < LINGER_BYTES_MAX;
-        if let (true, Some(framed), Some(waker)) = (should_linger, &mut queues.framed, &queues.waker) {
+        let should_linger = !had_pending_flush && queues.short_gap_count >= BUSY_GAPS_MIN && queues.bulk_bytes < LINGER_BYTES_MAX;
+        if let (true, Some(sender), Some(waker)) = (should_linger, &mut queues.framed_sender, &queues.waker) {
             // Only the first envelope starts the timer, so later ones do not extend its delay.
             if queues.bulk.len() == 1 {
-                framed.linger.as_mut().reset(now + LINGER);
+                sender.linger_timer.as_mut().reset(now + LINGER_TIME);
             }
-            queues.needs_flush = framed.linger.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
+            queues.needs_flush = sender.linger_timer.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
         }
     }
 
     /// Reports this node's durable log position to the peer.
     pub(super) fn report_durable(&self, log_durable: u64) {
         let mut queues = self.queues();
-        queues.log_durable = log_durable;
+        queues.durable_position = log_durable;
         if let Some(waker) = queues.waker.take() {
             waker.wake();
         }
@@ -149,63 +149,75 @@ impl Outbox {
         }
         // Without a waker the task is about to run.
         let Some(waker) = queues.waker.take() else { return true };
-        if queues.framed.is_none() {
+        if queues.framed_sender.is_none() {
             waker.wake();
             return true;
         }
         // Use the task's waker, so that a full socket wakes the task when it becomes writable.
         match queues.poll_write(&mut Context::from_waker(&waker)) {
             Poll::Ready(Err(error)) => {
-                queues.failed = Some(error);
+                queues.flush_error = Some(error);
                 waker.wake();
                 true
             }
-            written => {
+            write_result => {
                 queues.waker = Some(waker);
-                written.is_pending()
+                write_result.is_pending()
             }
         }
     }
 
     /// Marks the start of a connection attempt. Envelopes are queued from now on, so that a starting node's first messages are not lost.
     pub(super) fn begin_dial(&self) {
-        self.queues().unreachable = false;
+        self.queues().is_unreachable = false;
     }
 
     /// Sends the envelopes to a framed connection.
-    pub(super) fn connect_framed(&self, writer: Writer, sent: Counter) {
+    pub(super) fn connect_framed(&self, writer: Writer, sent_bytes: Counter) {
         let mut queues = self.queues();
         queues.latest_stream += 1;
         queues.active_stream = queues.latest_stream;
-        queues.framed = Some(FramedSender { writer, reported_durable: 0, ping: None, linger: Box::pin(tokio::time::sleep(LINGER)), sent });
+        queues.framed_sender = Some(FramedSender {
+            writer,
+            reported_durable_position: 0,
+            pending_ping: None,
+            linger_timer: Box::pin(tokio::time::sleep(LINGER_TIME)),
+            sent_bytes,
+        });
     }
 
     /// Queues a ping ahead of the envelopes, for the next [`poll_closed`](Outbox::poll_closed).
     pub(super) fn ping(&self, body: u64) {
-        if let Some(framed) = &mut self.queues().framed {
-            framed.ping = Some(body);
+        if let Some(sender) = &mut self.queues().framed_sender {
+            sender.pending_ping = Some(body);
         }
     }
 
     /// Writes the data that flushes left unsent. Ready when the framed connection fails or the outbox closes.
     pub(super) fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let mut queues = self.queues();
-        if let Some(error) = queues.failed.take() {
+        if let Some(error) = queues.flush_error.take() {
             return Poll::Ready(error);
         }
         queues.waker = Some(cx.waker().clone());
         ready!(queues.poll_write(cx)).err().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Creates a gRPC stream that drains this outbox once it is [connected](Outbox::connect).
-    pub(super) fn stream(self: &Arc<Self>, hello: Hello, sent: Counter) -> OutgoingStream {
+    /// Creates a gRPC stream that drains this outbox once it is [connected](Outbox::connect_grpc).
+    pub(super) fn create_grpc_stream(self: &Arc<Self>, hello: Hello, sent_bytes: Counter) -> OutgoingStream {
         let mut queues = self.queues();
         queues.latest_stream += 1;
-        OutgoingStream { outbox: self.clone(), number: queues.latest_stream, hello: Some(hello), reported_durable: 0, sent }
+        OutgoingStream {
+            outbox: self.clone(),
+            sequence_number: queues.latest_stream,
+            hello: Some(hello),
+            reported_durable_position: 0,
+            sent_bytes,
+        }
     }
 
     /// Marks the newest stream as connected, so that it receives the envelopes.
-    pub(super) fn connect(&self) {
+    pub(super) fn connect_grpc(&self) {
         let mut queues = self.queues();
         queues.active_stream = queues.latest_stream;
         if let Some(waker) = queues.waker.take() {
@@ -216,9 +228,9 @@ impl Outbox {
     /// Marks the peer unreachable and drops the queued envelopes.
     pub(super) fn disconnect(&self) {
         let mut queues = self.queues();
-        (queues.active_stream, queues.unreachable) = (0, true);
-        queues.framed = None;
-        queues.failed = None;
+        (queues.active_stream, queues.is_unreachable) = (0, true);
+        queues.framed_sender = None;
+        queues.flush_error = None;
         queues.urgent.clear();
         queues.bulk.clear();
         queues.bulk_bytes = 0;
@@ -230,11 +242,11 @@ impl Outbox {
     /// Closes the outbox permanently.
     pub(super) fn close(&self) {
         self.disconnect();
-        self.queues().closed = true;
+        self.queues().is_closed = true;
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.queues().closed
+        self.queues().is_closed
     }
 }
 
@@ -242,12 +254,12 @@ impl Outbox {
 #[derive(Debug)]
 pub(super) struct OutgoingStream {
     outbox: Arc<Outbox>,
-    number: u64,
+    sequence_number: u64,
     hello: Option<Hello>,
     /// The durable log position last sent on this stream.
-    reported_durable: u64,
+    reported_durable_position: u64,
     /// Counts the bytes sent.
-    sent: Counter,
+    sent_bytes: Counter,
 }
 
 impl Stream for OutgoingStream {
@@ -257,20 +269,20 @@ impl Stream for OutgoingStream {
         if let Some(hello) = self.hello.take() {
             return Poll::Ready(Some(Frames { hello: Some(hello), ..Frames::default() }));
         }
-        let Self { outbox, number, reported_durable, sent, .. } = &mut *self;
+        let Self { outbox, sequence_number, reported_durable_position, sent_bytes, .. } = &mut *self;
         let mut queues = outbox.queues();
-        if queues.closed || queues.latest_stream != *number {
+        if queues.is_closed || queues.latest_stream != *sequence_number {
             return Poll::Ready(None);
         }
-        let connected = queues.active_stream == *number;
-        let frames = if connected { queues.take() } else { Vec::new() };
-        let log_durable = if connected && queues.log_durable != *reported_durable { queues.log_durable } else { 0 };
+        let is_connected = queues.active_stream == *sequence_number;
+        let frames = if is_connected { queues.take_envelopes() } else { Vec::new() };
+        let log_durable = if is_connected && queues.durable_position != *reported_durable_position { queues.durable_position } else { 0 };
         if frames.is_empty() && log_durable == 0 {
             queues.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        *reported_durable = queues.log_durable;
-        sent.inc_by(frames.iter().map(|frame| frame.len() as u64).sum());
+        *reported_durable_position = queues.durable_position;
+        sent_bytes.inc_by(frames.iter().map(|frame| frame.len() as u64).sum());
         Poll::Ready(Some(Frames { frames, log_durable, ..Frames::default() }))
     }
 }
@@ -278,25 +290,29 @@ impl Stream for OutgoingStream {
 impl Queues {
     /// Writes about [`MESSAGE_BYTES`] to the framed connection. Ready when nothing is left.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(mut framed) = self.framed.take().filter(|_| !self.closed) else {
+        let Some(mut sender) = self.framed_sender.take().filter(|_| !self.is_closed) else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
         // While the socket is full, envelopes stay in the queues, where they are bounded and urgent ones can overtake.
-        if framed.writer.is_empty() {
+        if sender.writer.is_empty() {
             let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
-            if let Some(ping) = framed.ping.take() {
-                framed.writer.push(Tag::PING, number(ping));
+            if let Some(ping) = sender.pending_ping.take() {
+                sender.writer.push(Tag::PING, number(ping));
             }
-            if framed.reported_durable != self.log_durable {
-                framed.reported_durable = self.log_durable;
-                framed.writer.push(Tag::DURABLE, number(framed.reported_durable));
+            if sender.reported_durable_position != self.durable_position {
+                sender.reported_durable_position = self.durable_position;
+                sender.writer.push(Tag::DURABLE_POSITION, number(sender.reported_durable_position));
             }
-            let bytes = self.take_each(|envelope| framed.writer.push(Tag::ENVELOPE, envelope));
-            framed.sent.inc_by(bytes as u64);
+            let bytes = self.take_each(|envelope| sender.writer.push(Tag::ENVELOPE, envelope));
+            sender.sent_bytes.inc_by(bytes as u64);
         }
-        let framed = self.framed.insert(framed);
-        ready!(framed.writer.poll_write(cx))?;
-        if self.urgent.is_empty() && self.bulk.is_empty() && framed.ping.is_none() && framed.reported_durable == self.log_durable {
+        let sender = self.framed_sender.insert(sender);
+        ready!(sender.writer.poll_write(cx))?;
+        if self.urgent.is_empty()
+            && self.bulk.is_empty()
+            && sender.pending_ping.is_none()
+            && sender.reported_durable_position == self.durable_position
+        {
             return Poll::Ready(Ok(()));
         }
         // Leave the rest to the task, so that a snapshot does not block the thread.
@@ -304,7 +320,7 @@ impl Queues {
         Poll::Pending
     }
 
-    fn take(&mut self) -> Vec<Bytes> {
+    fn take_envelopes(&mut self) -> Vec<Bytes> {
         let mut frames = Vec::with_capacity(self.urgent.len() + self.bulk.len().min(16));
         self.take_each(|frame| frames.push(frame));
         frames
@@ -337,22 +353,23 @@ mod tests {
     }
 
     /// Returns an outbox with its task, and the other end of its connection. Pauses the clock.
-    async fn connected() -> (Arc<Outbox>, Reader) {
+    async fn connected_outbox() -> (Arc<Outbox>, Reader) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let dialled = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let [ours, theirs] = [dialled, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
-        let ((_, writer), (reader, _)) = tokio::try_join!(ours, theirs).unwrap();
+        let dialled_stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let [dialler_side, acceptor_side] =
+            [dialled_stream, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
+        let ((_, writer), (reader, _)) = tokio::try_join!(dialler_side, acceptor_side).unwrap();
         let outbox = Arc::new(Outbox::default());
         outbox.connect_framed(writer, Counter::default());
-        let written = outbox.clone();
-        tokio::spawn(std::future::poll_fn(move |cx| written.poll_closed(cx)));
+        let task_outbox = outbox.clone();
+        tokio::spawn(std::future::poll_fn(move |cx| task_outbox.poll_closed(cx)));
         tokio::task::yield_now().await;
         tokio::time::pause();
         (outbox, reader)
     }
 
     /// Pushes a deferred envelope after `gap`, and returns the length of the queue.
-    async fn queued_after(gap: Duration, outbox: &Outbox) -> usize {
+    async fn queue_length_after(gap: Duration, outbox: &Outbox) -> usize {
         tokio::time::advance(gap).await;
         tokio::task::yield_now().await;
         outbox.push_deferred(frame(1));
@@ -362,20 +379,20 @@ mod tests {
 
     #[tokio::test]
     async fn isolated_write_is_sent_without_delay() {
-        let (outbox, _reader) = connected().await;
+        let (outbox, _reader) = connected_outbox().await;
         for gap in [10 * BUSY_GAP_MAX, BUSY_GAP_MAX / 2].repeat(4) {
-            assert_eq!(queued_after(gap, &outbox).await, 0);
+            assert_eq!(queue_length_after(gap, &outbox).await, 0);
         }
     }
 
     #[tokio::test]
     async fn deferred_envelopes_are_coalesced_with_bounded_delay() {
-        let (outbox, mut reader) = connected().await;
-        let mut waiting_max = 0;
+        let (outbox, mut reader) = connected_outbox().await;
+        let mut longest_queue = 0;
         for _ in 0..40 {
-            waiting_max = waiting_max.max(queued_after(LINGER / 4, &outbox).await);
+            longest_queue = longest_queue.max(queue_length_after(LINGER_TIME / 4, &outbox).await);
         }
-        assert!((4..=6).contains(&waiting_max), "{waiting_max} were queued");
+        assert!((4..=6).contains(&longest_queue), "{longest_queue} were queued");
         tokio::time::resume();
         for _ in 0..40 {
             assert_eq!(tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(), (Tag::ENVELOPE, frame(1)));
@@ -384,14 +401,14 @@ mod tests {
 
     #[tokio::test]
     async fn immediate_envelope_flushes_deferred_ones() {
-        let (outbox, _reader) = connected().await;
-        for waiting in [0, 0, 1, 2] {
-            assert_eq!(queued_after(Duration::ZERO, &outbox).await, waiting);
+        let (outbox, _reader) = connected_outbox().await;
+        for expected_length in [0, 0, 1, 2] {
+            assert_eq!(queue_length_after(Duration::ZERO, &outbox).await, expected_length);
         }
         outbox.push(false, frame(2));
         outbox.flush();
         assert!(outbox.queues().bulk.is_empty());
-        assert_eq!(queued_after(2 * BUSY_TIMEOUT, &outbox).await, 0, "the link is no longer busy");
+        assert_eq!(queue_length_after(2 * BUSY_TIMEOUT, &outbox).await, 0, "the link is no longer busy");
     }
 
     #[test]
@@ -401,14 +418,14 @@ mod tests {
         outbox.push(false, frame(1));
         outbox.begin_dial();
         outbox.push(false, frame(2));
-        let _stream = outbox.stream(Hello::default(), Counter::default());
-        outbox.connect();
-        assert_eq!(outbox.queues().take(), [frame(2)], "envelopes pushed between two attempts are dropped");
+        let _stream = outbox.create_grpc_stream(Hello::default(), Counter::default());
+        outbox.connect_grpc();
+        assert_eq!(outbox.queues().take_envelopes(), [frame(2)], "envelopes pushed between two attempts are dropped");
         for n in 2..=4 {
             outbox.push(false, frame(n));
         }
         outbox.push(true, frame(9));
-        let lengths: Vec<usize> = outbox.queues().take().iter().map(Bytes::len).collect();
+        let lengths: Vec<usize> = outbox.queues().take_envelopes().iter().map(Bytes::len).collect();
         assert_eq!(lengths, [9, 2, 3, 4]);
         for _ in 0..5 {
             outbox.push(false, frame(BULK_BYTES_MAX / 4 + 1));

@@ -10,20 +10,20 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
 /// The lowest feature level that accepts reverse connections.
-pub(super) const REVERSE_LEVEL: u32 = 4;
+pub(super) const REVERSE_CONNECTION_FEATURE_LEVEL: u32 = 4;
 
 /// Passes accepted reverse connections to the dial tasks, and counts each peer's incoming streams.
 #[derive(Debug, Default)]
 pub(crate) struct ReverseConnections {
-    diallers: Mutex<BTreeMap<u64, mpsc::Sender<(Reader, Writer)>>>,
-    incoming: Mutex<BTreeMap<u64, usize>>,
+    dial_tasks: Mutex<BTreeMap<u64, mpsc::Sender<(Reader, Writer)>>>,
+    incoming_counts: Mutex<BTreeMap<u64, usize>>,
 }
 
 impl ReverseConnections {
     /// Subscribes to the reverse connections that a peer opens from now on.
     pub(super) fn subscribe(&self, node: u64) -> mpsc::Receiver<(Reader, Writer)> {
         let (sender, receiver) = mpsc::channel(1);
-        let mut diallers = lock(&self.diallers);
+        let mut diallers = lock(&self.dial_tasks);
         diallers.retain(|_, dialler| !dialler.is_closed());
         diallers.insert(node, sender);
         receiver
@@ -31,18 +31,18 @@ impl ReverseConnections {
 
     /// Passes a connection to the peer's dial task, or closes it if that is not possible.
     pub(super) fn offer(&self, node: u64, connection: (Reader, Writer)) {
-        if let Some(dialler) = lock(&self.diallers).get(&node) {
+        if let Some(dialler) = lock(&self.dial_tasks).get(&node) {
             let _ = dialler.try_send(connection);
         }
     }
 
     pub(super) fn has_incoming(&self, node: u64) -> bool {
-        lock(&self.incoming).contains_key(&node)
+        lock(&self.incoming_counts).contains_key(&node)
     }
 
     /// Counts an incoming stream until the guard is dropped.
     pub(super) fn count_incoming(self: &Arc<Self>, node: u64) -> IncomingGuard {
-        *lock(&self.incoming).entry(node).or_default() += 1;
+        *lock(&self.incoming_counts).entry(node).or_default() += 1;
         IncomingGuard(self.clone(), node)
     }
 }
@@ -51,9 +51,9 @@ pub(super) struct IncomingGuard(Arc<ReverseConnections>, u64);
 
 impl Drop for IncomingGuard {
     fn drop(&mut self) {
-        let mut incoming = lock(&self.0.incoming);
-        if let Some(others @ 1..) = incoming.remove(&self.1).map(|count| count - 1) {
-            incoming.insert(self.1, others);
+        let mut counts = lock(&self.0.incoming_counts);
+        if let Some(remaining_count @ 1..) = counts.remove(&self.1).map(|count| count - 1) {
+            counts.insert(self.1, remaining_count);
         }
     }
 }

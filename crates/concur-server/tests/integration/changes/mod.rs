@@ -28,30 +28,30 @@ fn repository_root() -> PathBuf {
 
 #[tokio::test]
 async fn local_tests_of_all_changes_pass() {
-    let (mut tested, mut failures) = (BTreeSet::new(), Vec::new());
+    let (mut tested_names, mut failures) = (BTreeSet::new(), Vec::new());
     for change in CHANGES {
         let Coverage::Local(name, test) = &change.coverage else { continue };
-        if tested.insert(name) {
+        if tested_names.insert(name) {
             let test = tokio::spawn(test());
-            let stop = test.abort_handle();
+            let abort_handle = test.abort_handle();
             match tokio::time::timeout(4 * test_server::TIMEOUT, test).await {
                 Ok(Ok(())) => {}
                 Ok(Err(panic)) => failures.push(format!("{name}: {panic}")),
                 Err(_) => {
-                    stop.abort();
+                    abort_handle.abort();
                     failures.push(format!("{name}: timed out"));
                 }
             }
         }
     }
-    let count = |predicate: fn(&Coverage) -> bool| CHANGES.iter().filter(|change| predicate(&change.coverage)).count();
+    let count_changes = |predicate: fn(&Coverage) -> bool| CHANGES.iter().filter(|change| predicate(&change.coverage)).count();
     println!(
         "{} changes: {} covered here by {} tests, {} by tests elsewhere, {} not applicable",
         CHANGES.len(),
-        count(|coverage| matches!(coverage, Coverage::Local(..))),
-        tested.len(),
-        count(|coverage| matches!(coverage, Coverage::External(..))),
-        count(|coverage| matches!(coverage, Coverage::NotApplicable(_))),
+        count_changes(|coverage| matches!(coverage, Coverage::Local(..))),
+        tested_names.len(),
+        count_changes(|coverage| matches!(coverage, Coverage::External(..))),
+        count_changes(|coverage| matches!(coverage, Coverage::NotApplicable(_))),
     );
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }
@@ -88,8 +88,8 @@ and from the source of 3.7.3. The tests in `crates/concur-server/tests/integrati
 
 fn render_page() -> String {
     let mut page = PAGE_INTRO.to_owned();
-    for api in ["KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth", "HTTP", "Metrics", "Program", "Tools"] {
-        write!(page, "## {api}\n\n| since | change | here |\n| --- | --- | --- |\n").unwrap();
+    for api in ["KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth", "HTTP", "Metrics", "Binary", "Tools"] {
+        write!(page, "## {api}\n\n| since | change | in Concur |\n| --- | --- | --- |\n").unwrap();
         for change in CHANGES.iter().filter(|change| change.api == api) {
             writeln!(page, "| {} | {} | {} |", version_cell(change), change.description, coverage_cell(&change.coverage)).unwrap();
         }
@@ -112,7 +112,7 @@ fn version_cell(change: &Change) -> String {
 fn coverage_cell(coverage: &Coverage) -> String {
     match coverage {
         Coverage::Local(name, _) => {
-            let (file, test) = name.split_once("::").expect("a module and a name");
+            let (file, test) = name.split_once("::").expect("the test path is `module::name`");
             format!("[`{test}`](../crates/concur-server/tests/integration/changes/{file}.rs)")
         }
         Coverage::External(file, name) => format!("[`{name}`](../{file})"),

@@ -12,7 +12,7 @@ use concur_etcd_api::{Etcd, EtcdLimits};
 use concur_http::{RequestMemoryBudget, ServeLimits, Socket};
 use concur_kv::{Command, Config, Kv, Reply};
 use concur_kv_service::auth::{AuthOptions, Authenticator};
-use concur_kv_service::watch::{Hub, HubLimits};
+use concur_kv_service::watch::{WatchHub, WatchLimits};
 use concur_kv_service::{ServingState, StoreHandle, WatchRequests};
 use concur_node::handle::{
     self, Consistency, GroupRequest, GroupStatus, Handle, InFlightBudget, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, Stamp,
@@ -31,18 +31,18 @@ pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 0x11 };
 pub struct TestNode {
     pub address: SocketAddr,
     pub serving_state: Arc<ServingState>,
-    pub stop: watch::Sender<bool>,
-    pub serving: JoinHandle<std::io::Result<usize>>,
+    pub stop_sender: watch::Sender<bool>,
+    pub server_task: JoinHandle<std::io::Result<usize>>,
     pub etcd: Etcd,
 }
 
 #[derive(Default)]
 pub struct TestOptions {
-    pub store: Config,
-    pub hub: HubLimits,
-    pub etcd: EtcdLimits,
-    pub serve: ServeLimits,
-    pub budget: InFlightBudget,
+    pub store_config: Config,
+    pub watch_limits: WatchLimits,
+    pub etcd_limits: EtcdLimits,
+    pub serve_limits: ServeLimits,
+    pub in_flight_budget: InFlightBudget,
     pub auth: AuthOptions,
     /// Commands that are applied before the first request.
     pub initial_commands: Vec<Command>,
@@ -53,62 +53,69 @@ impl TestNode {
         Self::start_on("127.0.0.1:0", TestOptions::default()).await
     }
 
-    pub async fn start_with(setup: TestOptions) -> Self {
-        Self::start_on("127.0.0.1:0", setup).await
+    pub async fn start_with(options: TestOptions) -> Self {
+        Self::start_on("127.0.0.1:0", options).await
     }
 
-    pub async fn start_on(listen: &str, setup: TestOptions) -> Self {
-        let listener = TcpListener::bind(listen).await.expect("a free port");
-        let address = listener.local_addr().expect("an address");
-        let (handle, requests) = Handle::with_budget(PENDING_COMMANDS_MAX, Arc::new(setup.budget));
-        let (store, serving_state, watches) = StoreHandle::new(handle.clone(), setup.auth.token_ttl);
+    pub async fn start_on(listen_address: &str, options: TestOptions) -> Self {
+        let listener = TcpListener::bind(listen_address).await.expect("a loopback port is free");
+        let address = listener.local_addr().expect("the listener has an address");
+        let (handle, requests) = Handle::with_budget(PENDING_COMMANDS_MAX, Arc::new(options.in_flight_budget));
+        let (store, serving_state, watch_requests) = StoreHandle::new(handle.clone(), options.auth.token_ttl);
         serving_state.set_leader(IDENTITY.member, 1);
         let groups = Groups::default();
         groups.insert(Arc::new(GroupEntry::new(group_id("default"), "default".into(), handle, None)));
-        let monitor = Monitor::for_groups(groups, setup.etcd.request_time_max);
-        let mut kv = Kv::new(setup.store);
-        for command in setup.initial_commands {
+        let monitor = Monitor::for_groups(groups, options.etcd_limits.request_timeout);
+        let mut kv = Kv::new(options.store_config);
+        for command in options.initial_commands {
             kv.execute(&command, now_ms());
         }
-        serving_state.auth().observe(kv.auth());
-        let hub = Hub::new(setup.hub, serving_state.clone(), store.watch_stats().clone(), kv.revision());
-        tokio::spawn(LocalDriver { kv, hub, serving_state: serving_state.clone(), address, executed: 0 }.run(requests, watches));
+        serving_state.auth().update_from(kv.auth());
+        let watch_hub = WatchHub::new(options.watch_limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
+        tokio::spawn(
+            LocalDriver { kv, watch_hub, serving_state: serving_state.clone(), address, applied_count: 0 }.run(requests, watch_requests),
+        );
 
-        let authenticator = Arc::new(Authenticator::new(&setup.auth).expect("valid auth options"));
-        let etcd = Etcd::new("default", store, IDENTITY, setup.etcd, monitor).with_authenticator(authenticator);
+        let authenticator = Arc::new(Authenticator::new(&options.auth).expect("the auth options are valid"));
+        let etcd = Etcd::new("default", store, IDENTITY, options.etcd_limits, monitor).with_authenticator(authenticator);
         let traffic = etcd.metrics().traffic.clone();
-        let frontend = EtcdFrontend::new(etcd.clone()).with_request_budget(RequestMemoryBudget::new(&setup.serve));
-        let (stop, stopped) = watch::channel(false);
-        let serving = tokio::spawn(frontend.serve(Socket { listener: listener.into(), tls: None, traffic }, setup.serve, stopped));
-        Self { address, serving_state, stop, serving, etcd }
+        let frontend = EtcdFrontend::new(etcd.clone()).with_request_budget(RequestMemoryBudget::new(&options.serve_limits));
+        let (stop_sender, stop_receiver) = watch::channel(false);
+        let server_task =
+            tokio::spawn(frontend.serve(Socket { listener: listener.into(), tls: None, traffic }, options.serve_limits, stop_receiver));
+        Self { address, serving_state, stop_sender, server_task, etcd }
     }
 
     pub async fn channel(&self) -> Channel {
-        Channel::from_shared(format!("http://{}", self.address)).expect("a URL").connect().await.expect("a connection")
+        Channel::from_shared(format!("http://{}", self.address))
+            .expect("the address forms a valid URL")
+            .connect()
+            .await
+            .expect("the client connects")
     }
 }
 
 /// Sends an HTTP GET, and returns the status and body.
 pub async fn http_get(node: &TestNode, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(node.address).await.expect("a connection");
+    let mut stream = TcpStream::connect(node.address).await.expect("the client connects");
     let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("the request is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("a response");
-    let status = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status line");
-    (status, answer.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned()))
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("a response arrives");
+    let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status line");
+    (status, response.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned()))
 }
 
 struct LocalDriver {
     kv: Kv,
-    hub: Hub,
+    watch_hub: WatchHub,
     serving_state: Arc<ServingState>,
     address: SocketAddr,
-    executed: u64,
+    applied_count: u64,
 }
 
 impl LocalDriver {
-    async fn run(mut self, mut requests: mpsc::Receiver<GroupRequest<Kv>>, mut watches: WatchRequests) {
+    async fn run(mut self, mut requests: mpsc::Receiver<GroupRequest<Kv>>, mut watch_requests: WatchRequests) {
         let mut ticks = tokio::time::interval(Duration::from_millis(50));
         loop {
             tokio::select! {
@@ -116,19 +123,19 @@ impl LocalDriver {
                     Some(group_request) => self.handle_request(group_request),
                     None => return,
                 },
-                Some(request) = watches.recv() => self.hub.handle(request, &self.kv),
+                Some(request) = watch_requests.recv() => self.watch_hub.handle_request(request, &self.kv),
                 _ = ticks.tick() => self.tick(),
             }
             while let Ok(group_request) = requests.try_recv() {
                 self.handle_request(group_request);
             }
-            while let Ok(request) = watches.try_recv() {
-                self.hub.handle(request, &self.kv);
+            while let Ok(request) = watch_requests.try_recv() {
+                self.watch_hub.handle_request(request, &self.kv);
             }
-            self.hub.advance(&self.kv);
-            while self.hub.has_pending_work() {
+            self.watch_hub.advance(&self.kv);
+            while self.watch_hub.has_pending_work() {
                 tokio::task::yield_now().await;
-                self.hub.advance(&self.kv);
+                self.watch_hub.advance(&self.kv);
             }
         }
     }
@@ -138,14 +145,14 @@ impl LocalDriver {
         if !leases.is_empty() {
             self.execute(&Command::LeaseExpire { leases }.by_node());
         }
-        self.hub.tick(&self.kv, Instant::now());
+        self.watch_hub.tick(&self.kv, Instant::now());
     }
 
     fn execute(&mut self, command: &Command) -> Reply {
-        self.executed += 1;
+        self.applied_count += 1;
         let reply = self.kv.execute(command, now_ms());
-        self.serving_state.auth().observe(self.kv.auth());
-        self.hub.advance(&self.kv);
+        self.serving_state.auth().update_from(self.kv.auth());
+        self.watch_hub.advance(&self.kv);
         reply
     }
 
@@ -154,15 +161,15 @@ impl LocalDriver {
     }
 
     fn stamp(&self, level: Level) -> Stamp {
-        Stamp { level, epoch: Epoch(0), position: self.executed, replica: ReplicaId(0) }
+        Stamp { level, epoch: Epoch(0), position: self.applied_count, replica: ReplicaId(0) }
     }
 
     fn handle_request(&mut self, group_request: GroupRequest<Kv>) {
         match group_request {
             GroupRequest::Command { body, reply, .. } => {
-                let command = Command::from_bytes(&body).expect("a command");
-                let answer = self.execute(&command).to_bytes();
-                let _ = reply.send(self.reply(Level::Strong, answer));
+                let command = Command::from_bytes(&body).expect("the body decodes as a command");
+                let reply_body = self.execute(&command).to_bytes();
+                let _ = reply.send(self.reply(Level::Strong, reply_body));
             }
             GroupRequest::Read { consistency, callback, .. } => {
                 let level = if consistency == Consistency::Strong { Level::Strong } else { Level::Eventual };
@@ -182,37 +189,37 @@ impl LocalDriver {
     fn status(&self) -> GroupStatus {
         let url = format!("http://{}", self.address);
         let member = Member { id: ReplicaId(0), name: "n1".into(), peer: url.clone(), ..Member::default() };
-        let used = self.kv.status().used_bytes;
+        let used_bytes = self.kv.status().used_bytes;
         GroupStatus {
             node: IDENTITY.member,
             voters: vec![IDENTITY.member],
             leader: self.serving_state.leader(),
             term: self.serving_state.term(),
-            executed: self.executed,
+            executed: self.applied_count,
             members: vec![MemberStatus { member, node: IDENTITY.member, client_urls: vec![url], ..MemberStatus::default() }],
-            storage_bytes: used,
-            storage_used_bytes: used,
+            storage_bytes: used_bytes,
+            storage_used_bytes: used_bytes,
             ..GroupStatus::default()
         }
     }
 }
 
-/// The etcd API of a store whose requests the test answers itself.
-pub fn scripted_etcd(store: StoreHandle, limits: EtcdLimits) -> Etcd {
-    let monitor = Monitor::for_groups(Groups::default(), limits.request_time_max);
+/// The etcd API over a mock store: the test itself responds to the store's requests.
+pub fn etcd_with_mock_store(store: StoreHandle, limits: EtcdLimits) -> Etcd {
+    let monitor = Monitor::for_groups(Groups::default(), limits.request_timeout);
     Etcd::new("default", store, IDENTITY, limits, monitor)
 }
 
 fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970").as_millis() as u64
 }
 
 /// Commands that create test users with the password `secret` and permissions on the key `k` only, and optionally enable auth.
-pub fn auth_commands(enabled: bool) -> Vec<Command> {
+pub fn auth_commands(is_auth_enabled: bool) -> Vec<Command> {
     use concur_kv::{Access, AuthCommand, Permission};
-    let hash = bytes::Bytes::from(bcrypt::hash("secret", 4).expect("a hash"));
+    let hash = bytes::Bytes::from(bcrypt::hash("secret", 4).expect("the hash is computed"));
     let mut commands = Vec::new();
-    let mut user = |name: &str, role: Option<(&str, Access)>| {
+    let mut add_user = |name: &str, role: Option<(&str, Access)>| {
         commands.push(AuthCommand::UserAdd { name: name.into(), password: hash.clone(), no_password: false });
         if let Some((role, access)) = role {
             let permission = Permission { access, key: "k".into(), range_end: "".into() };
@@ -221,11 +228,11 @@ pub fn auth_commands(enabled: bool) -> Vec<Command> {
             commands.push(AuthCommand::UserGrantRole { name: name.into(), role: role.into() });
         }
     };
-    user("guest", None);
-    user("reader", Some(("reads", Access::Read)));
-    user("writer", Some(("writes", Access::Write)));
-    user("root", Some(("root", Access::Read)));
-    if enabled {
+    add_user("guest", None);
+    add_user("reader", Some(("reads", Access::Read)));
+    add_user("writer", Some(("writes", Access::Write)));
+    add_user("root", Some(("root", Access::Read)));
+    if is_auth_enabled {
         commands.push(AuthCommand::Enable);
     }
     commands.into_iter().map(|command| Command::Auth(command).by_node()).collect()

@@ -19,9 +19,9 @@ use concur_core::wire::{common_prefix_len, put_varint, take_varint};
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.
-pub(super) const HEAD_BYTES: usize = 1900;
+pub(super) const HEAD_BYTES_MAX: usize = 1900;
 /// redb stores a large value in its own power-of-two run of pages, after a small header. Reading any entry reads the whole run.
-const BODY_BYTES: usize = (16 << 10) - BODY_OVERHEAD_BYTES;
+const BODY_BYTES_MAX: usize = (16 << 10) - BODY_OVERHEAD_BYTES;
 const BODY_OVERHEAD_BYTES: usize = 32;
 const SECTION_BYTES: usize = 4 << 10;
 
@@ -31,7 +31,7 @@ pub(super) enum BlockSize {
     /// Fits into a head. For entries that are overwritten, since each change rewrites the block.
     Small,
     /// Two thirds of a head. For splitting a small block that overflows.
-    Half,
+    Split,
     /// A full body. For entries that are written once.
     Large,
 }
@@ -62,27 +62,27 @@ impl BlockBuilder {
 
     /// Appends only a key, whose value is in an existing body.
     pub(super) fn push_key(&mut self, key: &[u8], skipped_bytes: usize, value_bytes: usize) {
-        let shared = common_prefix_len(&self.last_key, key);
-        for number in [2 * shared + usize::from(skipped_bytes > 0), key.len() - shared, value_bytes] {
+        let shared_bytes = common_prefix_len(&self.last_key, key);
+        for number in [2 * shared_bytes + usize::from(skipped_bytes > 0), key.len() - shared_bytes, value_bytes] {
             put_varint(number as u64, &mut self.keys);
         }
         if skipped_bytes > 0 {
             put_varint(skipped_bytes as u64, &mut self.keys);
         }
-        self.last_key.truncate(shared);
+        self.last_key.truncate(shared_bytes);
         for keys in [&mut self.keys, &mut self.last_key] {
             // The suffix is usually one byte, which is not worth a `memcpy` call.
-            if let [byte] = key[shared..] { keys.push(byte) } else { keys.extend_from_slice(&key[shared..]) }
+            if let [byte] = key[shared_bytes..] { keys.push(byte) } else { keys.extend_from_slice(&key[shared_bytes..]) }
         }
     }
 
     pub(super) fn needs_body(&self) -> bool {
-        self.values.len() > HEAD_BYTES
+        self.values.len() > HEAD_BYTES_MAX
     }
 
-    /// Encodes the head and returns it with its checksum. `body` is the number under which the values are stored.
-    pub(super) fn head(&self, body: Option<u64>) -> (Vec<u8>, u32) {
-        self.encode_head(body, if body.is_some() { &self.checksums } else { &self.values })
+    /// Encodes the head and returns it with its checksum. `body_number` is the number under which the values are stored.
+    pub(super) fn head(&self, body_number: Option<u64>) -> (Vec<u8>, u32) {
+        self.encode_head(body_number, if body_number.is_some() { &self.checksums } else { &self.values })
     }
 
     /// Call this after the last entry and before [`head`](Self::head).
@@ -94,16 +94,16 @@ impl BlockBuilder {
 
     /// Like [`head`](Self::head), but reuses the body of another head.
     pub(super) fn head_sharing_body(&self, other: &BlockHead<'_>) -> (Vec<u8>, u32) {
-        self.encode_head(other.body, other.payload)
+        self.encode_head(other.body_number, other.payload)
     }
 
-    fn encode_head(&self, body: Option<u64>, rest: &[u8]) -> (Vec<u8>, u32) {
-        let mut head = Vec::with_capacity(2 * HEAD_BYTES);
+    fn encode_head(&self, body_number: Option<u64>, payload: &[u8]) -> (Vec<u8>, u32) {
+        let mut head = Vec::with_capacity(2 * HEAD_BYTES_MAX);
         head.extend([0; 4]);
-        put_varint(body.unwrap_or(0), &mut head);
+        put_varint(body_number.unwrap_or(0), &mut head);
         put_varint(self.keys.len() as u64, &mut head);
         head.extend_from_slice(&self.keys);
-        head.extend_from_slice(rest);
+        head.extend_from_slice(payload);
         let checksum = checksum(&self.last_key, &head[4..]);
         head[..4].copy_from_slice(&checksum.to_le_bytes());
         (head, checksum)
@@ -121,35 +121,35 @@ impl BlockBuilder {
 #[derive(Debug)]
 pub(super) struct BlockHead<'a> {
     pub(super) checksum: u32,
-    pub(super) body: Option<u64>,
+    pub(super) body_number: Option<u64>,
     keys: &'a [u8],
     payload: &'a [u8],
 }
 
 impl<'a> BlockHead<'a> {
     pub(super) fn decode(last_key: &[u8], bytes: &'a [u8]) -> Result<Self, Error> {
-        let read = || {
-            let (stored, mut rest) = bytes.split_first_chunk()?;
-            let checksum = Some(checksum(last_key, rest)).filter(|checksum| checksum.to_le_bytes() == *stored)?;
+        let parse_fields = || {
+            let (stored_checksum, mut rest) = bytes.split_first_chunk()?;
+            let checksum = Some(checksum(last_key, rest)).filter(|checksum| checksum.to_le_bytes() == *stored_checksum)?;
             let (body, keys_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
             let (keys, payload) = rest.split_at_checked(keys_bytes as usize)?;
-            Some(Self { checksum, body: Some(body).filter(|body| *body > 0), keys, payload })
+            Some(Self { checksum, body_number: Some(body).filter(|body| *body > 0), keys, payload })
         };
-        read().ok_or_else(corrupt_block)
+        parse_fields().ok_or_else(corrupt_block_error)
     }
 
     /// Visits each key with the span of its value, until `visit` returns false. Returns whether it reached the end.
     pub(super) fn visit_keys(&self, mut visit: impl FnMut(&[u8], Range<usize>) -> Result<bool, Error>) -> Result<bool, Error> {
         let (mut rest, mut key, mut end) = (self.keys, Vec::with_capacity(64), 0usize);
         while !rest.is_empty() {
-            let mut next = || {
-                let (shared, suffix_bytes, value) = (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
-                let start = if shared % 2 == 0 { end } else { end.checked_add(take_varint(&mut rest)? as usize)? };
-                key.truncate(shared as usize / 2);
+            let mut decode_next_key = || {
+                let (prefix_field, suffix_bytes, value_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
+                let start = if prefix_field % 2 == 0 { end } else { end.checked_add(take_varint(&mut rest)? as usize)? };
+                key.truncate(prefix_field as usize / 2);
                 key.extend_from_slice(rest.split_off(..suffix_bytes as usize)?);
-                Some(start..start.checked_add(value as usize)?)
+                Some(start..start.checked_add(value_bytes as usize)?)
             };
-            let span = next().ok_or_else(corrupt_block)?;
+            let span = decode_next_key().ok_or_else(corrupt_block_error)?;
             end = span.end;
             if !visit(&key, span)? {
                 return Ok(false);
@@ -160,20 +160,20 @@ impl<'a> BlockHead<'a> {
 
     /// The block's values. `body` is the body that the head refers to.
     pub(super) fn values(&self, body: Option<&'a [u8]>) -> BlockValues<'a> {
-        match self.body {
-            Some(_) => BlockValues { bytes: body.unwrap_or_default(), checksums: self.payload, verified_sections: 0 },
-            None => BlockValues { bytes: self.payload, checksums: &[], verified_sections: usize::MAX },
+        match self.body_number {
+            Some(_) => BlockValues { bytes: body.unwrap_or_default(), checksums: self.payload, verified_section_end: 0 },
+            None => BlockValues { bytes: self.payload, checksums: &[], verified_section_end: usize::MAX },
         }
     }
 
     /// Whether the body should stay as it is, because `kept_bytes` would need as many pages.
     pub(super) fn should_keep_body(&self, kept_bytes: usize) -> bool {
-        self.body.is_some() && kept_bytes > HEAD_BYTES && page_count(kept_bytes) >= self.payload.len() / 4
+        self.body_number.is_some() && kept_bytes > HEAD_BYTES_MAX && page_count(kept_bytes) >= self.payload.len() / 4
     }
 
     /// Whether a large block could take one more value.
     pub(super) fn has_capacity(&self, value_bytes: usize) -> bool {
-        let used_bytes = if self.body.is_some() { self.payload.len() / 4 * SECTION_BYTES } else { self.payload.len() };
+        let used_bytes = if self.body_number.is_some() { self.payload.len() / 4 * SECTION_BYTES } else { self.payload.len() };
         has_capacity(BlockSize::Large, self.keys.len(), used_bytes, value_bytes)
     }
 }
@@ -184,19 +184,19 @@ pub(super) struct BlockValues<'a> {
     bytes: &'a [u8],
     checksums: &'a [u8],
     /// The index after the last verified section.
-    verified_sections: usize,
+    verified_section_end: usize,
 }
 
 impl<'a> BlockValues<'a> {
     /// Returns one value. Values must be read in order.
     pub(super) fn get(&mut self, span: Range<usize>) -> Result<&'a [u8], Error> {
-        let value = self.bytes.get(span.clone()).ok_or_else(corrupt_block)?;
-        for section in self.verified_sections.max(span.start / SECTION_BYTES)..span.end.div_ceil(SECTION_BYTES) {
-            let found = self.bytes.chunks(SECTION_BYTES).nth(section).map(|bytes| crc32fast::hash(bytes).to_le_bytes());
-            if found.as_ref() != self.checksums.as_chunks().0.get(section) {
-                return Err(corrupt_block());
+        let value = self.bytes.get(span.clone()).ok_or_else(corrupt_block_error)?;
+        for section in self.verified_section_end.max(span.start / SECTION_BYTES)..span.end.div_ceil(SECTION_BYTES) {
+            let actual_checksum = self.bytes.chunks(SECTION_BYTES).nth(section).map(|bytes| crc32fast::hash(bytes).to_le_bytes());
+            if actual_checksum.as_ref() != self.checksums.as_chunks().0.get(section) {
+                return Err(corrupt_block_error());
             }
-            self.verified_sections = section + 1;
+            self.verified_section_end = section + 1;
         }
         Ok(value)
     }
@@ -205,11 +205,11 @@ impl<'a> BlockValues<'a> {
 fn has_capacity(size: BlockSize, keys_bytes: usize, used_bytes: usize, value_bytes: usize) -> bool {
     let values_bytes = used_bytes + value_bytes;
     match size {
-        BlockSize::Small => keys_bytes + values_bytes <= HEAD_BYTES,
-        BlockSize::Half => keys_bytes + values_bytes <= HEAD_BYTES * 2 / 3,
-        BlockSize::Large if keys_bytes < HEAD_BYTES / 2 => values_bytes <= BODY_BYTES,
+        BlockSize::Small => keys_bytes + values_bytes <= HEAD_BYTES_MAX,
+        BlockSize::Split => keys_bytes + values_bytes <= HEAD_BYTES_MAX * 2 / 3,
+        BlockSize::Large if keys_bytes < HEAD_BYTES_MAX / 2 => values_bytes <= BODY_BYTES_MAX,
         // The keys of twice as many values would not fit into the head.
-        BlockSize::Large => keys_bytes < HEAD_BYTES && page_count(values_bytes) == page_count(used_bytes),
+        BlockSize::Large => keys_bytes < HEAD_BYTES_MAX && page_count(values_bytes) == page_count(used_bytes),
     }
 }
 
@@ -226,6 +226,6 @@ fn checksum(last_key: &[u8], head: &[u8]) -> u32 {
 }
 
 #[cold]
-pub(super) fn corrupt_block() -> Error {
+pub(super) fn corrupt_block_error() -> Error {
     Error::Corrupted("checksum mismatch in a block".into())
 }

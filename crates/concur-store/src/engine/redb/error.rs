@@ -9,7 +9,7 @@ use crate::files::is_out_of_space;
 
 pub(super) fn engine_error<E: Into<Error>>(operation: &'static str) -> impl Fn(E) -> EngineError {
     move |source| match source.into() {
-        Error::Corrupted(reason) => EngineError::damaged(&reason),
+        Error::Corrupted(reason) => EngineError::from_corruption(&reason),
         source => {
             EngineError { operation, full: matches!(&source, Error::Io(error) if is_out_of_space(error)), message: source.to_string() }
         }
@@ -17,6 +17,6 @@ pub(super) fn engine_error<E: Into<Error>>(operation: &'static str) -> impl Fn(E
 }
 
 /// Converts a panic into an error: corruption may make redb panic before it compares any checksum.
-pub(super) fn catch_corruption<T>(run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(Error::Corrupted("a page is malformed".into())))
+pub(super) fn catch_corruption<T>(operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|_| Err(Error::Corrupted("a page is malformed".into())))
 }

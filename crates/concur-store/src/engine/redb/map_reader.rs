@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use redb::{Error, ReadTransaction, ReadableTable, TableError};
 
-use super::block::{BlockHead, corrupt_block};
+use super::block::{BlockHead, corrupt_block_error};
 use super::tables::{CHECKSUMS, MapTables};
 
 /// The approximate size of one [`read_chunk`].
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub(super) fn get(transaction: &ReadTransaction, map: &MapTables, key: &[u8]) -> Result<Option<Bytes>, Error> {
-    let mut found = None;
-    scan(transaction, map, key, |first, value| {
-        found = (first == key).then(|| Bytes::copy_from_slice(value));
+    let mut stored_value = None;
+    scan(transaction, map, key, |first_key, value| {
+        stored_value = (first_key == key).then(|| Bytes::copy_from_slice(value));
         false
     })?;
-    Ok(found)
+    Ok(stored_value)
 }
 
 /// Visits the entries from a key on, until `visit` returns false.
@@ -25,16 +25,21 @@ pub(super) fn scan(
     from: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), Error> {
-    let (mut bodies, mut reached) = (None, false);
+    let (mut bodies, mut has_reached_start) = (None, false);
     let should_continue = scan_heads(transaction, map, from, |head| {
-        if head.body.is_some() && bodies.is_none() {
+        if head.body_number.is_some() && bodies.is_none() {
             bodies = Some(transaction.open_table(map.bodies())?);
         }
-        let body = head.body.zip(bodies.as_ref()).map(|(number, bodies)| ReadableTable::get(bodies, number)).transpose()?.flatten();
+        let body = head
+            .body_number
+            .zip(bodies.as_ref())
+            .map(|(body_number, bodies)| ReadableTable::get(bodies, body_number))
+            .transpose()?
+            .flatten();
         let mut values = head.values(body.as_ref().map(|body| body.value()));
         head.visit_keys(|key, span| {
-            reached = reached || key >= from;
-            Ok(!reached || visit(key, values.get(span)?))
+            has_reached_start = has_reached_start || key >= from;
+            Ok(!has_reached_start || visit(key, values.get(span)?))
         })
     })?;
     if should_continue { scan_plain(transaction, map, from, visit) } else { Ok(()) }
@@ -47,11 +52,11 @@ pub(super) fn scan_keys(
     from: &[u8],
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), Error> {
-    let mut reached = false;
+    let mut has_reached_start = false;
     let should_continue = scan_heads(transaction, map, from, |head| {
         head.visit_keys(|key, _| {
-            reached = reached || key >= from;
-            Ok(!reached || visit(key))
+            has_reached_start = has_reached_start || key >= from;
+            Ok(!has_reached_start || visit(key))
         })
     })?;
     if should_continue { scan_plain(transaction, map, from, |key, _| visit(key)) } else { Ok(()) }
@@ -61,13 +66,13 @@ pub(super) fn scan_keys(
 pub(super) fn read_chunk(transaction: &ReadTransaction, map: &MapTables, from: &mut Vec<u8>) -> Result<Vec<(Bytes, Bytes)>, Error> {
     let (mut bytes, mut lengths) = (Vec::with_capacity(CHUNK_BYTES), Vec::new());
     scan(transaction, map, from, |key, value| {
-        let fits = lengths.is_empty() || bytes.len() + key.len() + value.len() <= CHUNK_BYTES;
-        if fits {
+        let has_capacity = lengths.is_empty() || bytes.len() + key.len() + value.len() <= CHUNK_BYTES;
+        if has_capacity {
             bytes.extend_from_slice(key);
             bytes.extend_from_slice(value);
             lengths.push((key.len(), value.len()));
         }
-        fits && bytes.len() < CHUNK_BYTES
+        has_capacity && bytes.len() < CHUNK_BYTES
     })?;
     let mut bytes = Bytes::from(bytes);
     let chunk: Vec<_> = lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect();
@@ -83,13 +88,13 @@ pub(super) fn verify_heads(transaction: &ReadTransaction, map: &MapTables) -> Re
     let (heads, mut sum, mut from) = (transaction.open_table(map.heads())?, 0u64, Vec::new());
     while let Some((last_key, head)) = ReadableTable::range(&heads, &from[..]..)?.next().transpose()? {
         if last_key.value() < &from[..] || ReadableTable::get(&heads, last_key.value())?.is_none() {
-            return Err(corrupt_block());
+            return Err(corrupt_block_error());
         }
         sum = sum.wrapping_add(BlockHead::decode(last_key.value(), head.value())?.checksum.into());
         from = [last_key.value(), &[0]].concat();
     }
-    let expected = ReadableTable::get(&transaction.open_table(CHECKSUMS)?, &map.name[..])?.map(|sum| sum.value());
-    if expected == Some(sum) { Ok(()) } else { Err(corrupt_block()) }
+    let expected_sum = ReadableTable::get(&transaction.open_table(CHECKSUMS)?, &map.name[..])?.map(|sum| sum.value());
+    if expected_sum == Some(sum) { Ok(()) } else { Err(corrupt_block_error()) }
 }
 
 /// Visits the heads from the one that contains `from` on, until `visit` returns false. Returns whether it reached the end.
@@ -115,8 +120,8 @@ fn scan_plain(
     from: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), Error> {
-    let Some(plain) = optional_table(transaction.open_table(map.plain()))? else { return Ok(()) };
-    for entry in ReadableTable::range(&plain, from..)? {
+    let Some(plain_table) = optional_table(transaction.open_table(map.plain()))? else { return Ok(()) };
+    for entry in ReadableTable::range(&plain_table, from..)? {
         let (key, value) = entry?;
         if !visit(key.value(), value.value()) {
             break;
@@ -125,9 +130,9 @@ fn scan_plain(
     Ok(())
 }
 
-fn optional_table<T>(opened: Result<T, TableError>) -> Result<Option<T>, TableError> {
-    match opened {
+fn optional_table<T>(open_result: Result<T, TableError>) -> Result<Option<T>, TableError> {
+    match open_result {
         Err(TableError::TableDoesNotExist(_)) => Ok(None),
-        opened => opened.map(Some),
+        open_result => open_result.map(Some),
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
-use super::block::{BlockBuilder, BlockHead, BlockSize, HEAD_BYTES, corrupt_block};
+use super::block::{BlockBuilder, BlockHead, BlockSize, HEAD_BYTES_MAX, corrupt_block_error};
 use super::block_pipeline::SnapshotPart;
 use super::tables::{CHECKSUMS, MapTables, RawBytes};
 
@@ -31,10 +31,10 @@ pub(super) fn put<'a>(
         return put_plain(transaction, map, &changes);
     }
     let mut writer = BlockWriter::open(transaction, map)?;
-    let remaining = writer.update_existing(&changes)?;
+    let remaining_changes = writer.update_existing_blocks(&changes)?;
     match layout {
-        MapLayout::Packed => writer.append(remaining)?,
-        _ => put_plain(transaction, map, remaining)?,
+        MapLayout::Packed => writer.append(remaining_changes)?,
+        _ => put_plain(transaction, map, remaining_changes)?,
     }
     writer.close(transaction, map)
 }
@@ -61,59 +61,60 @@ pub(super) fn put_part(
 
 /// Moves about `bytes_max` from a map's plain table into blocks. Drops the table once it is empty, and returns whether it did.
 pub(super) fn pack(transaction: &WriteTransaction, map: &MapTables, bytes_max: usize) -> Result<bool, Error> {
-    let (mut plain, mut writer) = (transaction.open_table(map.plain())?, BlockWriter::open(transaction, map)?);
-    let (mut first, mut bytes) = (plain.lower_bound_mut(Bound::<&[u8]>::Unbounded)?, 0);
-    while bytes < bytes_max
-        && let Some((key, value)) = first.remove_next()?
+    let (mut plain_table, mut writer) = (transaction.open_table(map.plain())?, BlockWriter::open(transaction, map)?);
+    let (mut cursor, mut moved_bytes) = (plain_table.lower_bound_mut(Bound::<&[u8]>::Unbounded)?, 0);
+    while moved_bytes < bytes_max
+        && let Some((key, value)) = cursor.remove_next()?
     {
-        bytes += key.value().len() + value.value().len();
+        moved_bytes += key.value().len() + value.value().len();
         writer.push(BlockSize::Large, (key.value(), Some(value.value())))?;
     }
-    first.close()?;
+    cursor.close()?;
     writer.close(transaction, map)?;
-    Ok(plain.is_empty()? && transaction.delete_table(plain)?)
+    Ok(plain_table.is_empty()? && transaction.delete_table(plain_table)?)
 }
 
 /// The last change of each key, in key order.
 fn sort_and_dedup<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<Change<'a>> {
     // Most keys arrive in ascending order, so only the others need sorting.
-    let (mut ascending, mut out_of_order) = (Vec::<Change<'_>>::with_capacity(changes.size_hint().0), Vec::new());
+    let (mut ascending_changes, mut unordered_changes) = (Vec::<Change<'_>>::with_capacity(changes.size_hint().0), Vec::new());
     for (key, value) in changes {
-        if ascending.last().is_none_or(|(last, _)| *last < key) { &mut ascending } else { &mut out_of_order }.push((key, value));
+        if ascending_changes.last().is_none_or(|(last_key, _)| *last_key < key) { &mut ascending_changes } else { &mut unordered_changes }
+            .push((key, value));
     }
-    if out_of_order.is_empty() {
-        return ascending;
+    if unordered_changes.is_empty() {
+        return ascending_changes;
     }
-    // The sort is stable, and only the first change of a key can be in `ascending`.
-    out_of_order.reverse();
-    out_of_order.sort_by_key(|(key, _)| *key);
-    out_of_order.dedup_by_key(|(key, _)| *key);
-    let (mut all, mut rest) = (Vec::with_capacity(ascending.len() + out_of_order.len()), &ascending[..]);
-    for other in out_of_order {
-        let (before, later) = rest.split_at(rest.partition_point(|(key, _)| *key < other.0));
-        all.extend_from_slice(before);
-        all.push(other);
-        rest = &later[usize::from(later.first().is_some_and(|(key, _)| *key == other.0))..];
+    // The sort is stable, and only the first change of a key can be in `ascending_changes`.
+    unordered_changes.reverse();
+    unordered_changes.sort_by_key(|(key, _)| *key);
+    unordered_changes.dedup_by_key(|(key, _)| *key);
+    let (mut merged_changes, mut rest) = (Vec::with_capacity(ascending_changes.len() + unordered_changes.len()), &ascending_changes[..]);
+    for unordered_change in unordered_changes {
+        let (earlier_changes, later_changes) = rest.split_at(rest.partition_point(|(key, _)| *key < unordered_change.0));
+        merged_changes.extend_from_slice(earlier_changes);
+        merged_changes.push(unordered_change);
+        rest = &later_changes[usize::from(later_changes.first().is_some_and(|(key, _)| *key == unordered_change.0))..];
     }
-    all.extend_from_slice(rest);
-    all
+    merged_changes.extend_from_slice(rest);
+    merged_changes
 }
 
 fn put_plain(transaction: &WriteTransaction, map: &MapTables, changes: &[Change<'_>]) -> Result<(), Error> {
-    let mut plain = transaction.open_table(map.plain())?;
-    let within = plain.last()?.map_or(0, |(last, _)| changes.partition_point(|(key, _)| *key <= last.value()));
-    for (key, value) in &changes[..within] {
+    let mut plain_table = transaction.open_table(map.plain())?;
+    let existing_count = plain_table.last()?.map_or(0, |(last_key, _)| changes.partition_point(|(key, _)| *key <= last_key.value()));
+    for (key, value) in &changes[..existing_count] {
         match value {
-            Some(value) => drop(plain.insert(key, value)?),
-            None => drop(plain.remove(key)?),
+            Some(value) => drop(plain_table.insert(key, value)?),
+            None => drop(plain_table.remove(key)?),
         }
     }
     // New revisions and snapshot parts sort after all existing keys. Appending through a cursor fills whole pages.
-    let mut end = plain.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    for (key, value) in changes[within..].iter().filter_map(|(key, value)| Some((key, value.as_ref()?))) {
-        end.insert_before(key, value)?;
+    let mut end_cursor = plain_table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    for (key, value) in changes[existing_count..].iter().filter_map(|(key, value)| Some((key, value.as_ref()?))) {
+        end_cursor.insert_before(key, value)?;
     }
-    Ok(end.close()?)
+    Ok(end_cursor.close()?)
 }
 
 /// Modifies the blocks of a map within one transaction.
@@ -123,14 +124,14 @@ struct BlockWriter<'t> {
     /// The change in the sum of the heads' checksums.
     checksum_delta: u64,
     /// The highest body number, once it is known.
-    last_body: Option<u64>,
+    last_body_number: Option<u64>,
     builder: BlockBuilder,
 }
 
 impl<'t> BlockWriter<'t> {
     fn open(transaction: &'t WriteTransaction, map: &MapTables) -> Result<Self, Error> {
         let (heads, bodies) = (transaction.open_table(map.heads())?, transaction.open_table(map.bodies())?);
-        Ok(Self { heads, bodies, checksum_delta: 0, last_body: None, builder: BlockBuilder::default() })
+        Ok(Self { heads, bodies, checksum_delta: 0, last_body_number: None, builder: BlockBuilder::default() })
     }
 
     fn close(mut self, transaction: &WriteTransaction, map: &MapTables) -> Result<(), Error> {
@@ -142,28 +143,39 @@ impl<'t> BlockWriter<'t> {
     }
 
     /// Applies the changes that fall into existing blocks. Returns the rest, which lie above the last block.
-    fn update_existing<'c>(&mut self, mut changes: &'c [Change<'c>]) -> Result<&'c [Change<'c>], Error> {
-        while let Some((first, _)) = changes.first() {
-            let found = self.heads.range(*first..)?.next().transpose()?.map(|(last, head)| (last.value().to_vec(), head.value().to_vec()));
-            let Some((last, head)) = found else { break };
-            let (within, later) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last[..]).max(1));
-            match within.iter().filter_map(|(key, value)| Some(key.len() + (*value)?.len())).reduce(|all, bytes| all + bytes) {
-                Some(added) => {
-                    self.merge(&last, within, if head.len() + added > HEAD_BYTES { BlockSize::Half } else { BlockSize::Small })?
-                }
-                None => self.remove(&last, &BlockHead::decode(&last, &head)?, within)?,
+    fn update_existing_blocks<'c>(&mut self, mut changes: &'c [Change<'c>]) -> Result<&'c [Change<'c>], Error> {
+        while let Some((first_key, _)) = changes.first() {
+            let block = self
+                .heads
+                .range(*first_key..)?
+                .next()
+                .transpose()?
+                .map(|(last_key, head)| (last_key.value().to_vec(), head.value().to_vec()));
+            let Some((last_key, head)) = block else { break };
+            let (block_changes, later_changes) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last_key[..]).max(1));
+            match block_changes
+                .iter()
+                .filter_map(|(key, value)| Some(key.len() + (*value)?.len()))
+                .reduce(|total_bytes, bytes| total_bytes + bytes)
+            {
+                Some(added_bytes) => self.merge_into_block(
+                    &last_key,
+                    block_changes,
+                    if head.len() + added_bytes > HEAD_BYTES_MAX { BlockSize::Split } else { BlockSize::Small },
+                )?,
+                None => self.remove_from_block(&last_key, &BlockHead::decode(&last_key, &head)?, block_changes)?,
             }
             self.finish_block()?;
-            changes = later;
+            changes = later_changes;
         }
         Ok(changes)
     }
 
     /// Removes entries from a block. Rewrites only the head, unless the body would shrink by whole pages.
-    fn remove(&mut self, last: &[u8], head: &BlockHead<'_>, removed: &[Change<'_>]) -> Result<(), Error> {
+    fn remove_from_block(&mut self, last_key: &[u8], head: &BlockHead<'_>, removals: &[Change<'_>]) -> Result<(), Error> {
         let (mut end, mut kept_bytes) = (0, 0);
         head.visit_keys(|key, span| {
-            if removed.binary_search_by_key(&key, |(key, _)| key).is_err() {
+            if removals.binary_search_by_key(&key, |(key, _)| key).is_err() {
                 self.builder.push_key(key, span.start - end, span.len());
                 (end, kept_bytes) = (span.end, kept_bytes + span.len());
             }
@@ -171,10 +183,10 @@ impl<'t> BlockWriter<'t> {
         })?;
         if !head.should_keep_body(kept_bytes) {
             self.builder.clear();
-            return self.merge(last, removed, BlockSize::Large);
+            return self.merge_into_block(last_key, removals, BlockSize::Large);
         }
-        if self.builder.last_key != last {
-            self.heads.remove(last)?;
+        if self.builder.last_key != last_key {
+            self.heads.remove(last_key)?;
         }
         self.checksum_delta = self.checksum_delta.wrapping_sub(head.checksum.into());
         self.store_head(self.builder.head_sharing_body(head))
@@ -182,29 +194,31 @@ impl<'t> BlockWriter<'t> {
 
     /// Appends entries above all others, starting in the last block if it has capacity.
     fn append(&mut self, changes: &[Change<'_>]) -> Result<(), Error> {
-        let Some(first) = changes.iter().find_map(|(_, value)| *value) else { return Ok(()) };
+        let Some(first_value) = changes.iter().find_map(|(_, value)| *value) else { return Ok(()) };
         let open_block = match self.heads.last()? {
-            Some((last, head)) if BlockHead::decode(last.value(), head.value())?.has_capacity(first.len()) => Some(last.value().to_vec()),
+            Some((last_key, head)) if BlockHead::decode(last_key.value(), head.value())?.has_capacity(first_value.len()) => {
+                Some(last_key.value().to_vec())
+            }
             _ => None,
         };
         match open_block {
-            Some(last) => self.merge(&last, changes, BlockSize::Large),
+            Some(last_key) => self.merge_into_block(&last_key, changes, BlockSize::Large),
             None => changes.iter().try_for_each(|change| self.push(BlockSize::Large, *change)),
         }
     }
 
     /// Removes a block and rewrites its entries merged with the changes.
-    fn merge(&mut self, last: &[u8], changes: &[Change<'_>], size: BlockSize) -> Result<(), Error> {
-        let head = self.heads.remove(last)?.ok_or_else(corrupt_block)?.value().to_vec();
-        let head = BlockHead::decode(last, &head)?;
+    fn merge_into_block(&mut self, last_key: &[u8], changes: &[Change<'_>], size: BlockSize) -> Result<(), Error> {
+        let head = self.heads.remove(last_key)?.ok_or_else(corrupt_block_error)?.value().to_vec();
+        let head = BlockHead::decode(last_key, &head)?;
         self.checksum_delta = self.checksum_delta.wrapping_sub(head.checksum.into());
-        let body = head.body.map(|number| self.bodies.remove(number)).transpose()?.flatten().map(|body| body.value().to_vec());
+        let body = head.body_number.map(|number| self.bodies.remove(number)).transpose()?.flatten().map(|body| body.value().to_vec());
         let (mut values, mut changes) = (head.values(body.as_deref()), changes.iter().copied().peekable());
         head.visit_keys(|key, span| {
-            while let Some(before) = changes.next_if(|(changed, _)| *changed < key) {
-                self.push(size, before)?;
+            while let Some(earlier_change) = changes.next_if(|(changed_key, _)| *changed_key < key) {
+                self.push(size, earlier_change)?;
             }
-            if changes.peek().is_none_or(|(changed, _)| *changed != key) {
+            if changes.peek().is_none_or(|(changed_key, _)| *changed_key != key) {
                 self.push(size, (key, Some(values.get(span)?)))?;
             }
             Ok(true)
@@ -238,11 +252,11 @@ impl<'t> BlockWriter<'t> {
     }
 
     fn store_body(&mut self) -> Result<u64, Error> {
-        let last = match self.last_body {
-            Some(last) => last,
-            None => self.bodies.last()?.map_or(0, |(last, _)| last.value()),
+        let last_number = match self.last_body_number {
+            Some(last_number) => last_number,
+            None => self.bodies.last()?.map_or(0, |(last_number, _)| last_number.value()),
         };
-        self.bodies.insert(last + 1, &self.builder.values[..])?;
-        Ok(*self.last_body.insert(last + 1))
+        self.bodies.insert(last_number + 1, &self.builder.values[..])?;
+        Ok(*self.last_body_number.insert(last_number + 1))
     }
 }

@@ -19,9 +19,9 @@ pub(super) struct SharedState {
     /// The write lock is taken to compact or replace the database. A view keeps its database open.
     database: RwLock<Arc<Database>>,
     /// The result of verifying every page.
-    pub(super) verified: OnceLock<Result<(), EngineError>>,
+    pub(super) verification_result: OnceLock<Result<(), EngineError>>,
     pub(super) is_packed: AtomicBool,
-    marker_path: PathBuf,
+    unverified_marker_path: PathBuf,
     pub(super) file: Mutex<PacedFile>,
 }
 
@@ -40,7 +40,7 @@ pub struct RedbStoredState {
 struct MapView {
     transaction: ReadTransaction,
     map: MapTables,
-    marker_path: PathBuf,
+    unverified_marker_path: PathBuf,
     _database: Arc<Database>,
 }
 
@@ -48,9 +48,9 @@ impl SharedState {
     pub(super) fn new(database: Database, file: PacedFile, path: &Path) -> Self {
         Self {
             database: RwLock::new(Arc::new(database)),
-            verified: OnceLock::new(),
+            verification_result: OnceLock::new(),
             is_packed: AtomicBool::new(false),
-            marker_path: verification::unverified_marker_path(path),
+            unverified_marker_path: verification::unverified_marker_path(path),
             file: Mutex::new(file),
         }
     }
@@ -69,8 +69,8 @@ impl SharedState {
     }
 
     /// Runs code that reads the file. If it fails, the next start verifies the whole file first.
-    pub(super) fn guard_read<T>(&self, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        guard_read(&self.marker_path, run)
+    pub(super) fn guard_read<T>(&self, operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        guard_read(&self.unverified_marker_path, operation)
     }
 }
 
@@ -86,9 +86,9 @@ impl EngineReader for SharedState {
     }
 
     fn get(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let found = self
+        let read_result = self
             .read(|transaction| current_state(transaction, group)?.map_or(Ok(None), |(map, _)| map_reader::get(transaction, &map, key)));
-        found.map_err(engine_error("read"))
+        read_result.map_err(engine_error("read"))
     }
 
     fn view(&self, group: GroupId) -> Result<Option<StateView>, EngineError> {
@@ -96,7 +96,8 @@ impl EngineReader for SharedState {
         let database = self.database().clone();
         let transaction = database.begin_read().map_err(engine_error("read"))?;
         let Some((map, mark)) = current_state(&transaction, group).map_err(engine_error("read"))? else { return Ok(None) };
-        let map_view = Arc::new(MapView { transaction, map, marker_path: self.marker_path.clone(), _database: database });
+        let map_view =
+            Arc::new(MapView { transaction, map, unverified_marker_path: self.unverified_marker_path.clone(), _database: database });
         let scan_view = map_view.clone();
         Ok(Some(StateView {
             scan: Some(Box::new(move |visit| scan_view.scan(visit))),
@@ -113,17 +114,18 @@ impl EngineReader for SharedState {
     }
 
     fn is_verified(&self) -> bool {
-        self.verified.get().is_some_and(Result::is_ok)
+        self.verification_result.get().is_some_and(Result::is_ok)
     }
 
     fn wait_until_verified(&self) -> Result<(), EngineError> {
-        self.verified.wait().clone()
+        self.verification_result.wait().clone()
     }
 }
 
 impl MapView {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> {
-        guard_read(&self.marker_path, || map_reader::scan(&self.transaction, &self.map, &[], visit)).map_err(engine_error("read"))
+        guard_read(&self.unverified_marker_path, || map_reader::scan(&self.transaction, &self.map, &[], visit))
+            .map_err(engine_error("read"))
     }
 
     /// Iterates over all entries, and ends after an error.
@@ -132,8 +134,8 @@ impl MapView {
         Box::new(std::iter::from_fn(move || {
             if chunk.len() == 0 {
                 let mut cursor = from.take()?;
-                match guard_read(&self.marker_path, || map_reader::read_chunk(&self.transaction, &self.map, &mut cursor)) {
-                    Ok(next) => (from, chunk) = (Some(cursor), next.into_iter()),
+                match guard_read(&self.unverified_marker_path, || map_reader::read_chunk(&self.transaction, &self.map, &mut cursor)) {
+                    Ok(next_chunk) => (from, chunk) = (Some(cursor), next_chunk.into_iter()),
                     Err(source) => return Some(Err(engine_error("read")(source))),
                 }
             }
@@ -149,23 +151,24 @@ pub struct StoredStates(pub(super) Weak<SharedState>);
 impl StoredStates {
     /// A handle to a group's current state, as [`RedbEngine::stored_state`](super::RedbEngine::stored_state) returns it.
     pub fn open(&self, group: GroupId, cache_bytes_max: usize) -> Result<RedbStoredState, EngineError> {
-        let closed = || EngineError { operation: "read", full: false, message: "it is closed".into() };
-        let shared = self.0.upgrade().ok_or_else(closed)?;
-        let current = shared.read(|transaction| generation(&transaction.open_table(GROUPS)?, group)).map_err(engine_error("read"))?;
-        Ok(RedbStoredState::new(&shared, group, current, cache_bytes_max))
+        let closed_error = || EngineError { operation: "read", full: false, message: "the engine is closed".into() };
+        let shared = self.0.upgrade().ok_or_else(closed_error)?;
+        let current_generation =
+            shared.read(|transaction| generation(&transaction.open_table(GROUPS)?, group)).map_err(engine_error("read"))?;
+        Ok(RedbStoredState::new(&shared, group, current_generation, cache_bytes_max))
     }
 }
 
 impl RedbStoredState {
     fn new(shared: &Arc<SharedState>, group: GroupId, generation: u64, cache_bytes_max: usize) -> Self {
-        Self { shared: Arc::downgrade(shared), group, generation, map: MapTables::state(group, generation), cache_bytes_max }
+        Self { shared: Arc::downgrade(shared), group, generation, map: MapTables::for_state(group, generation), cache_bytes_max }
     }
 
     /// A handle to the next generation, which the next [`begin_install`](crate::engine::Engine::begin_install) starts.
     #[must_use]
     pub fn next_generation(&self) -> Self {
         let generation = self.generation + 1;
-        Self { generation, map: MapTables::state(self.group, generation), ..self.clone() }
+        Self { generation, map: MapTables::for_state(self.group, generation), ..self.clone() }
     }
 
     fn read<T>(&self, read: impl FnOnce(&ReadTransaction) -> Result<T, Error>) -> Result<T, Corrupt> {
@@ -199,10 +202,11 @@ impl StoredState for RedbStoredState {
 /// A group's current state and its mark.
 fn current_state(transaction: &ReadTransaction, group: GroupId) -> Result<Option<(MapTables, Bytes)>, Error> {
     let groups = transaction.open_table(GROUPS)?;
-    let found = ReadableTable::get(&groups, group.0)?;
-    Ok(found.map(|found| (MapTables::state(group, found.value().0), Bytes::copy_from_slice(found.value().1))))
+    let group_entry = ReadableTable::get(&groups, group.0)?;
+    Ok(group_entry.map(|group_entry| (MapTables::for_state(group, group_entry.value().0), Bytes::copy_from_slice(group_entry.value().1))))
 }
 
-fn guard_read<T>(marker_path: &Path, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    catch_corruption(run).inspect_err(|_| drop(crate::files::private_options().write(true).create(true).truncate(true).open(marker_path)))
+fn guard_read<T>(marker_path: &Path, operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    catch_corruption(operation)
+        .inspect_err(|_| drop(crate::files::private_options().write(true).create(true).truncate(true).open(marker_path)))
 }

@@ -10,7 +10,7 @@ use redb::{Error, ReadableTable, TableDefinition, TableHandle, WriteTransaction}
 
 /// The newest table format that this release reads and writes. The first [`pack`](crate::engine::Engine::pack) upgrades a file to it.
 pub const ENGINE_FORMAT_VERSION: u64 = 2;
-/// The format of a new file, which every release reads.
+/// The format of a new file, which needs no feature level.
 pub(super) const PLAIN_FORMAT: u64 = 1;
 
 pub(super) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
@@ -28,17 +28,17 @@ pub(super) struct MapTables {
 }
 
 impl MapTables {
-    pub(super) fn named(name: &str) -> Self {
+    pub(super) fn from_name(name: &str) -> Self {
         Self { name: name.into(), heads: format!("{name}.heads"), bodies: format!("{name}.bodies") }
     }
 
-    pub(super) fn state(group: GroupId, generation: u64) -> Self {
-        Self::named(&format!("state-{:016x}-{generation:016x}", group.0))
+    pub(super) fn for_state(group: GroupId, generation: u64) -> Self {
+        Self::from_name(&format!("state-{:016x}-{generation:016x}", group.0))
     }
 
     /// The stored index of this state.
     pub(super) fn index(&self) -> Self {
-        Self::named(&format!("{}-index", self.name))
+        Self::from_name(&format!("{}-index", self.name))
     }
 
     pub(super) fn plain(&self) -> TableDefinition<'_, RawBytes, RawBytes> {
@@ -73,17 +73,17 @@ pub(super) fn list_maps(tables: impl Iterator<Item = impl TableHandle>) -> Vec<(
         let (name, suffix) = table.name().split_once('.').unwrap_or((table.name(), ""));
         *maps.entry(name.into()).or_default() |= suffix.is_empty();
     }
-    maps.into_iter().map(|(name, is_plain)| (MapTables::named(&name), is_plain)).collect()
+    maps.into_iter().map(|(name, is_plain)| (MapTables::from_name(&name), is_plain)).collect()
 }
 
 /// The current state of each group.
 pub(super) fn current_states(groups: &impl ReadableTable<u64, (u64, RawBytes)>) -> Result<Vec<MapTables>, Error> {
-    groups.iter()?.map(|entry| Ok(entry.map(|(group, state)| MapTables::state(GroupId(group.value()), state.value().0))?)).collect()
+    groups.iter()?.map(|entry| Ok(entry.map(|(group, state)| MapTables::for_state(GroupId(group.value()), state.value().0))?)).collect()
 }
 
 /// The generation of a group's current state; 0 if it has none.
 pub(super) fn generation(groups: &impl ReadableTable<u64, (u64, RawBytes)>, group: GroupId) -> Result<u64, Error> {
-    Ok(groups.get(group.0)?.map_or(0, |found| found.value().0))
+    Ok(groups.get(group.0)?.map_or(0, |group_entry| group_entry.value().0))
 }
 
 /// Whether a map is neither one of these states nor the index of one. An interrupted install leaves such maps.

@@ -34,7 +34,7 @@ pub(super) fn open_verified(path: &Path, cache_bytes: usize) -> Result<(Database
 /// any error.
 pub(super) fn open_preview(path: &Path, cache_bytes: usize) -> Option<(Database, PacedFile)> {
     private_options().write(true).create_new(true).open(unverified_marker_path(path)).ok()?;
-    let file = PacedFile::read_only(File::open(path).ok()?).ok()?;
+    let file = PacedFile::open_read_only(File::open(path).ok()?).ok()?;
     let mut builder = Builder::new();
     builder.set_cache_size(cache_bytes).set_repair_callback(|repair| repair.abort());
     let database = catch_corruption(|| Ok(builder.create_with_backend(file.clone())?)).ok()?;

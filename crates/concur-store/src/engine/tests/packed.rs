@@ -10,9 +10,9 @@ use super::*;
 
 type Model = BTreeMap<Bytes, Bytes>;
 
-pub(super) fn open(path: &Path) -> RedbEngine {
-    let mut engine = RedbEngine::open(path, CACHE_BYTES).expect("opens");
-    engine.pack().expect("packs");
+pub(super) fn open_packed(path: &Path) -> RedbEngine {
+    let mut engine = RedbEngine::open(path, CACHE_BYTES).expect("the engine opens");
+    engine.pack().expect("packing succeeds");
     engine
 }
 
@@ -21,17 +21,17 @@ fn key(number: u64) -> Bytes {
 }
 
 /// Appends `count` keys, and overwrites or removes some existing ones, singly and in runs.
-fn apply_random_changes(engine: &mut RedbEngine, model: &mut Model, rng: &mut Rng, first: u64, count: u64) {
+fn apply_random_changes(engine: &mut RedbEngine, model: &mut Model, rng: &mut Rng, first_key: u64, count: u64) {
     let mut batch = WriteBatch::new();
-    for number in first..first + count {
+    for number in first_key..first_key + count {
         let bytes_max = if rng.chance(5_000) { 80_000 } else { 600 };
         let value = Bytes::from(rng.next_u64().to_le_bytes().repeat(rng.below(bytes_max / 8) as usize));
         batch.push((key(number), Some(value.clone())));
-        let other = number - rng.below(number + 1);
+        let other_key = number - rng.below(number + 1);
         match rng.below(400) {
-            0 => batch.extend((other..other + 150).map(|number| (key(number), None))),
-            1..8 => batch.push((key(other), None)),
-            8..12 => batch.push((key(other), Some(value))),
+            0 => batch.extend((other_key..other_key + 150).map(|number| (key(number), None))),
+            1..8 => batch.push((key(other_key), None)),
+            8..12 => batch.push((key(other_key), Some(value))),
             _ => {}
         }
     }
@@ -41,90 +41,93 @@ fn apply_random_changes(engine: &mut RedbEngine, model: &mut Model, rng: &mut Rn
             None => model.remove(key),
         };
     }
-    engine.apply(&[GroupWrite { group: G, batch, mark: bytes("m") }], true).expect("applies");
+    engine.apply(&[GroupWrite { group: GROUP_A, batch, mark: bytes("m") }], true).expect("the write is applied");
 }
 
 /// Returns the stored state's error, if any, and panics if it returns data that differs from the model.
-fn compare_with_model(stored: &dyn StoredState, model: &Model, from: &Bytes) -> Result<(), Corrupt> {
-    let (mut keys, mut entries) = (Vec::new(), Vec::new());
-    stored.scan_keys(from, &mut |key| {
+fn compare_with_model(stored_state: &dyn StoredState, model: &Model, from: &Bytes) -> Result<(), Corrupt> {
+    let (mut keys, mut value_matches) = (Vec::new(), Vec::new());
+    stored_state.scan_keys(from, &mut |key| {
         keys.push(key.to_vec());
         true
     })?;
     assert!(keys.iter().eq(model.range(from.clone()..).map(|(key, _)| key)));
-    assert_eq!(stored.get(from)?.as_ref(), model.get(from));
-    let scanned = stored.scan(from, &mut |key, value| {
-        entries.push(model.get(key).is_some_and(|expected| expected == value));
+    assert_eq!(stored_state.get(from)?.as_ref(), model.get(from));
+    let scan_result = stored_state.scan(from, &mut |key, value| {
+        value_matches.push(model.get(key).is_some_and(|expected| expected == value));
         true
     });
-    assert!(entries.iter().all(|is_correct| *is_correct) && (scanned.is_err() || entries.len() == keys.len()));
-    scanned
+    assert!(value_matches.iter().all(|is_correct| *is_correct) && (scan_result.is_err() || value_matches.len() == keys.len()));
+    scan_result
 }
 
 #[test]
 fn map_matches_model_before_during_and_after_packing() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(1));
-    let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
+    let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("the engine opens");
     apply_random_changes(&mut engine, &mut model, &mut rng, 0, 12_000);
-    let mut packed = Vec::new();
+    let mut packed_by_round = Vec::new();
     for round in 0..24 {
         apply_random_changes(&mut engine, &mut model, &mut rng, 12_000 + round * 200, 200);
         if round % 3 == 2 {
-            let crashed = scratch.path().join(format!("{round}.redb"));
-            fs::copy(std::mem::replace(&mut path, crashed), &path).expect("copies");
-            engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("opens");
+            let crashed_path = scratch.path().join(format!("{round}.redb"));
+            fs::copy(std::mem::replace(&mut path, crashed_path), &path).expect("the file is copied");
+            engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("the engine opens");
         }
-        compare_with_model(&engine.stored_state(G, 0).expect("reads"), &model, &key(rng.below(17_000))).expect("reads");
-        engine.verify().expect("verifies");
+        compare_with_model(&engine.stored_state(GROUP_A, 0).expect("the read succeeds"), &model, &key(rng.below(17_000)))
+            .expect("the read succeeds");
+        engine.verify().expect("the file is intact");
         match round {
-            20 => engine.rewrite(u64::MAX).expect("rewrites"),
-            _ if round % 2 == 1 => engine.pack().expect("packs"),
+            20 => engine.rewrite(u64::MAX).expect("the file is rewritten"),
+            _ if round % 2 == 1 => engine.pack().expect("packing succeeds"),
             _ => {}
         }
-        let view = engine.reader().view(G).expect("views").expect("the state exists");
-        assert!(view.entries().expect("reads").eq(model.clone().into_iter().map(Ok)), "round {round}");
-        packed.push(engine.reader().is_packed());
+        let view = engine.reader().view(GROUP_A).expect("the view opens").expect("the state exists");
+        assert!(view.entries().expect("the read succeeds").eq(model.clone().into_iter().map(Ok)), "round {round}");
+        packed_by_round.push(engine.reader().is_packed());
     }
-    assert!(packed.is_sorted() && !packed[6] && packed[18], "{packed:?}");
+    assert!(packed_by_round.is_sorted() && !packed_by_round[6] && packed_by_round[18], "{packed_by_round:?}");
 }
 
 #[test]
-fn snapshot_parts_match_model_in_any_order() {
+fn snapshot_chunks_match_model_in_any_order() {
     for seed in 0..6 {
         let scratch = tempfile::tempdir().unwrap();
         let (path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(seed));
-        let (mut engine, mut first) = (RedbEngine::open(&path, CACHE_BYTES).expect("opens"), 1);
+        let (mut engine, mut first_key) = (RedbEngine::open(&path, CACHE_BYTES).expect("the engine opens"), 1);
         let pack_mode = seed % 3;
         if pack_mode == 0 {
-            engine.pack().expect("packs");
+            engine.pack().expect("packing succeeds");
         }
-        engine.begin_install(G).expect("begins");
+        engine.begin_install(GROUP_A).expect("the install starts");
         for round in 0..40 {
             let (count, bytes_max) = (rng.below(4) * rng.below(50), [2, 600, 5_000][round % 3]);
             let value = |rng: &mut Rng| Bytes::from(vec![rng.next_u64() as u8; rng.below(bytes_max) as usize]);
-            let mut part: Vec<_> = (first..first + count).map(|number| (key(number), value(&mut rng))).collect();
+            let mut chunk: Vec<_> = (first_key..first_key + count).map(|number| (key(number), value(&mut rng))).collect();
             match rng.below(10) {
-                0 => part.reverse(),
-                1 => part.insert(0, (key(first - 1), bytes("again"))),
-                2 => part.push((key(first + count - 1), bytes("twice"))),
+                0 => chunk.reverse(),
+                1 => chunk.insert(0, (key(first_key - 1), bytes("again"))),
+                2 => chunk.push((key(first_key + count - 1), bytes("twice"))),
                 _ => {}
             }
-            first += count;
-            model.extend(part.clone());
-            engine.install_encoded(G, &part.into_iter().collect()).expect("installs");
+            first_key += count;
+            model.extend(chunk.clone());
+            engine.install_encoded(GROUP_A, &chunk.into_iter().collect()).expect("the entries are staged");
             match round {
-                10..14 if pack_mode == 1 => engine.pack().expect("packs"),
-                20 => engine.install(G, &vec![(model.pop_last().expect("there are entries").0, None)]).expect("installs"),
-                30 => engine.rewrite(u64::MAX).expect("rewrites"),
+                10..14 if pack_mode == 1 => engine.pack().expect("packing succeeds"),
+                20 => {
+                    engine.install(GROUP_A, &vec![(model.pop_last().expect("there are entries").0, None)]).expect("the entries are staged")
+                }
+                30 => engine.rewrite(u64::MAX).expect("the file is rewritten"),
                 _ => {}
             }
         }
-        engine.finish_install(G, &bytes("m")).expect("finishes");
+        engine.finish_install(GROUP_A, &bytes("m")).expect("the install finishes");
         drop(engine);
-        let engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("opens");
+        let engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("the engine opens");
         assert_eq!(engine.reader().is_verified(), pack_mode == 2, "the head checksums are consistent");
-        compare_with_model(&engine.stored_state(G, 0).expect("reads"), &model, &key(0)).expect("reads");
+        compare_with_model(&engine.stored_state(GROUP_A, 0).expect("the read succeeds"), &model, &key(0)).expect("the read succeeds");
     }
 }
 
@@ -132,36 +135,39 @@ fn snapshot_parts_match_model_in_any_order() {
 fn index_belongs_to_one_generation_and_is_hidden_from_views() {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
-    let indexed =
-        |engine: &RedbEngine| engine.stored_state(G, 0).expect("reads").index().expect("the index exists").get(b"i").expect("reads");
-    let mut engine = open(&path);
-    engine.apply(&[write(G, &[("a", Some("1"))], "m1")], false).expect("applies");
-    engine.write_index(G, &make_batch(&[("i", Some("2"))])).expect("writes");
-    engine.rewrite(u64::MAX).expect("rewrites");
+    let read_index_entry = |engine: &RedbEngine| {
+        engine.stored_state(GROUP_A, 0).expect("the read succeeds").index().expect("the index exists").get(b"i").expect("the read succeeds")
+    };
+    let mut engine = open_packed(&path);
+    engine.apply(&[group_write(GROUP_A, &[("a", Some("1"))], "m1")], false).expect("the write is applied");
+    engine.write_index(GROUP_A, &make_batch(&[("i", Some("2"))])).expect("the write succeeds");
+    engine.rewrite(u64::MAX).expect("the file is rewritten");
     drop(engine);
-    let mut engine = open(&path);
-    assert_eq!((indexed(&engine), format_state(&*engine.reader(), G)), (Some(bytes("2")), "m1: a=1".into()));
-    engine.begin_install(G).expect("begins");
-    engine.finish_install(G, &bytes("m2")).expect("finishes");
-    assert_eq!(indexed(&engine), None);
+    let mut engine = open_packed(&path);
+    assert_eq!((read_index_entry(&engine), format_state(&*engine.reader(), GROUP_A)), (Some(bytes("2")), "m1: a=1".into()));
+    engine.begin_install(GROUP_A).expect("the install starts");
+    engine.finish_install(GROUP_A, &bytes("m2")).expect("the install finishes");
+    assert_eq!(read_index_entry(&engine), None);
 }
 
 #[test]
 fn file_is_not_written_before_it_is_verified() {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
-    open(&path).apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
+    open_packed(&path).apply(&[group_write(GROUP_A, &[("a", Some("1"))], "m1")], true).expect("the write is applied");
     for value in ["2", "3"] {
-        let before = fs::read(&path).expect("reads");
-        let mut engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("opens");
-        let (stored, next) = (engine.stored_state(G, 0).expect("reads"), write(G, &[("a", Some(value))], "m2"));
-        engine.apply(std::slice::from_ref(&next), true).expect_err("it is not verified");
-        assert!(fs::read(&path).expect("reads") == before);
+        let before = fs::read(&path).expect("the read succeeds");
+        let mut engine = RedbEngine::open_lazily(&path, CACHE_BYTES, 0).expect("the engine opens");
+        let (stored_state, next_write) =
+            (engine.stored_state(GROUP_A, 0).expect("the read succeeds"), group_write(GROUP_A, &[("a", Some(value))], "m2"));
+        engine.apply(std::slice::from_ref(&next_write), true).expect_err("the file is not verified yet");
+        assert!(fs::read(&path).expect("the read succeeds") == before);
         let (sender, events) = mpsc::channel();
-        let thread = EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("starts");
-        thread.submit(EngineCommand::Write(next)).expect("the queue has capacity");
-        assert_eq!(events.recv(), Ok(EngineEvent::Written(G, bytes("m2"))));
-        assert_eq!(stored.get(b"a"), Ok(Some(bytes(value))));
+        let thread =
+            EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("the engine thread starts");
+        thread.submit(EngineCommand::Write(next_write)).expect("the queue has capacity");
+        assert_eq!(events.recv(), Ok(EngineEvent::Written(GROUP_A, bytes("m2"))));
+        assert_eq!(stored_state.get(b"a"), Ok(Some(bytes(value))));
     }
 }
 
@@ -169,39 +175,46 @@ fn file_is_not_written_before_it_is_verified() {
 #[test]
 fn unverified_file_never_returns_corrupt_data() {
     let scratch = tempfile::tempdir().unwrap();
-    let (path, corrupted) = (scratch.path().join("state.redb"), scratch.path().join("hurt.redb"));
-    let (mut engine, mut model, mut rng, mut earlier) = (open(&path), Model::new(), Rng::new(2), Vec::new());
+    let (path, corrupted_path) = (scratch.path().join("state.redb"), scratch.path().join("corrupted.redb"));
+    let (mut engine, mut model, mut rng, mut earlier_contents) = (open_packed(&path), Model::new(), Rng::new(2), Vec::new());
     apply_random_changes(&mut engine, &mut model, &mut rng, 0, 300);
     // Pages are reused for similar content, so a page whose write was lost still looks valid.
     for round in 0..12 {
-        earlier = fs::read(&path).expect("reads");
+        earlier_contents = fs::read(&path).expect("the read succeeds");
         model.insert(key(1), key(round + 1));
-        engine.apply(&[GroupWrite { group: G, batch: vec![(key(1), Some(key(round + 1)))], mark: bytes("m") }], true).expect("applies");
+        engine
+            .apply(&[GroupWrite { group: GROUP_A, batch: vec![(key(1), Some(key(round + 1)))], mark: bytes("m") }], true)
+            .expect("the write is applied");
     }
-    let intact = fs::read(&path).expect("reads");
+    let intact_contents = fs::read(&path).expect("the read succeeds");
     let mut corruptions: Vec<(usize, Vec<u8>)> = Vec::new();
-    for (page, at) in intact.chunks(4096).zip((0..).step_by(4096)).skip(1) {
+    for (page, offset) in intact_contents.chunks(4096).zip((0..).step_by(4096)).skip(1) {
         let Some(last) = page.iter().rposition(|byte| *byte != 0) else { continue };
         let byte = rng.below(last as u64 + 1) as usize;
-        corruptions.extend([(at + byte, vec![page[byte] ^ 1 << rng.below(8)]), (at + byte / 512 * 512, vec![0; 512])]);
-        corruptions.extend(earlier.get(at..at + 4096).filter(|before| *before != page).map(|before| (at, before.to_vec())));
+        corruptions.extend([(offset + byte, vec![page[byte] ^ 1 << rng.below(8)]), (offset + byte / 512 * 512, vec![0; 512])]);
+        corruptions
+            .extend(earlier_contents.get(offset..offset + 4096).filter(|before| *before != page).map(|before| (offset, before.to_vec())));
     }
-    let (mut rejected, mut found_later) = (0, 0);
-    for (at, damage) in corruptions {
-        fs::write(&corrupted, [&intact[..at], &damage, &intact[at + damage.len()..]].concat()).expect("writes");
-        drop(fs::remove_file(corrupted.with_extension("unverified")));
-        let Ok(mut engine) = RedbEngine::open_lazily(&corrupted, CACHE_BYTES, 0) else {
-            rejected += 1;
+    let (mut rejected_count, mut late_detection_count) = (0, 0);
+    for (offset, damage) in corruptions {
+        fs::write(&corrupted_path, [&intact_contents[..offset], &damage, &intact_contents[offset + damage.len()..]].concat())
+            .expect("the write succeeds");
+        drop(fs::remove_file(corrupted_path.with_extension("unverified")));
+        let Ok(mut engine) = RedbEngine::open_lazily(&corrupted_path, CACHE_BYTES, 0) else {
+            rejected_count += 1;
             continue;
         };
-        if compare_with_model(&engine.stored_state(G, 0).expect("reads"), &model, &key(0)).is_err() {
-            assert!(engine.verify().is_err_and(|error| error.is_damage()), "at {at}");
+        if compare_with_model(&engine.stored_state(GROUP_A, 0).expect("the read succeeds"), &model, &key(0)).is_err() {
+            assert!(engine.verify().is_err_and(|error| error.is_damage()), "corruption at offset {offset} is reported as damage");
             drop(engine);
-            assert!(RedbEngine::open_lazily(&corrupted, CACHE_BYTES, 0).is_err(), "at {at}");
-            found_later += 1;
+            assert!(
+                RedbEngine::open_lazily(&corrupted_path, CACHE_BYTES, 0).is_err(),
+                "corruption at offset {offset} prevents the next start"
+            );
+            late_detection_count += 1;
         }
     }
-    assert!(rejected > 0 && found_later > 0, "{rejected} rejected on open, {found_later} detected later");
+    assert!(rejected_count > 0 && late_detection_count > 0, "{rejected_count} rejected on open, {late_detection_count} detected later");
 }
 
 #[test]
@@ -209,12 +222,14 @@ fn corruption_found_by_defragmentation_fails_engine_and_restart() {
     use std::os::unix::fs::FileExt;
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
-    open(&path).apply(&[write(G, &[("a", Some(&"v".repeat(20_000)))], "m1")], true).expect("applies");
-    let engine = RedbEngine::open(&path, 0).expect("opens");
-    let at = fs::read(&path).expect("reads").windows(8).position(|bytes| bytes == b"vvvvvvvv").expect("the value is in the file");
-    fs::File::options().write(true).open(&path).and_then(|file| file.write_all_at(b"w", at as u64)).expect("writes");
+    open_packed(&path).apply(&[group_write(GROUP_A, &[("a", Some(&"v".repeat(20_000)))], "m1")], true).expect("the write is applied");
+    let engine = RedbEngine::open(&path, 0).expect("the engine opens");
+    let offset =
+        fs::read(&path).expect("the read succeeds").windows(8).position(|bytes| bytes == b"vvvvvvvv").expect("the value is in the file");
+    fs::File::options().write(true).open(&path).and_then(|file| file.write_all_at(b"w", offset as u64)).expect("the write succeeds");
     let (sender, events) = mpsc::channel();
-    let thread = EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("starts");
+    let thread =
+        EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("the engine thread starts");
     thread.submit(EngineCommand::Defragment(1, u64::MAX)).expect("the queue has capacity");
     assert!(matches!(events.recv(), Ok(EngineEvent::Failed(error)) if error.is_damage()));
     drop(thread);
@@ -226,13 +241,13 @@ fn blocks_fill_pages_and_removal_keeps_the_body() {
     let scratch = tempfile::tempdir().unwrap();
     for value_bytes in [30, 55, 110, 210, 300, 1100] {
         let (path, count) = (scratch.path().join(format!("{value_bytes}.redb")), 2_000_000 / (16 + value_bytes));
-        let mut engine = open(&path);
+        let mut engine = open_packed(&path);
         let mut written_bytes = |step: usize, value: Option<Bytes>| {
             let keys = (0..count).step_by(step).map(|revision| Bytes::from_owner(((revision as u128) << 64).to_be_bytes()));
             engine
-                .apply(&[GroupWrite { group: G, batch: keys.map(|key| (key, value.clone())).collect(), mark: bytes("m") }], true)
-                .expect("applies");
-            4096 * fs::read(&path).expect("reads").chunks(4096).filter(|page| *page != [0; 4096]).count()
+                .apply(&[GroupWrite { group: GROUP_A, batch: keys.map(|key| (key, value.clone())).collect(), mark: bytes("m") }], true)
+                .expect("the write is applied");
+            4096 * fs::read(&path).expect("the read succeeds").chunks(4096).filter(|page| *page != [0; 4096]).count()
         };
         let before = written_bytes(1, Some(vec![1; value_bytes].into()));
         assert!(written_bytes(20, None) - before < 100_000 + 40 * count, "{value_bytes}");

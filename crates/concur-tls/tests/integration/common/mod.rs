@@ -54,16 +54,16 @@ pub(crate) fn options(pair: &(PathBuf, PathBuf), ca: Option<&TestCa>) -> TlsOpti
 }
 
 /// Starts an echo server. Returns its address and a channel of the accepted clients' names.
-pub(crate) async fn listen(tls: ServerTls) -> (SocketAddr, mpsc::UnboundedReceiver<Option<ClientName>>) {
+pub(crate) async fn start_echo_server(tls: ServerTls) -> (SocketAddr, mpsc::UnboundedReceiver<Option<ClientName>>) {
     let (listener, tls) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(tls));
     let address = listener.local_addr().unwrap();
-    let (accepted, names) = mpsc::unbounded_channel();
+    let (name_sender, names) = mpsc::unbounded_channel();
     tokio::spawn(async move {
-        while let Ok((stream, from)) = listener.accept().await {
-            let (tls, accepted) = (tls.clone(), accepted.clone());
+        while let Ok((stream, client_address)) = listener.accept().await {
+            let (tls, name_sender) = (tls.clone(), name_sender.clone());
             tokio::spawn(async move {
-                let Some((mut stream, name)) = tls.accept(stream, from).await else { return };
-                let _ = accepted.send(name);
+                let Some((mut stream, name)) = tls.accept(stream, client_address).await else { return };
+                let _ = name_sender.send(name);
                 let mut byte = [0];
                 while stream.read_exact(&mut byte).await.is_ok() && stream.write_all(&byte).await.is_ok() {}
             });
@@ -76,8 +76,8 @@ pub(crate) fn dialer(options: TlsOptions) -> Dialer {
     Dialer::new(options, TlsPolicy::default(), false).unwrap()
 }
 
-pub(crate) async fn dial(dialer: &Dialer, to: SocketAddr) -> Result<Stream, String> {
-    let uri = format!("https://localhost:{}", to.port()).parse().unwrap();
+pub(crate) async fn dial(dialer: &Dialer, address: SocketAddr) -> Result<Stream, String> {
+    let uri = format!("https://localhost:{}", address.port()).parse().unwrap();
     let mut stream = dialer.connector().call(uri).await.map_err(|error| error.to_string())?.into_inner();
     // In TLS 1.3, a client learns of its rejection only after its side of the handshake completes.
     echo(&mut stream).await.map_err(|error| error.to_string())?;

@@ -4,7 +4,7 @@ use concur_core::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
 
 /// The fan-out policy: which voters receive a message that needs a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Volume {
+pub enum Fanout {
     /// Every voter; the fastest responses form the quorum.
     #[default]
     Broadcast,
@@ -13,22 +13,22 @@ pub enum Volume {
     Thrifty,
 }
 
-impl Volume {
+impl Fanout {
     /// The receivers of attempt `attempt`, counted from 0. They include the sender if it is a voter.
     pub fn targets(self, quorums: &QuorumSystem, phase: Phase, attempt: u32, me: ReplicaId) -> ReplicaSet {
         if self == Self::Broadcast || attempt > 0 {
             return quorums.voters;
         }
-        let after = quorums.voters.iter().filter(|&id| id >= me);
-        let before = quorums.voters.iter().filter(|&id| id < me);
-        let mut set = ReplicaSet::EMPTY;
-        for id in after.chain(before) {
-            if quorums.is_quorum(phase, set) {
+        let later_voters = quorums.voters.iter().filter(|&id| id >= me);
+        let earlier_voters = quorums.voters.iter().filter(|&id| id < me);
+        let mut receivers = ReplicaSet::EMPTY;
+        for id in later_voters.chain(earlier_voters) {
+            if quorums.is_quorum(phase, receivers) {
                 break;
             }
-            set.insert(id);
+            receivers.insert(id);
         }
-        set
+        receivers
     }
 }
 
@@ -39,9 +39,9 @@ mod tests {
     #[test]
     fn thrifty_sends_to_one_quorum_then_to_all_voters() {
         let quorums = QuorumSystem::majority(ReplicaSet::first(5));
-        let first = Volume::Thrifty.targets(&quorums, Phase::Accept, 0, ReplicaId(4));
-        assert_eq!(first, [ReplicaId(4), ReplicaId(0), ReplicaId(1)].into_iter().collect());
-        assert_eq!(Volume::Thrifty.targets(&quorums, Phase::Accept, 1, ReplicaId(4)), quorums.voters);
-        assert_eq!(Volume::Broadcast.targets(&quorums, Phase::Accept, 0, ReplicaId(4)), quorums.voters);
+        let first_receivers = Fanout::Thrifty.targets(&quorums, Phase::Accept, 0, ReplicaId(4));
+        assert_eq!(first_receivers, [ReplicaId(4), ReplicaId(0), ReplicaId(1)].into_iter().collect());
+        assert_eq!(Fanout::Thrifty.targets(&quorums, Phase::Accept, 1, ReplicaId(4)), quorums.voters);
+        assert_eq!(Fanout::Broadcast.targets(&quorums, Phase::Accept, 0, ReplicaId(4)), quorums.voters);
     }
 }

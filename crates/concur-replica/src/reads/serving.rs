@@ -1,4 +1,4 @@
-//! Read replies: serves the reads whose barrier or position is applied.
+//! Serving of the reads whose barrier or position is applied.
 
 use super::{GrantedReads, Reads, serve_read};
 use crate::api::Output;
@@ -10,39 +10,39 @@ use concur_execution::Level;
 impl Reads {
     /// Serves the reads whose barrier or position is applied.
     pub(crate) fn serve_ready<M: StateMachine>(&mut self, state: &AppliedState<M>, cx: &Context, out: &mut Output) {
-        let (mut granted, mut reached_quorum) = (std::mem::take(&mut self.granted), false);
+        let (mut granted, mut has_reached_quorum) = (std::mem::take(&mut self.granted_reads), false);
         for GrantedReads { reads, requested_at, .. } in granted.extract_if(.., |granted| state.sequencer.covers(&granted.frontier)) {
             self.last_barrier_at = self.last_barrier_at.max(requested_at);
-            self.count -= reads.len();
-            reached_quorum |= reads.iter().any(|read| read.token.is_none());
+            self.read_count -= reads.len();
+            has_reached_quorum |= reads.iter().any(|read| read.request_id.is_none());
             reads.into_iter().for_each(|read| serve_read(Level::Strong, read, state, cx, out));
         }
-        self.granted = granted;
-        let mut after = std::mem::take(&mut self.awaiting_position);
-        for (_, read) in after.extract_if(.., |(frontier, _)| state.sequencer.covers(frontier)) {
-            self.count -= 1;
+        self.granted_reads = granted;
+        let mut reads_awaiting_position = std::mem::take(&mut self.awaiting_position);
+        for (_, read) in reads_awaiting_position.extract_if(.., |(frontier, _)| state.sequencer.covers(frontier)) {
+            self.read_count -= 1;
             serve_read(Level::Eventual, read, state, cx, out);
         }
-        self.awaiting_position = after;
-        if reached_quorum { self.open_startup_gate(state, cx, out) } else { self.serve_without_quorum(state, cx, out) }
+        self.awaiting_position = reads_awaiting_position;
+        if has_reached_quorum { self.open_startup_gate(state, cx, out) } else { self.serve_without_quorum(state, cx, out) }
     }
 
     /// The first barrier since startup is applied: serves the held serializable reads, and stops holding new ones.
     fn open_startup_gate<M: StateMachine>(&mut self, state: &AppliedState<M>, cx: &Context, out: &mut Output) {
-        let held = self.startup_gate.take().map(|gate| gate.held).unwrap_or_default();
-        self.count -= held.len();
-        held.into_iter().for_each(|read| serve_read(Level::Eventual, read, state, cx, out));
+        let held_reads = self.startup_gate.take().map(|gate| gate.held_reads).unwrap_or_default();
+        self.read_count -= held_reads.len();
+        held_reads.into_iter().for_each(|read| serve_read(Level::Eventual, read, state, cx, out));
     }
 
     /// Serves the held serializable reads from the applied state if no quorum has responded in time.
     fn serve_without_quorum<M: StateMachine>(&mut self, state: &AppliedState<M>, cx: &Context, out: &mut Output) {
         let now = cx.now;
         let Some(gate) = self.startup_gate.as_mut().filter(|gate| gate.quorum_deadline.is_some_and(|at| at <= now)) else { return };
-        let held = std::mem::take(&mut gate.held);
-        if !held.is_empty() {
-            out.notes.push(("read without a quorum", None));
+        let held_reads = std::mem::take(&mut gate.held_reads);
+        if !held_reads.is_empty() {
+            out.trace_notes.push(("read without a quorum", None));
         }
-        self.count -= held.len();
-        held.into_iter().for_each(|read| serve_read(Level::Eventual, read, state, cx, out));
+        self.read_count -= held_reads.len();
+        held_reads.into_iter().for_each(|read| serve_read(Level::Eventual, read, state, cx, out));
     }
 }

@@ -1,11 +1,11 @@
 //! Exhaustive search over the schedules of a small cluster: a few voters and two or three commands; messages reordered or lost; timers at
 //! any time; crashes between any two effects; and restarts from the durable records.
 //!
-//! A state consists of the voters' cores, their durable records, the undelivered messages, and the observed decisions. Records are durable
-//! at the end of each step, unless the replica crashes within it. In that case any prefix of them is durable, and the messages that waited
-//! only for that prefix may have been sent. A message that is never delivered counts as lost. A replica's messages to itself arrive either
-//! immediately or in any order, like the others. Time does not advance, and any armed timer may fire a limited number of times. If a
-//! protocol reads the clock, each replica's clock shows when its last timer was due.
+//! A state consists of the voters' protocol instances, their durable records, the undelivered messages, and the observed decisions. Records
+//! are durable at the end of each step, unless the replica crashes within it. In that case any prefix of them is durable, and the messages
+//! that waited only for that prefix may have been sent. A message that is never delivered counts as lost. A replica's messages to itself
+//! arrive either immediately or in any order, like the others. Time does not advance, and any armed timer may fire a limited number of
+//! times. If a protocol reads the clock, each replica's clock shows when its last timer was due.
 //!
 //! Every state is checked: no replica in any run decides differently, in value or order; of two conflicting decided commands in a graph, at
 //! least one depends on the other; and all of the protocol's assertions hold.
@@ -28,22 +28,22 @@ use std::time::Duration;
 
 /// The events that may occur in a search, and their limits.
 #[derive(Debug)]
-pub(crate) struct Case<P: Protocol> {
-    pub(crate) voters: usize,
+pub(crate) struct SearchCase<P: Protocol> {
+    pub(crate) voter_count: usize,
     /// Rivals: values that were proposed earlier and whose messages were all lost, so that only their proposer knows them.
-    pub(crate) rivals: Vec<(ReplicaId, Value)>,
+    pub(crate) rival_proposals: Vec<(ReplicaId, Value)>,
     /// The values to submit, each with its proposer.
-    pub(crate) submits: Vec<(ReplicaId, Value)>,
+    pub(crate) submissions: Vec<(ReplicaId, Value)>,
     /// The maximum total number of crashes.
-    pub(crate) crashes: u8,
+    pub(crate) crashes_max: u8,
     /// The replicas that may crash.
-    pub(crate) crashable: ReplicaSet,
+    pub(crate) crashable_replicas: ReplicaSet,
     /// Pairs that cannot reach each other.
     pub(crate) cut_links: Vec<(u8, u8)>,
     /// How many times timers may fire at each replica; never at unlisted replicas.
-    pub(crate) timers: Vec<u8>,
+    pub(crate) timer_firings_max: Vec<u8>,
     /// Whether a replica's messages to itself arrive immediately.
-    pub(crate) own_messages_first: bool,
+    pub(crate) delivers_own_messages_first: bool,
     /// The initial leader, for protocols that have one.
     pub(crate) first_leader: Option<ReplicaId>,
     /// Whether the protocol reads the clock.
@@ -54,17 +54,17 @@ pub(crate) struct Case<P: Protocol> {
     pub(crate) is_lost: fn(&P::Record) -> bool,
 }
 
-impl<P: Protocol> Default for Case<P> {
+impl<P: Protocol> Default for SearchCase<P> {
     fn default() -> Self {
         Self {
-            voters: 3,
-            rivals: Vec::new(),
-            submits: Vec::new(),
-            crashes: 0,
-            crashable: ReplicaSet(u64::MAX),
+            voter_count: 3,
+            rival_proposals: Vec::new(),
+            submissions: Vec::new(),
+            crashes_max: 0,
+            crashable_replicas: ReplicaSet(u64::MAX),
             cut_links: Vec::new(),
-            timers: Vec::new(),
-            own_messages_first: true,
+            timer_firings_max: Vec::new(),
+            delivers_own_messages_first: true,
             first_leader: None,
             uses_clock: false,
             is_irrelevant: |_| false,
@@ -73,50 +73,58 @@ impl<P: Protocol> Default for Case<P> {
     }
 }
 
-impl<P: Protocol> Case<P> {
+impl<P: Protocol> SearchCase<P> {
     /// Visits as many states as the budget allows. Returns true if the search was complete.
     pub(crate) fn check(self, name: &str) -> bool {
-        self.check_within(name, state_budget())
+        self.check_up_to(name, state_budget())
     }
 
     /// Visits at most `states_max` states. Returns true if the search was complete.
-    pub(crate) fn check_within(self, name: &str, states_max: usize) -> bool {
+    pub(crate) fn check_up_to(self, name: &str, states_max: usize) -> bool {
         !self.search(name, states_max).is_truncated
     }
 
     /// Visits every state, and checks their number against `docs/exhaustive-search.md`.
     pub(crate) fn check_exhaustively(self, protocol: &str, name: &str) {
-        let states = self.search(&format!("{protocol}: {name}"), usize::MAX).visited.len();
-        let row = format!("| {protocol} | {name} | {states} |");
+        let state_count = self.search(&format!("{protocol}: {name}"), usize::MAX).visited_hashes.len();
+        let row = format!("| {protocol} | {name} | {state_count} |");
         let is_documented = include_str!("../../../../../docs/exhaustive-search.md").lines().any(|line| line == row);
         assert!(is_documented, "docs/exhaustive-search.md should contain: {row}");
     }
 
     fn search(self, name: &str, states_max: usize) -> Explorer<P> {
         let mut explorer = Explorer::new(self, states_max);
-        let start = explorer.start();
+        let start = explorer.initial_state();
         explorer.explore(&start);
-        let end = if explorer.is_truncated { "truncated" } else { "complete" };
-        println!("{name}: {} states, {end}, {} commands seen decided", explorer.visited.len(), explorer.decided_commands);
-        assert!(explorer.decided_commands > 0);
+        let completeness = if explorer.is_truncated { "truncated" } else { "complete" };
+        println!(
+            "{name}: {} states, {completeness}, {} commands seen decided",
+            explorer.visited_hashes.len(),
+            explorer.decided_command_count
+        );
+        assert!(explorer.decided_command_count > 0);
         explorer
     }
 
-    /// Runs `walks` random schedules.
-    pub(crate) fn walk(self, name: &str, walks: usize) {
+    /// Runs `walk_count` random schedules.
+    pub(crate) fn run_random_walks(self, name: &str, walk_count: usize) {
         let mut explorer = Explorer::new(self, 0);
-        let steps: usize = (0..walks).map(|seed| explorer.walk(seed as u64, 200)).sum();
-        println!("{name}: {walks} walks of {} steps on average, {} commands seen decided", steps / walks, explorer.decided_commands);
+        let steps: usize = (0..walk_count).map(|seed| explorer.run_random_walk(seed as u64, 200)).sum();
+        println!(
+            "{name}: {walk_count} walks of {} steps on average, {} commands seen decided",
+            steps / walk_count,
+            explorer.decided_command_count
+        );
     }
 }
 
 struct Explorer<P: Protocol> {
-    case: Case<P>,
+    case: SearchCase<P>,
     states_max: usize,
     /// An arbitrary record, persisted to advance a new context's ticket counter.
     sample_record: Option<P::Record>,
-    visited: HashSet<u64>,
-    decided_commands: u64,
+    visited_hashes: HashSet<u64>,
+    decided_command_count: u64,
     path: Vec<Action<P>>,
     is_truncated: bool,
 }
@@ -125,21 +133,21 @@ struct Explorer<P: Protocol> {
 struct State<P: Protocol> {
     nodes: Vec<Rc<Node<P>>>,
     in_flight: Vec<Rc<InFlightMessage<P>>>,
-    submitted: u8,
-    crashes: u8,
-    timers: Vec<u8>,
-    decided: Rc<BTreeMap<Instance, (Value, P::Order)>>,
+    submitted_mask: u8,
+    remaining_crashes: u8,
+    remaining_timer_firings: Vec<u8>,
+    decisions: Rc<BTreeMap<Instance, (Value, P::Order)>>,
 }
 
 #[derive(Clone)]
 struct Node<P: Protocol> {
-    core: Option<P>,
+    protocol: Option<P>,
     /// The number of times that the replica has started.
-    boots: u64,
+    boot_count: u64,
     /// The number of records persisted in this run.
-    persisted: u64,
-    durable: Vec<P::Record>,
-    armed: BTreeMap<P::Timer, Time>,
+    persisted_count: u64,
+    durable_records: Vec<P::Record>,
+    armed_timers: BTreeMap<P::Timer, Time>,
     clock: Time,
     hash: OnceCell<u64>,
 }
@@ -154,11 +162,11 @@ struct InFlightMessage<P: Protocol> {
 enum Action<P: Protocol> {
     Submit(usize),
     Deliver(Rc<InFlightMessage<P>>),
-    Fire(ReplicaId, P::Timer),
+    FireTimer(ReplicaId, P::Timer),
     Crash(ReplicaId),
     Restart(ReplicaId),
     /// The replica crashed within the previous step, with this many of that step's records durable.
-    CrashInside(ReplicaId, usize),
+    CrashWithinStep(ReplicaId, usize),
 }
 
 /// A fast multiply-and-mix hasher, good enough to distinguish millions of states.
@@ -180,8 +188,8 @@ impl Hasher for StateHasher {
         self.write_u64(u64::from(n));
     }
     fn write_u64(&mut self, n: u64) {
-        let wide = u128::from(self.0 ^ n ^ 0x9e37_79b9_7f4a_7c15) * 0xda94_2042_e4dd_58b5;
-        self.0 = (wide as u64).rotate_left(23) ^ (wide >> 64) as u64;
+        let product = u128::from(self.0 ^ n ^ 0x9e37_79b9_7f4a_7c15) * 0xda94_2042_e4dd_58b5;
+        self.0 = (product as u64).rotate_left(23) ^ (product >> 64) as u64;
     }
     fn write_usize(&mut self, n: usize) {
         self.write_u64(n as u64);
@@ -198,21 +206,35 @@ fn hash_of(value: &impl Hash) -> u64 {
 }
 
 impl<P: Protocol> Explorer<P> {
-    fn new(case: Case<P>, states_max: usize) -> Self {
-        Self { case, states_max, sample_record: None, visited: HashSet::new(), decided_commands: 0, path: Vec::new(), is_truncated: false }
+    fn new(case: SearchCase<P>, states_max: usize) -> Self {
+        Self {
+            case,
+            states_max,
+            sample_record: None,
+            visited_hashes: HashSet::new(),
+            decided_command_count: 0,
+            path: Vec::new(),
+            is_truncated: false,
+        }
     }
 
-    fn start(&mut self) -> State<P> {
-        let voters = self.case.voters;
-        let nodes = (0..voters).map(|_| Rc::new(Node::dead(Vec::new(), 0))).collect();
-        let mut timers = self.case.timers.clone();
-        timers.resize(voters, 0);
-        let mut state =
-            State { nodes, in_flight: Vec::new(), submitted: 0, crashes: self.case.crashes, timers, decided: Rc::new(BTreeMap::new()) };
+    fn initial_state(&mut self) -> State<P> {
+        let voters = self.case.voter_count;
+        let nodes = (0..voters).map(|_| Rc::new(Node::new_down(Vec::new(), 0))).collect();
+        let mut remaining_timer_firings = self.case.timer_firings_max.clone();
+        remaining_timer_firings.resize(voters, 0);
+        let mut state = State {
+            nodes,
+            in_flight: Vec::new(),
+            submitted_mask: 0,
+            remaining_crashes: self.case.crashes_max,
+            remaining_timer_firings,
+            decisions: Rc::new(BTreeMap::new()),
+        };
         for id in 0..voters {
             state = self.restart(&state, ReplicaId(id as u8));
         }
-        for (at, value) in self.case.rivals.clone() {
+        for (at, value) in self.case.rival_proposals.clone() {
             state = self.step(state, at, Input::Submit(value)).swap_remove(0).0;
             state.in_flight.clear();
         }
@@ -221,20 +243,20 @@ impl<P: Protocol> Explorer<P> {
 
     /// Visits every state that is reachable from `state`.
     fn explore(&mut self, state: &State<P>) {
-        if self.visited.len() >= self.states_max {
+        if self.visited_hashes.len() >= self.states_max {
             self.is_truncated = true;
             return;
         }
-        if !self.visited.insert(state.key()) {
+        if !self.visited_hashes.insert(state.state_hash()) {
             return;
         }
-        for action in state.actions(&self.case) {
+        for action in state.enabled_actions(&self.case) {
             self.path.push(action);
-            for (next, crash_action) in self.apply_action(state) {
-                let crashed_inside = crash_action.is_some();
+            for (next_state, crash_action) in self.apply_action(state) {
+                let has_crashed_within_step = crash_action.is_some();
                 self.path.extend(crash_action);
-                self.explore(&next);
-                if crashed_inside {
+                self.explore(&next_state);
+                if has_crashed_within_step {
                     self.path.pop();
                 }
             }
@@ -243,67 +265,68 @@ impl<P: Protocol> Explorer<P> {
     }
 
     /// Runs one random schedule, and returns its length.
-    fn walk(&mut self, seed: u64, steps: usize) -> usize {
+    fn run_random_walk(&mut self, seed: u64, steps_max: usize) -> usize {
         let mut rng = Rng::new(seed);
-        let mut state = self.start();
-        for step in 0..steps {
-            let actions = state.actions(&self.case);
+        let mut state = self.initial_state();
+        for step in 0..steps_max {
+            let actions = state.enabled_actions(&self.case);
             if actions.is_empty() {
                 self.path.clear();
                 return step;
             }
-            let pick = rng.below(actions.len() as u64) as usize;
-            self.path.extend(actions.into_iter().nth(pick));
+            let index = rng.below(actions.len() as u64) as usize;
+            self.path.extend(actions.into_iter().nth(index));
             let mut successors = self.apply_action(&state);
             // The first successor is the one without a crash within the step.
-            let crash = successors.len() > 1 && rng.below(20) == 0;
-            let pick = if crash { 1 + rng.below(successors.len() as u64 - 1) as usize } else { 0 };
-            let (next, crash_action) = successors.swap_remove(pick);
+            let should_crash = successors.len() > 1 && rng.below(20) == 0;
+            let index = if should_crash { 1 + rng.below(successors.len() as u64 - 1) as usize } else { 0 };
+            let (next_state, crash_action) = successors.swap_remove(index);
             self.path.extend(crash_action);
-            state = next;
+            state = next_state;
         }
         self.path.clear();
-        steps
+        steps_max
     }
 
     /// Applies the last action of the path. Returns the successor without a crash within the step first, then those with one.
     fn apply_action(&mut self, state: &State<P>) -> Vec<(State<P>, Option<Action<P>>)> {
-        let mut next = state.clone();
+        let mut next_state = state.clone();
         let (at, input) = match self.path.last().expect("the path has an action") {
             Action::Submit(index) => {
-                next.submitted |= 1 << index;
-                let (at, value) = self.case.submits[*index].clone();
+                next_state.submitted_mask |= 1 << index;
+                let (at, value) = self.case.submissions[*index].clone();
                 (at, Input::Submit(value))
             }
             Action::Deliver(in_flight) => {
-                let position = next.in_flight.iter().position(|other| Rc::ptr_eq(other, in_flight)).expect("in flight");
-                next.in_flight.remove(position);
+                let position =
+                    next_state.in_flight.iter().position(|other| Rc::ptr_eq(other, in_flight)).expect("a message to deliver is in flight");
+                next_state.in_flight.remove(position);
                 (in_flight.to, Input::Receive { from: in_flight.from, message: in_flight.message.clone() })
             }
-            Action::Fire(at, timer) => {
-                next.timers[usize::from(at.0)] -= 1;
+            Action::FireTimer(at, timer) => {
+                next_state.remaining_timer_firings[usize::from(at.0)] -= 1;
                 (*at, Input::Expired(*timer))
             }
             Action::Crash(at) => {
-                next.crashes -= 1;
-                return vec![(next.crash(*at), None)];
+                next_state.remaining_crashes -= 1;
+                return vec![(next_state.crash(*at), None)];
             }
             Action::Restart(at) => {
                 let at = *at;
-                return vec![(self.restart(&next, at), None)];
+                return vec![(self.restart(&next_state, at), None)];
             }
-            Action::CrashInside(..) => unreachable!("follows an action"),
+            Action::CrashWithinStep(..) => unreachable!("a crash within a step is recorded after another action, never applied itself"),
         };
-        self.step(next, at, input)
+        self.step(next_state, at, input)
     }
 
-    /// Creates a context whose tickets continue after `persisted` records.
-    fn context(&self, me: ReplicaId, now: Time, persisted: u64) -> Context<P> {
+    /// Creates a context whose tickets continue after `persisted_count` records.
+    fn context(&self, me: ReplicaId, now: Time, persisted_count: u64) -> Context<P> {
         let config = Config {
             group: GroupId(1),
             epoch: Epoch(1),
             me,
-            quorums: P::quorums(ReplicaSet::first(self.case.voters)),
+            quorums: P::quorums(ReplicaSet::first(self.case.voter_count)),
             heartbeat: Duration::from_millis(2),
             election: Duration::from_millis(1), // The election timeout is shorter than a heartbeat, so any suspicion may be wrong.
             window_max: 16,
@@ -311,80 +334,85 @@ impl<P: Protocol> Explorer<P> {
             retained_bytes_max: 1 << 20,
         };
         let mut cx = Context::new(now, Rng::new(1), Arc::new(config));
-        for _ in 0..persisted {
-            cx.persist(self.sample_record.clone().expect("something was persisted"));
+        for _ in 0..persisted_count {
+            cx.persist(self.sample_record.clone().expect("a sample record was saved when the first record was persisted"));
         }
         cx.take_effects();
         cx
     }
 
     fn restart(&mut self, state: &State<P>, at: ReplicaId) -> State<P> {
-        let mut next = state.clone();
-        let Node { durable, boots, clock, .. } = state.node(at).clone();
-        let (fresh, boots) = (boots == 0, boots + 1);
-        let boot =
-            Boot { records: durable.clone(), mark: Mark::start(Epoch(1)), first: self.case.first_leader, fresh, boot: BootCount(boots) };
+        let mut next_state = state.clone();
+        let Node { durable_records, boot_count, clock, .. } = state.node(at).clone();
+        let (fresh, boot_count) = (boot_count == 0, boot_count + 1);
+        let boot = Boot {
+            records: durable_records.clone(),
+            mark: Mark::start(Epoch(1)),
+            first: self.case.first_leader,
+            fresh,
+            boot: BootCount(boot_count),
+        };
         let mut cx = self.context(at, clock, 0);
-        let core = P::recover(boot, &mut cx).unwrap_or_else(|corrupt| panic!("{corrupt}"));
-        let node = Node { core: Some(core), clock, ..Node::dead(durable, boots) };
-        self.perform_effects(&mut next, at, node, cx.take_effects(), usize::MAX);
-        next
+        let protocol = P::recover(boot, &mut cx).unwrap_or_else(|corrupt| panic!("{corrupt}"));
+        let node = Node { protocol: Some(protocol), clock, ..Node::new_down(durable_records, boot_count) };
+        self.perform_effects(&mut next_state, at, node, cx.take_effects(), usize::MAX);
+        next_state
     }
 
-    /// Steps one replica, and delivers its messages to itself if `own_messages_first` is set.
+    /// Steps one replica, and delivers its messages to itself if `delivers_own_messages_first` is set.
     fn step(&mut self, state: State<P>, at: ReplicaId, input: Input<P>) -> Vec<(State<P>, Option<Action<P>>)> {
-        let mut crashed = Vec::new();
+        let mut successors = Vec::new();
         let mut state = state;
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let mut node = state.node(at).clone();
             if let Input::Expired(timer) = &input {
-                let due = node.armed.remove(timer).unwrap_or_default();
+                let due = node.armed_timers.remove(timer).unwrap_or_default();
                 node.clock = node.clock.max(due);
             }
-            let mut cx = self.context(at, node.clock, node.persisted);
-            node.core.as_mut().expect("only live replicas are stepped").step(input, &mut cx);
+            let mut cx = self.context(at, node.clock, node.persisted_count);
+            node.protocol.as_mut().expect("only live replicas are stepped").step(input, &mut cx);
             let effects = cx.take_effects();
-            let records = effects.iter().filter(|effect| matches!(effect, Effect::Persist(_))).count();
-            if state.crashes > 0 && self.case.crashable.contains(at) {
-                for durable_records in 0..records {
-                    let mut torn = state.clone();
-                    torn.crashes -= 1;
-                    self.perform_effects(&mut torn, at, node.clone(), effects.clone(), durable_records);
-                    crashed.push((torn.crash(at), Some(Action::CrashInside(at, durable_records))));
+            let record_count = effects.iter().filter(|effect| matches!(effect, Effect::Persist(_))).count();
+            if state.remaining_crashes > 0 && self.case.crashable_replicas.contains(at) {
+                for durable_records in 0..record_count {
+                    let mut crashed_state = state.clone();
+                    crashed_state.remaining_crashes -= 1;
+                    self.perform_effects(&mut crashed_state, at, node.clone(), effects.clone(), durable_records);
+                    successors.push((crashed_state.crash(at), Some(Action::CrashWithinStep(at, durable_records))));
                 }
             }
-            self.perform_effects(&mut state, at, node, effects, records);
-            if self.case.own_messages_first
+            self.perform_effects(&mut state, at, node, effects, record_count);
+            if self.case.delivers_own_messages_first
                 && let Some(position) = state.in_flight.iter().position(|in_flight| in_flight.from == at && in_flight.to == at)
             {
                 let in_flight = state.in_flight.remove(position);
                 inputs.push(Input::Receive { from: at, message: in_flight.message.clone() });
             }
         }
-        crashed.insert(0, (state, None));
-        crashed
+        successors.insert(0, (state, None));
+        successors
     }
 
-    /// Performs effects, of whose records only the first `durable` become durable.
-    fn perform_effects(&mut self, state: &mut State<P>, at: ReplicaId, mut node: Node<P>, effects: Vec<Effect<P>>, durable: usize) {
-        let (mut records, limit) = (0, Ticket(node.persisted.saturating_add(durable as u64)));
+    /// Performs effects, of whose records only the first `durable_count` become durable.
+    fn perform_effects(&mut self, state: &mut State<P>, at: ReplicaId, mut node: Node<P>, effects: Vec<Effect<P>>, durable_count: usize) {
+        let (mut record_count, limit) = (0, Ticket(node.persisted_count.saturating_add(durable_count as u64)));
         for effect in effects {
             match effect {
                 Effect::Persist(record) => {
-                    node.persisted += 1;
+                    node.persisted_count += 1;
                     self.sample_record.get_or_insert_with(|| record.clone());
-                    if records < durable && !(self.case.is_lost)(&record) {
-                        node.durable.push(record);
+                    if record_count < durable_count && !(self.case.is_lost)(&record) {
+                        node.durable_records.push(record);
                     }
-                    records += 1;
+                    record_count += 1;
                 }
                 Effect::Send { to, message, after } if after <= limit => self.transmit(state, at, to, message),
                 Effect::Solicit { message, after, .. } if after <= limit => {
-                    self.transmit(state, at, ReplicaSet::first(self.case.voters), message);
+                    self.transmit(state, at, ReplicaSet::first(self.case.voter_count), message);
                 }
-                Effect::Arm { timer, due } => drop(node.armed.insert(timer, if self.case.uses_clock { due } else { Time(0) })),
-                Effect::Disarm { timer } => drop(node.armed.remove(&timer)),
+                Effect::Arm { timer, due } => drop(node.armed_timers.insert(timer, if self.case.uses_clock { due } else { Time(0) })),
+                Effect::Disarm { timer } => drop(node.armed_timers.remove(&timer)),
                 // A decision takes effect immediately: execution and replies do not wait for further records.
                 Effect::Decide { run, value, order } => {
                     for number in run.first.number..run.first.number + run.count {
@@ -412,20 +440,23 @@ impl<P: Protocol> Explorer<P> {
     }
 
     fn check_decision(&mut self, state: &mut State<P>, instance: Instance, value: &Value, order: &P::Order) {
-        if let Some(before) = state.decided.get(&instance) {
-            assert!(before.0 == *value && before.1 == *order, "{instance} decided as {before:?} and as {value:?} {order:?}");
+        if let Some(previous_decision) = state.decisions.get(&instance) {
+            assert!(
+                previous_decision.0 == *value && previous_decision.1 == *order,
+                "{instance} decided as {previous_decision:?} and as {value:?} {order:?}"
+            );
             return;
         }
-        for (other, (theirs, their_order)) in &*state.decided {
-            let (Some(ours), Some(theirs_deps)) = (order.dependencies(), their_order.dependencies()) else { continue };
-            let depends_on = |deps: &[u64], of: &Instance| of.number < deps[usize::from(of.lane.0)];
+        for (other, (other_value, other_order)) in &*state.decisions {
+            let (Some(own_deps), Some(other_deps)) = (order.dependencies(), other_order.dependencies()) else { continue };
+            let depends_on = |deps: &[u64], dependency: &Instance| dependency.number < deps[usize::from(dependency.lane.0)];
             assert!(
-                !value.interferes(theirs) || depends_on(ours, other) || depends_on(theirs_deps, &instance),
-                "{instance} {order:?} and {other} {their_order:?} interfere, but neither depends on the other"
+                !value.interferes(other_value) || depends_on(own_deps, other) || depends_on(other_deps, &instance),
+                "{instance} {order:?} and {other} {other_order:?} interfere, but neither depends on the other"
             );
         }
-        self.decided_commands += u64::from(!value.is_noop());
-        Rc::make_mut(&mut state.decided).insert(instance, (value.clone(), order.clone()));
+        self.decided_command_count += u64::from(!value.is_noop());
+        Rc::make_mut(&mut state.decisions).insert(instance, (value.clone(), order.clone()));
     }
 }
 
@@ -435,53 +466,61 @@ impl<P: Protocol> State<P> {
     }
 
     fn crash(mut self, at: ReplicaId) -> Self {
-        self.nodes[usize::from(at.0)] = Rc::new(self.node(at).crashed());
+        self.nodes[usize::from(at.0)] = Rc::new(self.node(at).after_crash());
         self.in_flight.retain(|in_flight| in_flight.from != at || in_flight.to != at);
         self
     }
 
-    fn key(&self) -> u64 {
+    fn state_hash(&self) -> u64 {
         let nodes: Vec<u64> = self.nodes.iter().map(|node| node.hash()).collect();
         let in_flight: Vec<u64> = self.in_flight.iter().map(|in_flight| in_flight.hash).collect();
-        hash_of(&(nodes, in_flight, self.submitted, self.crashes, &self.timers, &self.decided))
+        hash_of(&(nodes, in_flight, self.submitted_mask, self.remaining_crashes, &self.remaining_timer_firings, &self.decisions))
     }
 
-    fn actions(&self, case: &Case<P>) -> Vec<Action<P>> {
-        let mut out = Vec::new();
-        let is_alive = |id: ReplicaId| self.node(id).core.is_some();
-        for (index, (at, _)) in case.submits.iter().enumerate() {
-            if self.submitted & (1 << index) == 0 && is_alive(*at) {
-                out.push(Action::Submit(index));
+    fn enabled_actions(&self, case: &SearchCase<P>) -> Vec<Action<P>> {
+        let mut actions = Vec::new();
+        let is_alive = |id: ReplicaId| self.node(id).protocol.is_some();
+        for (index, (at, _)) in case.submissions.iter().enumerate() {
+            if self.submitted_mask & (1 << index) == 0 && is_alive(*at) {
+                actions.push(Action::Submit(index));
             }
         }
-        out.extend(self.in_flight.iter().filter(|in_flight| is_alive(in_flight.to)).cloned().map(Action::Deliver));
-        for id in (0..case.voters as u8).map(ReplicaId) {
+        actions.extend(self.in_flight.iter().filter(|in_flight| is_alive(in_flight.to)).cloned().map(Action::Deliver));
+        for id in (0..case.voter_count as u8).map(ReplicaId) {
             if !is_alive(id) {
-                out.push(Action::Restart(id));
+                actions.push(Action::Restart(id));
                 continue;
             }
-            if self.timers[usize::from(id.0)] > 0 {
-                out.extend(self.node(id).armed.keys().map(|&timer| Action::Fire(id, timer)));
+            if self.remaining_timer_firings[usize::from(id.0)] > 0 {
+                actions.extend(self.node(id).armed_timers.keys().map(|&timer| Action::FireTimer(id, timer)));
             }
-            if self.crashes > 0 && case.crashable.contains(id) {
-                out.push(Action::Crash(id));
+            if self.remaining_crashes > 0 && case.crashable_replicas.contains(id) {
+                actions.push(Action::Crash(id));
             }
         }
-        out
+        actions
     }
 }
 
 impl<P: Protocol> Node<P> {
-    fn dead(durable: Vec<P::Record>, boots: u64) -> Self {
-        Self { core: None, boots, persisted: 0, durable, armed: BTreeMap::new(), clock: Time(0), hash: OnceCell::new() }
+    fn new_down(durable_records: Vec<P::Record>, boot_count: u64) -> Self {
+        Self {
+            protocol: None,
+            boot_count,
+            persisted_count: 0,
+            durable_records,
+            armed_timers: BTreeMap::new(),
+            clock: Time(0),
+            hash: OnceCell::new(),
+        }
     }
 
-    fn crashed(&self) -> Self {
-        Self { clock: self.clock, ..Self::dead(self.durable.clone(), self.boots) }
+    fn after_crash(&self) -> Self {
+        Self { clock: self.clock, ..Self::new_down(self.durable_records.clone(), self.boot_count) }
     }
 
     fn hash(&self) -> u64 {
-        *self.hash.get_or_init(|| hash_of(&(&self.core, self.boots, &self.durable, &self.armed, self.clock)))
+        *self.hash.get_or_init(|| hash_of(&(&self.protocol, self.boot_count, &self.durable_records, &self.armed_timers, self.clock)))
     }
 }
 
@@ -490,10 +529,10 @@ impl<P: Protocol> fmt::Debug for Action<P> {
         match self {
             Self::Submit(index) => write!(f, "submit {index}"),
             Self::Deliver(in_flight) => write!(f, "{} → {}  {:?}", in_flight.from, in_flight.to, in_flight.message),
-            Self::Fire(at, timer) => write!(f, "{at} {timer:?}"),
+            Self::FireTimer(at, timer) => write!(f, "{at} {timer:?}"),
             Self::Crash(at) => write!(f, "{at} crashes"),
             Self::Restart(at) => write!(f, "{at} restarts"),
-            Self::CrashInside(at, durable_records) => {
+            Self::CrashWithinStep(at, durable_records) => {
                 write!(f, "{at} crashed within that step, with {durable_records} of its records durable")
             }
         }
@@ -510,14 +549,14 @@ impl<P: Protocol> Drop for Explorer<P> {
 }
 
 /// A batch that writes one key, submitted at its origin.
-pub(crate) fn write(origin: u8, number: u64) -> (ReplicaId, Value) {
+pub(crate) fn write_submission(origin: u8, number: u64) -> (ReplicaId, Value) {
     let id = BatchId { origin: ReplicaId(origin), boot: BootCount(1), number };
     let footprint = Footprint::write(Bytes::from_static(b"k"));
     (ReplicaId(origin), Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::new() }))
 }
 
 /// A reconfiguration entry, submitted at its origin.
-pub(crate) fn reconfig_entry(origin: u8, number: u64) -> (ReplicaId, Value) {
+pub(crate) fn reconfig_submission(origin: u8, number: u64) -> (ReplicaId, Value) {
     let id = BatchId { origin: ReplicaId(origin), boot: BootCount(1), number };
     (ReplicaId(origin), Value::Seal(ReconfigEntry { id, body: Bytes::new() }))
 }

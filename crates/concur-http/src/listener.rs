@@ -37,12 +37,12 @@ impl Listener {
     pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, remote) = listener.accept().await?;
+                let (stream, remote_address) = listener.accept().await?;
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%error, "the connection closed before it was served");
                 }
                 // A dual-stack socket reports an IPv4 client by a mapped address.
-                Ok((stream, SocketAddr::new(remote.ip().to_canonical(), remote.port())))
+                Ok((stream, SocketAddr::new(remote_address.ip().to_canonical(), remote_address.port())))
             }
             Self::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;

@@ -5,5 +5,5 @@ use concur_decision::raft::Raft;
 
 #[test]
 fn random_schedules_are_safe_and_live() {
-    SchedulePlan { seeds: [1_500, 1_500], steps: 500, coverage_divisor: 100, rare_transitions: &[] }.check::<Raft>();
+    SchedulePlan { seed_counts: [1_500, 1_500], step_count: 500, coverage_divisor: 100, rare_transitions: &[] }.check::<Raft>();
 }

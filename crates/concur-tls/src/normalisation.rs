@@ -22,18 +22,23 @@ const BASIC_CONSTRAINTS: [u8; 5] = [6, 3, 0x55, 0x1d, 19];
 
 /// A certificate in the form that webpki accepts as a leaf.
 #[derive(Debug)]
-pub(crate) struct NormalizedCertificate<'c> {
+pub(crate) struct NormalisedCertificate<'c> {
     certificate: CertificateDer<'c>,
     /// The body after and before normalisation. Both are empty if the certificate is unchanged.
-    normalized_body: Vec<u8>,
+    normalised_body: Vec<u8>,
     original_body: Vec<u8>,
 }
 
-impl<'c> NormalizedCertificate<'c> {
+impl<'c> NormalisedCertificate<'c> {
     pub(crate) fn new(certificate: &'c CertificateDer<'c>) -> Self {
-        let unchanged = || Self { certificate: certificate.as_ref().into(), normalized_body: Vec::new(), original_body: Vec::new() };
+        let unchanged_certificate =
+            || Self { certificate: certificate.as_ref().into(), normalised_body: Vec::new(), original_body: Vec::new() };
         // An unparsable certificate is left for webpki to reject.
-        if certificate_info::is_v3_end_entity(certificate) { unchanged() } else { normalize(certificate).unwrap_or_else(unchanged) }
+        if certificate_info::is_v3_end_entity(certificate) {
+            unchanged_certificate()
+        } else {
+            normalise(certificate).unwrap_or_else(unchanged_certificate)
+        }
     }
 
     pub(crate) fn certificate(&self) -> &CertificateDer<'_> {
@@ -42,39 +47,39 @@ impl<'c> NormalizedCertificate<'c> {
 
     /// Wraps an algorithm so that it verifies this certificate's signature against the original body.
     pub(crate) fn wrap_algorithm(&self, algorithm: &'static dyn SignatureVerificationAlgorithm) -> OriginalBodyVerifier<'_> {
-        OriginalBodyVerifier { algorithm, normalized_body: &self.normalized_body, original_body: &self.original_body }
+        OriginalBodyVerifier { algorithm, normalised_body: &self.normalised_body, original_body: &self.original_body }
     }
 }
 
-fn normalize(certificate: &CertificateDer<'_>) -> Option<NormalizedCertificate<'static>> {
-    let mut parts = Vec::<Any>::from_der(certificate).ok()?;
-    let original_body = parts.first()?.to_der().ok()?;
+fn normalise(certificate: &CertificateDer<'_>) -> Option<NormalisedCertificate<'static>> {
+    let mut certificate_fields = Vec::<Any>::from_der(certificate).ok()?;
+    let original_body = certificate_fields.first()?.to_der().ok()?;
     let mut body = Vec::<Any>::from_der(&original_body).ok()?;
     if body.first()?.tag() == VERSION {
         body.remove(0);
     }
     body.insert(0, Any::new(VERSION, VERSION_3).ok()?);
     if let Some(extensions) = body.iter_mut().find(|field| field.tag() == EXTENSIONS) {
-        let mut kept = Vec::<Any>::from_der(extensions.value()).ok()?;
-        kept.retain(|extension| !extension.value().starts_with(&BASIC_CONSTRAINTS));
-        *extensions = Any::new(EXTENSIONS, kept.to_der().ok()?).ok()?;
+        let mut retained_extensions = Vec::<Any>::from_der(extensions.value()).ok()?;
+        retained_extensions.retain(|extension| !extension.value().starts_with(&BASIC_CONSTRAINTS));
+        *extensions = Any::new(EXTENSIONS, retained_extensions.to_der().ok()?).ok()?;
     }
-    let normalized_body = body.to_der().ok()?;
-    *parts.first_mut()? = Any::from_der(&normalized_body).ok()?;
-    Some(NormalizedCertificate { certificate: parts.to_der().ok()?.into(), normalized_body, original_body })
+    let normalised_body = body.to_der().ok()?;
+    *certificate_fields.first_mut()? = Any::from_der(&normalised_body).ok()?;
+    Some(NormalisedCertificate { certificate: certificate_fields.to_der().ok()?.into(), normalised_body, original_body })
 }
 
 /// Substitutes the original body when it verifies a normalised certificate. Other messages are verified unchanged.
 #[derive(Debug)]
 pub(crate) struct OriginalBodyVerifier<'r> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    normalized_body: &'r [u8],
+    normalised_body: &'r [u8],
     original_body: &'r [u8],
 }
 
 impl SignatureVerificationAlgorithm for OriginalBodyVerifier<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let message = if !self.normalized_body.is_empty() && message == self.normalized_body { self.original_body } else { message };
+        let message = if !self.normalised_body.is_empty() && message == self.normalised_body { self.original_body } else { message };
         self.algorithm.verify_signature(public_key, message, signature)
     }
 

@@ -38,46 +38,46 @@ pub enum WatchUpdate {
 /// A watch on a stream of its own.
 #[derive(Debug)]
 pub struct Subscription {
-    start: i64,
+    start_revision: i64,
     receiver: ResponseReceiver,
 }
 
 impl Subscription {
     /// Creates a watch. If `needs_leader` is set, the watch ends after three election timeouts without a leader.
-    pub async fn open(store: &StoreHandle, create: WatchSpec, needs_leader: bool) -> Result<Self, StoreRequestError> {
+    pub async fn open(store: &StoreHandle, spec: WatchSpec, needs_leader: bool) -> Result<Self, StoreRequestError> {
         let stream = StreamId::next();
         let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        let start = create.start;
-        for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(create)] {
-            store.watch(WatchRequest { stream, action }).await?;
+        let start_revision = spec.start_revision;
+        for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(spec)] {
+            store.send_watch_request(WatchRequest { stream, action }).await?;
         }
-        Ok(Self { start, receiver })
+        Ok(Self { start_revision, receiver })
     }
 
     /// The next response; `None` after the end. The first confirms that the watch was created.
     pub async fn next(&mut self) -> Option<WatchUpdate> {
         Some(match self.receiver.next().await? {
-            Ok(response) => to_update(self.start, &response),
+            Ok(response) => to_update(self.start_revision, &response),
             Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
         })
     }
 }
 
-fn to_update(start: i64, response: &Response) -> WatchUpdate {
-    let current = response.revision.0;
-    let (changes, seen) = match &response.kind {
+fn to_update(start_revision: i64, response: &Response) -> WatchUpdate {
+    let current_revision = response.revision.0;
+    let (changes, sent_through) = match &response.kind {
         ResponseKind::CreateFailed(reason) => return WatchUpdate::Ended(reason.to_string()),
         ResponseKind::Cancelled => return WatchUpdate::Ended("the watch was cancelled".into()),
         ResponseKind::Aborted(reason) => return WatchUpdate::Ended(reason.clone()),
-        ResponseKind::Compacted(oldest) => return WatchUpdate::Compacted(revision_to_u64(oldest.0)),
+        ResponseKind::Compacted(oldest_revision) => return WatchUpdate::Compacted(revision_to_u64(oldest_revision.0)),
         // Changes from before the watch was created may still follow.
-        ResponseKind::Created => (&[][..], if start > 0 { current.min(start - 1) } else { current }),
-        ResponseKind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current, |last| last.revision().0)),
+        ResponseKind::Created => (&[][..], if start_revision > 0 { current_revision.min(start_revision - 1) } else { current_revision }),
+        ResponseKind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current_revision, |last| last.revision().0)),
     };
-    WatchUpdate::Changes(changes.iter().map(|change| key_change(change)).collect(), revision_to_u64(seen))
+    WatchUpdate::Changes(changes.iter().map(|change| to_key_change(change)).collect(), revision_to_u64(sent_through))
 }
 
-fn key_change(change: &Change) -> KeyChange {
+fn to_key_change(change: &Change) -> KeyChange {
     let kv = change.key_value();
     KeyChange {
         key: kv.key,

@@ -8,7 +8,7 @@ use crate::kind::OpId;
 use crate::observation::Observation;
 use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
-use crate::recording::START;
+use crate::recording::START_TIME;
 use crate::schedule::{self, Operation, OperationKind, Options, Schedule};
 use crate::store::{Ordering, StoreKind};
 use crate::world::World;
@@ -28,23 +28,32 @@ pub struct ScriptedRun<'a> {
 impl Schedule {
     /// A schedule for a [`ScriptedRun`]: no clients, faults, jitter, loss or processing time, and limits that a short script never reaches.
     /// The caller may adjust the link delays and timeouts.
-    pub fn quiet(strategy: Strategy, replicas: usize, seed: u64) -> Self {
+    pub fn for_script(strategy: Strategy, replicas: usize, seed: u64) -> Self {
         let options = Options { replicas: Some(replicas), ordering: Some(Ordering::PerKey), faults: Vec::new(), ..Options::new(strategy) };
-        let mut schedule = Self::draw(&options, seed);
+        let mut schedule = Self::generate(&options, seed);
         let Self { network, tuning, .. } = &mut schedule;
         // The read-level checker needs every operation to end later than it began.
         (network.jitter, network.loss_per_million, network.client) = (Duration::ZERO, 0, Duration::from_nanos(1));
         (tuning.step_max, tuning.sync, tuning.engine, tuning.batch_spacing) = Default::default();
         (tuning.window_max, tuning.batches_in_flight_max, tuning.unawaited_max) = (64, 1, 0);
         (tuning.message_bytes_max, tuning.retained_bytes_max) = (1 << 20, 1 << 20);
-        (tuning.volume, tuning.absence_max, tuning.lead) = (concur_network::Volume::Broadcast, None, Vec::new());
-        let healed = Duration::from_secs(24 * 3600);
-        Self { sizes: None, keys: 7, clients: Vec::new(), episodes: Vec::new(), late: false, harassed: false, healed, ..schedule }
+        (tuning.volume, tuning.absence_max, tuning.lead) = (concur_network::Fanout::Broadcast, None, Vec::new());
+        let faults_end_at = Duration::from_secs(24 * 3600);
+        Self {
+            sizes: None,
+            keys: 7,
+            clients: Vec::new(),
+            episodes: Vec::new(),
+            late: false,
+            harassed: false,
+            healed: faults_end_at,
+            ..schedule
+        }
     }
 }
 
 impl<'a> ScriptedRun<'a> {
-    /// Starts the replicas of a schedule, usually a [quiet](Schedule::quiet) one.
+    /// Starts the replicas of a schedule, usually one from [`Schedule::for_script`].
     ///
     /// # Errors
     ///
@@ -52,13 +61,13 @@ impl<'a> ScriptedRun<'a> {
     pub fn start(schedule: &'a Schedule) -> Result<Self, Violation> {
         let mut run = Self { world: World::new(&StoreKind, schedule, false) };
         run.world.recorder = Some(Box::default());
-        run.perform(World::begin)?;
+        run.perform(World::start_run)?;
         Ok(run)
     }
 
     /// Virtual time since the run began.
     pub fn now(&self) -> Duration {
-        self.world.now.since(START)
+        self.world.now.since(START_TIME)
     }
 
     /// All observations so far, in order.
@@ -87,9 +96,9 @@ impl<'a> ScriptedRun<'a> {
     ) -> Result<Option<Observation>, Violation> {
         let deadline = self.world.now + timeout;
         while self.world.queue.next_at().is_some_and(|at| at <= deadline) {
-            let seen = self.observations().len();
-            self.perform(|world| world.advance().map(drop))?;
-            if let Some(found) = self.observations()[seen..].iter().find(|observation| is_awaited(observation)) {
+            let seen_count = self.observations().len();
+            self.perform(|world| world.process_next_event().map(drop))?;
+            if let Some(found) = self.observations()[seen_count..].iter().find(|observation| is_awaited(observation)) {
                 return Ok(Some(found.clone()));
             }
         }
@@ -99,10 +108,16 @@ impl<'a> ScriptedRun<'a> {
 
     /// Adds a client without a session, and returns its number.
     pub fn add_client(&mut self) -> usize {
-        let (election, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
-        let idle = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
-        let mut client =
-            Client::new(group.clients.len(), &idle, self.world.kind.workload(&group.spec), group.spec.keys, election, Freshness::Eventual);
+        let (election_timeout, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
+        let idle_client = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
+        let mut client = Client::new(
+            group.clients.len(),
+            &idle_client,
+            self.world.kind.workload(&group.spec),
+            group.spec.keys,
+            election_timeout,
+            Freshness::Eventual,
+        );
         client.operations.clear();
         group.clients.push(client);
         group.clients.len() - 1
@@ -127,6 +142,10 @@ impl<'a> ScriptedRun<'a> {
     }
 
     /// Cuts a machine's power. Its peers get no hint and have to detect the failure by timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
     pub fn crash(&mut self, node: usize) -> Result<(), Violation> {
         self.perform(|world| {
             world.lose_power(node);
@@ -135,15 +154,23 @@ impl<'a> ScriptedRun<'a> {
     }
 
     /// Restarts a crashed machine from its disk.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
     pub fn restart(&mut self, node: usize) -> Result<(), Violation> {
-        self.perform(|world| world.restart(node))
+        self.perform(|world| world.restart_node(node))
     }
 
     /// Cuts the links between a machine and all others, or restores them. Clients still reach it.
-    pub fn set_isolated(&mut self, node: usize, isolated: bool) -> Result<(), Violation> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
+    pub fn set_isolated(&mut self, node: usize, is_isolated: bool) -> Result<(), Violation> {
         self.perform(|world| {
             let positions: Vec<usize> = (0..world.nodes.len()).collect();
-            world.links.cut(&split_episode(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &positions, isolated);
+            world.links.set_partition(&split_episode(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &positions, is_isolated);
             world.update_leader_reachability();
             Ok(())
         })
@@ -162,18 +189,18 @@ impl<'a> ScriptedRun<'a> {
         }
     }
 
-    fn request(&mut self, index: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<String, Violation> {
+    fn request(&mut self, client_index: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<String, Violation> {
         // A reply that a replica has just sent may still be in the queue.
         self.run_for(self.world.schedule.network.client)?;
-        let client = &mut self.world.groups[0].clients[index];
+        let client = &mut self.world.groups[0].clients[client_index];
         if !client.is_done() {
-            return Err(Violation::new("script", format!("client c{index} still waits for its previous operation")));
+            return Err(Violation::new("script", format!("client c{client_index} still waits for its previous operation")));
         }
         let number = client.operations.len() as u32;
         client.operations.push(Operation { number, act: kind, key, think: Duration::ZERO, padding: 0 });
-        (client.home, client.freshness) = (ReplicaId(node as u8), level);
-        self.perform(|world| world.advance_client(0, index))?;
-        Ok(OpId { client: index as u16, number }.to_string())
+        (client.home_node, client.weak_read_level) = (ReplicaId(node as u8), level);
+        self.perform(|world| world.advance_client(0, client_index))?;
+        Ok(OpId { client: client_index as u16, number }.to_string())
     }
 
     fn perform(&mut self, action: impl FnOnce(&mut World<'a>) -> Result<(), Violation>) -> Result<(), Violation> {

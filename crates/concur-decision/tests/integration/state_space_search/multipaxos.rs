@@ -1,6 +1,6 @@
 //! State-space search for Multi-Paxos. The protocol reads the clock, which advances only at the replica whose timer fires.
 
-use super::explorer::{Case, reconfig_entry, state_budget, write};
+use super::explorer::{SearchCase, reconfig_submission, state_budget, write_submission};
 use concur_core::{ReplicaId, ReplicaSet};
 use concur_decision::multipaxos::{Message, MultiPaxos, Record};
 
@@ -20,47 +20,49 @@ fn is_irrelevant(message: &Message) -> bool {
 }
 
 /// The first replica is the initial leader; the others campaign when their timers fire.
-fn case() -> Case<MultiPaxos> {
-    let (first_leader, timers) = (Some(ReplicaId(0)), vec![0, 1, 1]);
-    Case {
-        submits: vec![write(0, 0), write(1, 0)],
+fn base_case() -> SearchCase<MultiPaxos> {
+    let (first_leader, timer_firings_max) = (Some(ReplicaId(0)), vec![0, 1, 1]);
+    SearchCase {
+        submissions: vec![write_submission(0, 0), write_submission(1, 0)],
         first_leader,
-        timers,
+        timer_firings_max,
         uses_clock: true,
         is_irrelevant: is_irrelevant,
-        ..Case::default()
+        ..SearchCase::default()
     }
 }
 
 /// A case small enough for a complete search: the initial leader and its successor cannot reach each other.
-fn small_case() -> Case<MultiPaxos> {
-    Case { cut_links: vec![(0, 1)], ..case() }
+fn small_case() -> SearchCase<MultiPaxos> {
+    SearchCase { cut_links: vec![(0, 1)], ..base_case() }
 }
 
 #[test]
 fn exhaustive_two_leaders_and_crash() {
     for victim in (0..3).map(ReplicaId) {
-        let crashable = ReplicaSet::one(victim);
-        Case { crashes: 1, crashable, ..small_case() }.check_exhaustively("multipaxos", &format!("two leaders; {victim} crashes"));
+        let crashable_replicas = ReplicaSet::one(victim);
+        SearchCase { crashes_max: 1, crashable_replicas, ..small_case() }
+            .check_exhaustively("multipaxos", &format!("two leaders; {victim} crashes"));
     }
 }
 
 #[test]
 fn leader_and_two_candidates_are_safe() {
-    case().check("a leader, two candidates");
-    Case { crashes: 1, ..case() }.check("a leader, two candidates, a crash");
-    Case { submits: vec![write(0, 0), reconfig_entry(1, 0)], crashes: 1, ..case() }
+    base_case().check("a leader, two candidates");
+    SearchCase { crashes_max: 1, ..base_case() }.check("a leader, two candidates, a crash");
+    SearchCase { submissions: vec![write_submission(0, 0), reconfig_submission(1, 0)], crashes_max: 1, ..base_case() }
         .check("a leader, two candidates, a reconfiguration entry, a crash");
 }
 
 #[test]
 fn random_walks_are_safe() {
-    Case { crashes: 2, timers: vec![3; 3], ..case() }.walk("elections and crashes", state_budget() / 10);
+    SearchCase { crashes_max: 2, timer_firings_max: vec![3; 3], ..base_case() }
+        .run_random_walks("elections and crashes", state_budget() / 10);
 }
 
 #[test]
 #[should_panic(expected = "decided")]
 fn search_detects_lost_votes() {
     let is_lost = |record: &Record| matches!(record, Record::Accepted { .. });
-    Case { is_lost, crashes: 1, ..small_case() }.check_within("votes are lost", usize::MAX);
+    SearchCase { is_lost, crashes_max: 1, ..small_case() }.check_up_to("votes are lost", usize::MAX);
 }

@@ -1,6 +1,6 @@
 //! State-space search for Raft. The protocol reads the clock, which advances only at the replica whose timer fires.
 
-use super::explorer::{Case, state_budget, write};
+use super::explorer::{SearchCase, state_budget, write_submission};
 use concur_core::{ReplicaId, ReplicaSet};
 use concur_decision::raft::{Message, Raft, Record};
 
@@ -16,26 +16,31 @@ fn is_irrelevant(message: &Message) -> bool {
 }
 
 /// The first replica is the initial leader; the others campaign when their timers fire.
-fn case() -> Case<Raft> {
-    let (first_leader, timers) = (Some(ReplicaId(0)), vec![0, 1, 1]);
-    Case {
-        submits: vec![write(0, 0), write(1, 0)],
+fn base_case() -> SearchCase<Raft> {
+    let (first_leader, timer_firings_max) = (Some(ReplicaId(0)), vec![0, 1, 1]);
+    SearchCase {
+        submissions: vec![write_submission(0, 0), write_submission(1, 0)],
         first_leader,
-        timers,
+        timer_firings_max,
         uses_clock: true,
         is_irrelevant: is_irrelevant,
-        ..Case::default()
+        ..SearchCase::default()
     }
 }
 
 /// A case small enough for a complete search: the initial leader and its successor cannot reach each other.
-fn small_case() -> Case<Raft> {
-    Case { cut_links: vec![(0, 1)], ..case() }
+fn small_case() -> SearchCase<Raft> {
+    SearchCase { cut_links: vec![(0, 1)], ..base_case() }
 }
 
 /// The cases of the complete search, by name.
-fn two_leader_cases() -> impl Iterator<Item = (String, Case<Raft>)> {
-    let case = |victim| (format!("two leaders; {victim} crashes"), Case { crashes: 1, crashable: ReplicaSet::one(victim), ..small_case() });
+fn two_leader_cases() -> impl Iterator<Item = (String, SearchCase<Raft>)> {
+    let case = |victim| {
+        (
+            format!("two leaders; {victim} crashes"),
+            SearchCase { crashes_max: 1, crashable_replicas: ReplicaSet::one(victim), ..small_case() },
+        )
+    };
     (0..3).map(ReplicaId).map(case)
 }
 
@@ -48,24 +53,25 @@ fn exhaustive_two_leaders_and_crash() {
 #[test]
 fn two_leaders_and_crash_are_safe_within_budget() {
     for (name, case) in two_leader_cases() {
-        case.check_within(&name, 10 * state_budget());
+        case.check_up_to(&name, 10 * state_budget());
     }
 }
 
 #[test]
 fn leader_and_two_candidates_are_safe() {
-    case().check("a leader, two candidates");
-    Case { crashes: 1, ..case() }.check("a leader, two candidates, a crash");
+    base_case().check("a leader, two candidates");
+    SearchCase { crashes_max: 1, ..base_case() }.check("a leader, two candidates, a crash");
 }
 
 #[test]
 fn random_walks_are_safe() {
-    Case { crashes: 2, timers: vec![3; 3], ..case() }.walk("elections and crashes", state_budget() / 10);
+    SearchCase { crashes_max: 2, timer_firings_max: vec![3; 3], ..base_case() }
+        .run_random_walks("elections and crashes", state_budget() / 10);
 }
 
 #[test]
 #[should_panic(expected = "decided")]
 fn search_detects_lost_entries() {
     let is_lost = |record: &Record| matches!(record, Record::Append { .. });
-    Case { is_lost, crashes: 1, ..small_case() }.check_within("entries are lost", usize::MAX);
+    SearchCase { is_lost, crashes_max: 1, ..small_case() }.check_up_to("entries are lost", usize::MAX);
 }

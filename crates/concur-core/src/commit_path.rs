@@ -1,4 +1,4 @@
-//! Closed forms for the commit latency of an idle system, in terms of round-trip times.
+//! Closed forms (formulas that need no simulation) for the commit latency of an idle system, in terms of round-trip times.
 //!
 //! Idle means no queueing, no disk or CPU time, a stable leader (if the protocol has one), and a client colocated with a replica. A write
 //! then waits only for the protocol's messages, and a simulator without jitter measures exactly these values.
@@ -7,20 +7,21 @@ use crate::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use std::ops::Add;
 use std::time::Duration;
 
-/// The latency model of a write whose client is colocated with a replica.
+/// The messages that a write waits for until it commits, if its client is colocated with a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Delay {
+pub enum CommitPath {
     /// The round trip to the leader, and the leader's round trip to its nearest quorum.
     Leader,
     /// Two round trips to the nearest quorum: prepare, then accept.
     TwoRounds,
-    /// A round trip to the nearest quorum, and one to every replica that has not yet skipped its slots before this write.
+    /// Rotating slot ownership: a round trip to the nearest quorum, and one to every replica that has not yet skipped its slots before this
+    /// write.
     Turns,
     /// A round trip to the nearest fast quorum; if commands collide, another one to the nearest quorum.
     Fast,
 }
 
-impl Delay {
+impl CommitPath {
     /// The minimum latency of a write from `site`. `rtt[a][b]` is the round-trip time between replicas `a` and `b`, and `leader` is the
     /// leader's index, if the protocol has a leader.
     ///
@@ -50,22 +51,23 @@ impl Delay {
     /// The maximum latency of a write while clients at other sites also write, if it loses at most one collision and nothing else delays
     /// it.
     pub fn max_latency(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
-        let min = self.min_latency(quorums, rtt, leader, site);
+        let min_latency = self.min_latency(quorums, rtt, leader, site);
         match self {
-            Self::Leader => min,
-            Self::TwoRounds => min * 2,
-            Self::Turns => rtt[site].iter().copied().max().unwrap_or_default().max(min),
-            Self::Fast => min + nearest_quorum_rtt(quorums, Phase::Accept, &rtt[site]),
+            Self::Leader => min_latency,
+            Self::TwoRounds => min_latency * 2,
+            Self::Turns => rtt[site].iter().copied().max().unwrap_or_default().max(min_latency),
+            Self::Fast => min_latency + nearest_quorum_rtt(quorums, Phase::Accept, &rtt[site]),
         }
     }
 }
 
 /// The round-trip time to the nearest quorum, given the round-trip time to each replica; [`Duration::MAX`] if there is no quorum.
-pub fn nearest_quorum_rtt(quorums: &QuorumSystem, phase: Phase, row: &[Duration]) -> Duration {
-    let mut order: Vec<(Duration, ReplicaId)> = row.iter().enumerate().map(|(n, &round_trip)| (round_trip, ReplicaId(n as u8))).collect();
-    order.sort_unstable();
+pub fn nearest_quorum_rtt(quorums: &QuorumSystem, phase: Phase, rtt_row: &[Duration]) -> Duration {
+    let mut replicas_by_rtt: Vec<(Duration, ReplicaId)> =
+        rtt_row.iter().enumerate().map(|(n, &round_trip)| (round_trip, ReplicaId(n as u8))).collect();
+    replicas_by_rtt.sort_unstable();
     let mut responders = ReplicaSet::EMPTY;
-    for (round_trip, id) in order {
+    for (round_trip, id) in replicas_by_rtt {
         responders.insert(id);
         if quorums.is_quorum(phase, responders) {
             return round_trip;
@@ -79,18 +81,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delay_follows_from_the_round_trips() {
+    fn latency_bounds_follow_from_the_round_trips() {
         let quorums = QuorumSystem::majority(ReplicaSet::first(5));
         let row = |site: u64| (0..5_u64).map(|other| Duration::from_millis(10 * site.abs_diff(other))).collect();
         let rtt: Vec<Vec<Duration>> = (0..5).map(row).collect();
-        let bounds_ms = |delay: Delay, site| {
+        let bounds_ms = |path: CommitPath, site| {
             let millis = |d: Duration| d.as_millis();
-            (millis(delay.min_latency(&quorums, &rtt, 2, site)), millis(delay.max_latency(&quorums, &rtt, 2, site)))
+            (millis(path.min_latency(&quorums, &rtt, 2, site)), millis(path.max_latency(&quorums, &rtt, 2, site)))
         };
-        assert_eq!(bounds_ms(Delay::Leader, 0), (30, 30));
-        assert_eq!(bounds_ms(Delay::TwoRounds, 0), (40, 80));
-        assert_eq!(bounds_ms(Delay::Turns, 0), (20, 40));
-        assert_eq!(bounds_ms(Delay::Fast, 0), (30, 50));
-        assert_eq!(bounds_ms(Delay::Turns, 2), (10, 20));
+        assert_eq!(bounds_ms(CommitPath::Leader, 0), (30, 30));
+        assert_eq!(bounds_ms(CommitPath::TwoRounds, 0), (40, 80));
+        assert_eq!(bounds_ms(CommitPath::Turns, 0), (20, 40));
+        assert_eq!(bounds_ms(CommitPath::Fast, 0), (30, 50));
+        assert_eq!(bounds_ms(CommitPath::Turns, 2), (10, 20));
     }
 }

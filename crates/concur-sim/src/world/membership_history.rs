@@ -1,5 +1,5 @@
-//! `Roster` tracks the membership across all configurations that any replica has reached: the machine of each member id, and the latest
-//! configuration. It checks that each epoch has the same configuration everywhere, the one that the preceding reconfiguration entry
+//! `MembershipHistory` tracks the membership across all configurations that any replica has reached: the machine of each member id, and the
+//! latest configuration. It checks that each epoch has the same configuration everywhere, the one that the preceding reconfiguration entry
 //! carried.
 //!
 //! Member ids are never reused in a run, so an id always belongs to one machine. A machine that leaves and rejoins gets a new id.
@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 /// The membership of a group across all its configurations.
 #[derive(Debug)]
-pub(crate) struct Roster {
+pub(crate) struct MembershipHistory {
     configurations: BTreeMap<Epoch, Arc<Configuration>>,
     machines: BTreeMap<ReplicaId, usize>,
     /// Addresses that only a rejected change would have introduced.
     rejected_addresses: BTreeSet<String>,
     /// The group's initial strategy, which need not be registered.
-    strategy: Strategy,
+    strategy_named: Strategy,
 }
 
 /// The name of a machine.
@@ -28,34 +28,34 @@ pub(crate) fn machine_name(machine: usize) -> String {
 }
 
 /// The machine of that name.
-fn machine_named(name: &str) -> Option<usize> {
+fn parse_machine_name(name: &str) -> Option<usize> {
     name.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
 /// The first incarnation of a machine's disk.
-pub(crate) fn first_incarnation(machine: usize) -> u64 {
+pub(crate) fn initial_incarnation(machine: usize) -> u64 {
     machine as u64 + 1
 }
 
-impl Roster {
+impl MembershipHistory {
     /// Creates the initial configuration from the first machines, with or without their disks' incarnations.
     pub(crate) fn new(schedule: &Schedule, spec: &Group) -> Self {
-        let Group { strategy, named, sizes, .. } = *spec;
+        let Group { strategy: strategy_named, named: names_incarnations, sizes, .. } = *spec;
         let replicas = schedule.replicas;
         let member = |machine: usize| Member {
             id: ReplicaId(machine as u8),
             name: machine_name(machine),
             weight: 1,
-            incarnation: if named { first_incarnation(machine) } else { 0 },
+            incarnation: if names_incarnations { initial_incarnation(machine) } else { 0 },
             peer: format!("{}:0", machine_name(machine)),
             ..Member::default()
         };
-        let mut genesis = Configuration::genesis(strategy.traits.name, (0..replicas).map(member).collect());
-        (genesis.counts, genesis.level) = (sizes, schedule.first_level());
-        assert!(genesis.check_strategy(&strategy).is_ok(), "the drawn quorums intersect");
+        let mut initial_config = Configuration::initial(strategy_named.traits.name, (0..replicas).map(member).collect());
+        (initial_config.counts, initial_config.level) = (sizes, schedule.initial_feature_level());
+        assert!(initial_config.check_strategy(&strategy_named).is_ok(), "the generated quorums intersect");
         let machines = (0..replicas).map(|machine| (ReplicaId(machine as u8), machine)).collect();
-        let configurations = BTreeMap::from([(Epoch(0), Arc::new(genesis))]);
-        Self { configurations, machines, rejected_addresses: BTreeSet::new(), strategy }
+        let configurations = BTreeMap::from([(Epoch(0), Arc::new(initial_config))]);
+        Self { configurations, machines, rejected_addresses: BTreeSet::new(), strategy_named }
     }
 
     /// The configuration of the latest epoch that any replica has reached.
@@ -79,30 +79,30 @@ impl Roster {
     }
 
     /// The machine of a member id.
-    pub(crate) fn machine(&self, id: ReplicaId) -> Option<usize> {
+    pub(crate) fn machine_of(&self, id: ReplicaId) -> Option<usize> {
         self.machines.get(&id).copied()
     }
 
     /// The protocol of that name.
-    pub(crate) fn strategy(&self, name: &str) -> Strategy {
-        let other = (name != self.strategy.traits.name).then(|| concur_decision::find(name));
-        other.flatten().unwrap_or(self.strategy)
+    pub(crate) fn strategy_named(&self, name: &str) -> Strategy {
+        let other = (name != self.strategy_named.traits.name).then(|| concur_decision::find(name));
+        other.flatten().unwrap_or(self.strategy_named)
     }
 
     /// The protocol of an epoch.
     pub(crate) fn strategy_of(&self, epoch: Epoch) -> Strategy {
-        self.configuration_of(epoch).map_or(self.strategy, |configuration| self.strategy(&configuration.strategy))
+        self.configuration_of(epoch).map_or(self.strategy_named, |configuration| self.strategy_named(&configuration.strategy))
     }
 
     /// Whether these voters are a quorum for both the prepare and the accept phase.
     pub(crate) fn is_quorum(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
-        let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
+        let quorums = configuration.quorums(&self.strategy_named(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, voters) && quorums.is_quorum(Phase::Accept, voters)
     }
 
     /// Whether these voters are a quorum for at least one phase, prepare or accept.
     pub(crate) fn is_quorum_for_any_phase(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
-        let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
+        let quorums = configuration.quorums(&self.strategy_named(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, voters) || quorums.is_quorum(Phase::Accept, voters)
     }
 
@@ -113,8 +113,8 @@ impl Roster {
     }
 
     fn check_rejected(&self, configuration: &Configuration) -> Result<(), Violation> {
-        let found = configuration.members.iter().find(|member| self.rejected_addresses.contains(&member.peer));
-        found.map_or(Ok(()), |member| {
+        let rejected_member = configuration.members.iter().find(|member| self.rejected_addresses.contains(&member.peer));
+        rejected_member.map_or(Ok(()), |member| {
             let message = format!("{} got the address {} through a rejected change: {configuration:?}", member.name, member.peer);
             Err(Violation::new("refused change", message))
         })
@@ -127,23 +127,23 @@ impl Roster {
         configuration: &Arc<Configuration>,
     ) -> Result<Option<Arc<Configuration>>, Violation> {
         let epoch = configuration.epoch;
-        if let Some(known) = self.configurations.get(&epoch) {
-            if known == configuration {
+        if let Some(known_configuration) = self.configurations.get(&epoch) {
+            if known_configuration == configuration {
                 return Ok(None);
             }
-            let message = format!("epoch {} has two configurations: {known:?} and {configuration:?}", epoch.0);
+            let message = format!("epoch {} has two configurations: {known_configuration:?} and {configuration:?}", epoch.0);
             return Err(Violation::new("configuration", message));
         }
         let before = epoch.0.checked_sub(1).and_then(|before| self.configuration_of(Epoch(before)).cloned());
-        let Some(before) =
-            before.filter(|before| ledger.next_configuration(before.epoch).is_some_and(|committed| committed == **configuration))
-        else {
+        let Some(before) = before.filter(|before| {
+            ledger.next_configuration(before.epoch).is_some_and(|committed_configuration| committed_configuration == **configuration)
+        }) else {
             let message = format!("epoch {} began without a matching reconfiguration entry: {configuration:?}", epoch.0);
             return Err(Violation::new("configuration", message));
         };
         for member in &configuration.members {
-            let machine =
-                machine_named(&member.name).ok_or_else(|| Violation::new("configuration", format!("no machine matches {member:?}")))?;
+            let machine = parse_machine_name(&member.name)
+                .ok_or_else(|| Violation::new("configuration", format!("no machine matches {member:?}")))?;
             if *self.machines.entry(member.id).or_insert(machine) != machine {
                 return Err(Violation::new("configuration", format!("{} has the member id of another machine", member.name)));
             }
@@ -173,11 +173,11 @@ pub(crate) fn change_coverage_names(before: &Configuration, next: &Configuration
         names.extend(name);
     }
     for removed in before.members.iter().filter(|member| next.member(member.id).is_none()) {
-        let replaced = next.members.iter().any(|member| {
+        let is_replaced = next.members.iter().any(|member| {
             before.member(member.id).is_some_and(|previous| previous.role == (Role::Promised { replaces: Some(removed.id) }))
                 && member.role.votes()
         });
-        names.push(match (replaced, removed.role) {
+        names.push(match (is_replaced, removed.role) {
             (true, _) => "member replaced",
             (false, Role::Voter) => "voter removed",
             (false, _) => "observer removed",

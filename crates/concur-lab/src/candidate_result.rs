@@ -2,8 +2,8 @@
 
 use crate::distribution::{Distribution, Sample, mean, standard_error};
 use crate::fault::Fault;
-use crate::placements::Ranked;
-use crate::setting::score;
+use crate::placements::RankedCandidate;
+use crate::search_space::score;
 use crate::trial::Trial;
 
 /// A score that is worse by less than this share, or by less than [`TIE_MS`], is a tie.
@@ -12,25 +12,30 @@ const TIE_MS: f64 = 1.0;
 
 /// A simulated candidate.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
-pub struct Standing {
+pub struct CandidateResult {
     /// The candidate, with its latencies by the closed forms.
-    pub ranked: Ranked,
+    pub ranked: RankedCandidate,
     /// Its healthy runs, one for each seed.
     pub now: Vec<Trial>,
     /// Its runs under each fault, one for each seed.
     pub after: Vec<(Fault, Vec<Trial>)>,
 }
 
-impl Standing {
-    pub(crate) fn new(ranked: Ranked) -> Self {
+impl CandidateResult {
+    pub(crate) fn new(ranked: RankedCandidate) -> Self {
         Self { ranked, now: Vec::new(), after: Vec::new() }
     }
 
     /// The [`score`](crate::score()) of each seed.
     pub fn scores(&self) -> Vec<f64> {
-        let worst = self.worst();
-        let after = |seed: usize| worst.and_then(|(_, trials)| trials.get(seed)).map(|trial| trial.mean_ms).filter(|ms| *ms > 0.0);
-        self.now.iter().enumerate().map(|(seed, now)| score(now.mean_ms, after(seed).unwrap_or(now.mean_ms))).collect()
+        let worst_fault = self.worst_fault();
+        let under_fault_ms =
+            |seed: usize| worst_fault.and_then(|(_, trials)| trials.get(seed)).map(|trial| trial.mean_ms).filter(|ms| *ms > 0.0);
+        self.now
+            .iter()
+            .enumerate()
+            .map(|(seed, healthy_trial)| score(healthy_trial.mean_ms, under_fault_ms(seed).unwrap_or(healthy_trial.mean_ms)))
+            .collect()
     }
 
     /// The mean score, by which candidates are ranked.
@@ -39,7 +44,7 @@ impl Standing {
     }
 
     /// The standard error of the score.
-    pub fn error(&self) -> f64 {
+    pub fn standard_error(&self) -> f64 {
         standard_error(&self.scores())
     }
 
@@ -49,14 +54,17 @@ impl Standing {
     }
 
     /// The fault with the highest mean latency, and the runs under it.
-    pub fn worst(&self) -> Option<&(Fault, Vec<Trial>)> {
+    pub fn worst_fault(&self) -> Option<&(Fault, Vec<Trial>)> {
         let latency_ms = |trials: &[Trial]| mean_of(trials, |trial| trial.mean_ms);
         self.after.iter().max_by(|(_, a), (_, b)| latency_ms(a).total_cmp(&latency_ms(b)))
     }
 
     /// The mean latency in ms under the worst fault. If that fault leaves no client, the healthy one.
-    pub fn after_ms(&self) -> f64 {
-        self.worst().map(|(_, trials)| mean_of(trials, |trial| trial.mean_ms)).filter(|ms| *ms > 0.0).unwrap_or_else(|| self.mean_ms())
+    pub fn mean_under_fault_ms(&self) -> f64 {
+        self.worst_fault()
+            .map(|(_, trials)| mean_of(trials, |trial| trial.mean_ms))
+            .filter(|ms| *ms > 0.0)
+            .unwrap_or_else(|| self.mean_ms())
     }
 
     /// A quantile of the healthy latency in ms, with each region counted by its share of clients.
@@ -71,23 +79,23 @@ impl Standing {
     }
 
     /// The distribution of some of the healthy samples.
-    pub(crate) fn distribution(&self, keep: impl Fn(&Sample) -> bool) -> Distribution {
-        Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| keep(sample)))
+    pub(crate) fn distribution(&self, is_included: impl Fn(&Sample) -> bool) -> Distribution {
+        Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| is_included(sample)))
     }
 
     /// Whether it is worse than `other` by no more than a standard error or a tie, over the seeds that both ran with.
     pub(crate) fn is_as_good_as(&self, other: &Self) -> bool {
-        let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own, other)| own - other).collect();
-        mean(&differences) <= standard_error(&differences).max(tie_ms(other.score()))
+        let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own_score, other)| own_score - other).collect();
+        mean(&differences) <= standard_error(&differences).max(tie_margin_ms(other.score()))
     }
 }
 
 /// The largest difference from a latency that counts as a tie.
-pub(crate) fn tie_ms(latency_ms: f64) -> f64 {
+pub(crate) fn tie_margin_ms(latency_ms: f64) -> f64 {
     (latency_ms * TIE_SHARE).max(TIE_MS)
 }
 
-/// The mean of one figure over several runs.
-pub(crate) fn mean_of(trials: &[Trial], figure: impl Fn(&Trial) -> f64) -> f64 {
-    mean(&trials.iter().map(figure).collect::<Vec<_>>())
+/// The mean of one statistic over several runs.
+pub(crate) fn mean_of(trials: &[Trial], statistic: impl Fn(&Trial) -> f64) -> f64 {
+    mean(&trials.iter().map(statistic).collect::<Vec<_>>())
 }

@@ -1,0 +1,254 @@
+//! `SearchSpace` is the resolved scenario of one namespace: its clients by region, its workload, the allowed choices, and the constraints.
+
+use crate::candidate::Candidate;
+use crate::fault::Fault;
+use crate::region_table::RegionTable;
+use crate::text::{infeasible_error, join_list, limit_error, pluralise, to_ms};
+use concur::{DecisionMaking, FailureScenario, Goals, Order, Scenario, Timeouts, ValidationError, Workload};
+use concur_core::{Ordering, Phase, nearest_quorum_rtt};
+use std::time::Duration;
+
+/// The numbers of replicas that are tried if the file names none.
+const DEFAULT_REPLICA_COUNTS: [usize; 2] = [3, 5];
+/// The most members of a system.
+pub(crate) const MEMBERS_MAX: usize = 9;
+const FAILURES_MAX: usize = 8;
+const NAMESPACES_MAX: usize = 12;
+pub(crate) const DEFAULT_NAMESPACE: &str = "default";
+/// The weight of the healthy latency in a [`score`].
+const HEALTHY_WEIGHT: f64 = 0.75;
+
+/// The search space of one namespace. [`SearchSpace::new`] gives that of the default one.
+#[derive(Debug, Clone)]
+pub struct SearchSpace<'s> {
+    /// The scenario.
+    pub scenario: &'s Scenario,
+    /// All its regions.
+    pub places: RegionTable,
+    /// The regions with clients, each with its share of all clients.
+    pub clients: Vec<(usize, f64)>,
+    /// The regions that may hold replicas.
+    pub regions: Vec<usize>,
+    /// The allowed numbers of replicas.
+    pub counts: Vec<usize>,
+    /// The allowed strategies.
+    pub strategies: Vec<DecisionMaking>,
+    /// The losses to survive: regions that fail together.
+    pub losses: Vec<Vec<usize>>,
+    /// The faults other than losses. They change no round trip, so only the simulator shows their effect.
+    pub harms: Vec<Fault>,
+    pub(crate) namespace: String,
+    /// The jurisdiction of all `regions`, or empty.
+    pub(crate) jurisdiction: String,
+    pub(crate) workload: Workload,
+    pub(crate) goals: Goals,
+    /// The order, unless the strategy decides it.
+    pub(crate) order: Option<Order>,
+    /// By region, how many replicas other namespaces need there.
+    pub(crate) required_replicas: Vec<usize>,
+    /// By region, how many members there are, once the default namespace has decided that.
+    pub(crate) member_counts: Option<Vec<usize>>,
+    /// The preferred regions of leaders that earlier namespaces have decided.
+    pub(crate) preferred_leader_regions: Vec<usize>,
+    /// The bandwidth between regions in bits per second; 0 is unlimited.
+    pub(crate) bandwidth_table: Vec<Vec<u64>>,
+    /// The round trips in ms.
+    pub(crate) rtt_ms: Vec<Vec<f64>>,
+}
+
+/// The number by which candidates are ranked: three quarters of the healthy mean latency and one quarter of that under the worst fault.
+/// The healthy latency alone would put a spare voter into the farthest region.
+pub fn score(healthy_ms: f64, under_fault_ms: f64) -> f64 {
+    healthy_ms * HEALTHY_WEIGHT + under_fault_ms * (1.0 - HEALTHY_WEIGHT)
+}
+
+impl<'s> SearchSpace<'s> {
+    /// Resolves the names of a scenario and fills in its defaults.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a round trip is unknown, the scenario contradicts itself, or it exceeds a limit.
+    pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
+        check_limits(scenario)?;
+        let region_table = RegionTable::of(scenario)?;
+        if region_table.names.is_empty() {
+            return Err(infeasible_error("clients", "the file names no region".into(), "name the clients' regions under `[clients]`"));
+        }
+        let (candidates, all_regions) = (&scenario.candidates, (0..region_table.names.len()).collect::<Vec<_>>());
+        let strategies = concur::registry().iter().copied().map(DecisionMaking::from).collect();
+        let region_index = |name: &String| region_table.find(name).unwrap_or_default();
+        let fault = |failure: &FailureScenario| match failure {
+            FailureScenario::Lose(_) => None,
+            FailureScenario::Slow(region) => Some(Fault::Slow(region_index(region))),
+            FailureScenario::SlowDisk(region) => Some(Fault::SlowDisk(region_index(region))),
+            FailureScenario::Cut(a, b) => Some(Fault::Cut(region_index(a), region_index(b))),
+        };
+        let mut space = Self {
+            scenario,
+            clients: client_shares(&region_table, &scenario.clients)
+                .unwrap_or_else(|| all_regions.iter().map(|&place| (place, 1.0 / all_regions.len() as f64)).collect()),
+            regions: Vec::new(),
+            counts: sorted_unique(if candidates.replicas.is_empty() {
+                DEFAULT_REPLICA_COUNTS.to_vec()
+            } else {
+                candidates.replicas.clone()
+            }),
+            strategies: if candidates.strategies.is_empty() { strategies } else { candidates.strategies.clone() },
+            losses: Vec::new(),
+            harms: scenario.fears.iter().filter_map(fault).collect(),
+            namespace: DEFAULT_NAMESPACE.into(),
+            jurisdiction: String::new(),
+            workload: scenario.workload.clone(),
+            goals: scenario.system.goals,
+            order: None,
+            required_replicas: vec![0; all_regions.len()],
+            member_counts: None,
+            preferred_leader_regions: Vec::new(),
+            bandwidth_table: bandwidth_table(scenario, &region_table)?,
+            rtt_ms: region_table.round_trips.iter().map(|row| row.iter().copied().map(to_ms).collect()).collect(),
+            places: region_table.clone(),
+        };
+        space.set_regions(if candidates.regions.is_empty() { all_regions } else { candidates.regions.iter().map(region_index).collect() });
+        space.set_order(candidates.order, scenario.system.etcd_namespace == DEFAULT_NAMESPACE)?;
+        Ok(space)
+    }
+
+    /// Sets the regions that may hold replicas, and the losses that follow from them.
+    pub(crate) fn set_regions(&mut self, regions: Vec<usize>) {
+        self.regions = sorted_unique(regions);
+        let lost_regions = |failure: &FailureScenario| match failure {
+            FailureScenario::Lose(names) => Some(sorted_unique(names.iter().filter_map(|name| self.places.find(name)).collect())),
+            _ => None,
+        };
+        let losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost_regions).collect();
+        // Fewer than three regions cannot survive the loss of each.
+        let is_any_loss = losses.is_empty() && self.regions.len() >= 3;
+        self.losses = if is_any_loss { self.regions.iter().map(|&region| vec![region]).collect() } else { losses };
+    }
+
+    /// Sets the order that the file states, or a total one if the clients need it.
+    pub(crate) fn set_order(&mut self, configured: Option<Order>, serves_etcd_api: bool) -> Result<(), ValidationError> {
+        let needs_total = serves_etcd_api || self.workload.needs_total_order();
+        if needs_total && configured == Some(Order::PerKey) {
+            let problem = format!("`{}` is ordered per key, and its clients need a total order", self.namespace);
+            return Err(infeasible_error("workload", problem, "remove `order`, or `api` and `needs`"));
+        }
+        self.order = configured.or(needs_total.then_some(Order::Total));
+        Ok(())
+    }
+
+    /// The order of commands that goes with a strategy.
+    pub(crate) fn order_of(&self, strategy: DecisionMaking) -> Order {
+        self.order.unwrap_or(if strategy.0.traits.order == Ordering::Total { Order::Total } else { Order::PerKey })
+    }
+
+    /// The longest round trip between a candidate's replicas.
+    pub(crate) fn diameter(&self, candidate: &Candidate) -> Duration {
+        let row = |&a: &usize| candidate.replicas.iter().map(move |&b| self.places.round_trips[a][b]);
+        candidate.replicas.iter().flat_map(row).max().unwrap_or_default()
+    }
+
+    /// The election timeout of a candidate: the file's own if the distances allow it, or else ten round trips.
+    pub(crate) fn election_timeout(&self, candidate: &Candidate) -> Duration {
+        let (configured, diameter) = (self.scenario.system.timeouts.election, self.diameter(candidate));
+        let is_configured_usable = configured != Timeouts::default().election && configured >= diameter * 5;
+        if is_configured_usable {
+            configured
+        } else {
+            configured.max(Duration::from_millis((diameter * 10).as_micros().div_ceil(100_000) as u64 * 100))
+        }
+    }
+
+    /// The heartbeat interval that goes with an election timeout: the file's own, or else a tenth of the timeout. A protocol with a fast
+    /// path waits half an interval for its fast quorum after the slow one has replied, so the interval is at least twice that wait.
+    pub(crate) fn heartbeat_interval(&self, candidate: &Candidate, election_timeout: Duration) -> Duration {
+        let (configured, quorums) = (self.scenario.system.timeouts.heartbeat, candidate.quorum_system());
+        let wait = |&from: &usize| {
+            let row: Vec<Duration> = candidate.replicas.iter().map(|&to| self.places.round_trips[from][to]).collect();
+            nearest_quorum_rtt(&quorums, Phase::Fast, &row).saturating_sub(nearest_quorum_rtt(&quorums, Phase::Accept, &row))
+        };
+        let has_fast_path = candidate.strategy.0.traits.delay == concur_core::CommitPath::Fast;
+        let wait = candidate.replicas.iter().map(wait).max().filter(|_| has_fast_path).unwrap_or_default();
+        let derived_interval =
+            (election_timeout / 10).max(Duration::from_millis((wait.as_millis() as u64).saturating_mul(2).saturating_add(10)));
+        if configured == Timeouts::default().heartbeat { derived_interval } else { configured }.min(election_timeout / 3)
+    }
+
+    /// A candidate's regions, leader and quorums: "in ohio, virginia and oregon, led from ohio".
+    pub(crate) fn describe_placement(&self, candidate: &Candidate) -> String {
+        let region = |group: &[usize]| match (group.len(), &self.places.names[group[0]]) {
+            (1, name) => name.clone(),
+            (count, name) => format!("{name} ({count} replicas)"),
+        };
+        format!(
+            "in {}{}",
+            join_list(candidate.replicas.chunk_by(PartialEq::eq).map(region), "and"),
+            candidate.describe_leader_and_quorums(self)
+        )
+    }
+}
+
+impl Candidate {
+    /// Its number of replicas, its leader and its quorums, in a few words.
+    pub fn describe(&self, space: &SearchSpace<'_>) -> String {
+        pluralise(self.replicas.len(), "replicas") + &self.describe_leader_and_quorums(space)
+    }
+
+    fn describe_leader_and_quorums(&self, space: &SearchSpace<'_>) -> String {
+        let leader =
+            self.leader_region().filter(|_| self.regions().len() > 1).map(|region| format!(", led from {}", space.places.names[region]));
+        let quorums = self.quorums.map(|(prepare, accept, _)| format!(", with quorums of {accept} to write and {prepare} to elect"));
+        leader.into_iter().chain(quorums).collect()
+    }
+}
+
+/// The regions with clients and their shares, or `None` if there are no clients.
+pub(crate) fn client_shares(region_table: &RegionTable, clients: &[(String, f64)]) -> Option<Vec<(usize, f64)>> {
+    let weights = region_table.weights(clients);
+    let total: f64 = weights.iter().sum();
+    (total > 0.0)
+        .then(|| weights.iter().enumerate().filter(|(_, weight)| **weight > 0.0).map(|(region, weight)| (region, weight / total)).collect())
+}
+
+fn sorted_unique(mut numbers: Vec<usize>) -> Vec<usize> {
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
+
+fn bandwidth_table(scenario: &Scenario, region_table: &RegionTable) -> Result<Vec<Vec<u64>>, ValidationError> {
+    let count = region_table.names.len();
+    let default_bandwidth = scenario.bandwidths.iter().find(|link| link.between.is_none()).map_or(0, |link| link.bits_per_second);
+    let mut table: Vec<Vec<u64>> = (0..count).map(|a| (0..count).map(|b| if a == b { 0 } else { default_bandwidth }).collect()).collect();
+    for (link, (a, b)) in scenario.bandwidths.iter().filter_map(|link| Some((link, link.between.as_ref()?))) {
+        match (region_table.find(a), region_table.find(b)) {
+            (Some(a), Some(b)) => (table[a][b], table[b][a]) = (link.bits_per_second, link.bits_per_second),
+            _ => {
+                let problem = format!("a bandwidth is given between {a:?} and {b:?}, and the scenario does not have both regions");
+                return Err(infeasible_error("link", problem, "correct the name, or remove the link"));
+            }
+        }
+    }
+    Ok(table)
+}
+
+fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
+    let workloads =
+        std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
+    let value_bytes = workloads.map(|workload| workload.value_bytes).max().unwrap_or_default();
+    let request_bytes_max = scenario.system.limits.request_bytes_max;
+    if value_bytes > request_bytes_max {
+        let problem = format!("a value has {value_bytes} bytes, and the system rejects requests of more than {request_bytes_max}");
+        return Err(infeasible_error("workload.value_bytes", problem, "raise `limits.request_bytes_max`"));
+    }
+    let limits = [
+        ("failure", scenario.fears.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
+        ("namespace", scenario.system.namespaces.len(), NAMESPACES_MAX, "namespaces", "keep one namespace for each kind of data"),
+    ];
+    match limits.into_iter().find(|(_, count, limit, ..)| count > limit) {
+        Some((field, count, limit, problem, fix)) => {
+            Err(limit_error(field, format!("there are {count} {problem}, and the limit is {limit}"), fix))
+        }
+        None => Ok(()),
+    }
+}
