@@ -171,7 +171,7 @@ async fn follow_leader(
     start_revision: i64,
     leader_sender: &mpsc::Sender<ObserveResult>,
 ) -> Result<bool, Status> {
-    let mut watch = waiter.watch(WatchSpec { key, start_revision: start_revision, ..WatchSpec::default() }).await?;
+    let mut watch = waiter.watch(WatchSpec { key, start_revision, ..WatchSpec::default() }).await?;
     while let Some(response) = watch.next().await {
         let (revision, changes) = watch_changes(response)?;
         for change in changes {

@@ -538,7 +538,7 @@ wire_enum!(ChangeError {
     11 => BadWeight { weight },
     12 => NoLeader { strategy },
     13 => Sizes { voters, why },
-    14 => NoQuorum { voters, close: available_members },
+    14 => NoQuorum { voters, close },
     15 => Behind { name, lag },
     16 => UnderWay { what },
     17 => Superseded { epoch },

@@ -70,7 +70,7 @@ impl Encoder {
             ObservationKind::Machine { node, status } => (8, format!("{node},{}", self.intern(status_name(*status)))),
             ObservationKind::Partition { cut_links, unreachable_nodes } => {
                 let links: Vec<[usize; 2]> = cut_links.iter().map(|&(from, to)| [from, to]).collect();
-                (9, format!("{cut_links:?},{unreachable_nodes:?}").replace(' ', ""))
+                (9, format!("{links:?},{unreachable_nodes:?}").replace(' ', ""))
             }
             ObservationKind::Faults { active_episodes } => (10, self.intern(&active_episodes.join("; ")).to_string()),
             ObservationKind::Note { node, text } => (11, format!("{node},{}", self.intern(text))),

@@ -179,7 +179,7 @@ fn check_usage(usage: &KeyUsage, listed_usages: Vec<Vec<usize>>) -> Result<(), w
     if path_validation::allows_usage(&listed_usages, usage) {
         return Ok(());
     }
-    let context = webpki::RequiredEkuNotFoundContext { required: *usage, listed_usages };
+    let context = webpki::RequiredEkuNotFoundContext { required: *usage, present: listed_usages };
     Err(webpki::Error::RequiredEkuNotFoundContext(context))
 }
 

@@ -57,7 +57,7 @@ impl History {
             self.violations.push(format!("a response has revision {revision}, but {known_revision} was known when the call began"));
         }
         self.known_revision = self.known_revision.max(revision);
-        self.completed_calls.push(CompletedCall { revision, outcome: outcome });
+        self.completed_calls.push(CompletedCall { revision, outcome });
     }
 
     /// Returns the next revision that a member's watch must deliver.

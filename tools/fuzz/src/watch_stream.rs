@@ -85,8 +85,8 @@ impl WatchStream {
         let mut stream = Self {
             requests,
             responses,
-            notifications: notifications,
-            last_event_revisions: last_event_revisions,
+            notifications,
+            last_event_revisions,
             progress_revisions: BTreeMap::new(),
             progress_response_count: 0,
             marker_revision: 0,
@@ -163,7 +163,7 @@ impl WatchStream {
             Ok(response) => response,
             Err(status) => return self.notifications.push(Notification::Violation(format!("the stream ended: {status}"))),
         };
-        let pb::WatchResponse { header, watch_id: id, created, is_canceled, compact_revision, cancel_reason: reason, is_fragment, events } =
+        let pb::WatchResponse { header, watch_id: id, created, canceled: is_canceled, compact_revision, cancel_reason: reason, fragment: is_fragment, events } =
             response;
         let revision = header.map_or(0, |header| header.revision);
         if created {

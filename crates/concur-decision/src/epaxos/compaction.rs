@@ -148,7 +148,7 @@ impl EPaxos {
     /// Confirms each pending pledge whose earlier pre-accepts are all decided locally.
     pub(super) fn confirm_pledges(&mut self) {
         let committed_below = self.committed_below();
-        for VoterPledges { confirmed_bounds, pending_pledge: pending_pledge } in &mut self.pledges {
+        for VoterPledges { confirmed_bounds, pending_pledge } in &mut self.pledges {
             let confirmed_pledge = pending_pledge.take_if(|pledge| {
                 pledge
                     .pre_accepted_below

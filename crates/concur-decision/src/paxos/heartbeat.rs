@@ -72,7 +72,7 @@ impl Paxos {
         for slot in due_slots {
             let driven_slot = &self.driven_slots[&slot];
             match &driven_slot.stage {
-                Stage::Prepare { responders: responders, .. } => {
+                Stage::Prepare { responders, .. } => {
                     push_slot(prepares.entry(cx.config.voters().minus(*responders)).or_default(), slot, driven_slot.ballot);
                 }
                 Stage::Accept { value, votes } if bytes <= cx.config.message_bytes_max => {

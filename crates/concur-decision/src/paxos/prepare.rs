@@ -132,7 +132,7 @@ impl Paxos {
             for (&slot, driven_slot) in
                 self.driven_slots.range_mut(range.slots()).filter(|(_, driven_slot)| driven_slot.ballot == range.ballot)
             {
-                if let Stage::Prepare { responders: responders, .. } = &mut driven_slot.stage {
+                if let Stage::Prepare { responders, .. } = &mut driven_slot.stage {
                     responders.insert(from);
                     ready_slots.push(slot);
                 }
@@ -140,7 +140,7 @@ impl Paxos {
         }
         for ReportedVote { slot, ballot, vote } in votes {
             let Some(driven_slot) = self.driven_slots.get_mut(&slot).filter(|driven_slot| driven_slot.ballot == ballot) else { continue };
-            if let Stage::Prepare { responders: responders, highest_vote } = &mut driven_slot.stage {
+            if let Stage::Prepare { responders, highest_vote } = &mut driven_slot.stage {
                 responders.insert(from);
                 // What counts is the ballot of the vote, not the ballot that the voter promised (Paxos Made Simple §2.2, phase 2a).
                 if highest_vote.as_ref().is_none_or(|(highest, _)| vote.ballot > *highest) {
@@ -150,7 +150,7 @@ impl Paxos {
             }
         }
         ready_slots.retain(|slot| match &self.driven_slots[slot].stage {
-            Stage::Prepare { responders: responders, .. } => cx.config.quorums.is_quorum(Phase::Prepare, *responders),
+            Stage::Prepare { responders, .. } => cx.config.quorums.is_quorum(Phase::Prepare, *responders),
             Stage::Accept { .. } => false,
         });
         self.start_accept(ready_slots, cx);

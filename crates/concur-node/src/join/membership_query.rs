@@ -200,7 +200,7 @@ async fn query_peer(
     peer_addresses: Vec<String>,
 ) -> Result<ClusterReply, QueryError> {
     let channel = connect(dialer, address).await.map_err(|error| QueryError::Retryable(format!("{address}: {error}")))?;
-    let request = ClusterRequest { name: name.into(), token: token.into(), peer_addresses, level: FEATURE_LEVEL };
+    let request = ClusterRequest { name: name.into(), token: token.into(), peers: peer_addresses, level: FEATURE_LEVEL };
     match PeerClient::new(channel).cluster(request).await {
         Ok(reply) => Ok(reply.into_inner()),
         Err(status) if status.code() == tonic::Code::FailedPrecondition => Err(QueryError::Permanent(status.message().into())),

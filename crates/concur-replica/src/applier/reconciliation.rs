@@ -93,7 +93,7 @@ impl Reconciler {
                 proposer.enqueue_command(
                     QueuedCommand::new(
                         None,
-                        Item::StateChunk { capture_id, chunk_index, chunk_count: chunk_count, entries },
+                        Item::StateChunk { capture_id, chunk_index, chunk_count, entries },
                         self.reconcile_at,
                     ),
                     cx,

@@ -487,7 +487,7 @@ impl RandomRun {
         let mut cluster = start_ready_cluster(Setup { seed, retained_bytes_max: 2000, ..setup });
         cluster.converge();
         let newest_configuration = configuration(&cluster, 0);
-        Self { cluster: cluster, rng: Rng::new(seed), newest_configuration, sent_commands: Vec::new(), name_counter: 10 }
+        Self { cluster, rng: Rng::new(seed), newest_configuration, sent_commands: Vec::new(), name_counter: 10 }
     }
 
     fn random_index(&mut self, n: usize) -> usize {

@@ -177,7 +177,7 @@ async fn stream_message_size_is_bounded() {
     let server = TestServer::start().await;
     let create = pb::WatchCreateRequest { key: vec![b'k'; 3 << 20].into(), ..Default::default() };
     let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
-    let request = pb::WatchRequest { request_union: request_union };
+    let request = pb::WatchRequest { request_union };
     let text = format!("grpc: received message larger than max ({} vs. 2097152)", request.encoded_len());
     let request_stream = tokio_stream::iter([request]).chain(tokio_stream::pending());
     let stream_result = match WatchClient::new(server.channel().await).watch(request_stream).await {
@@ -187,7 +187,7 @@ async fn stream_message_size_is_bounded() {
     assert_error(stream_result, Code::ResourceExhausted, &text);
     let small_create = pb::WatchCreateRequest { key: vec![b'k'; 1 << 20].into(), ..Default::default() };
     let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(small_create));
-    let request_stream = tokio_stream::iter([pb::WatchRequest { request_union: request_union }]).chain(tokio_stream::pending());
+    let request_stream = tokio_stream::iter([pb::WatchRequest { request_union }]).chain(tokio_stream::pending());
     let mut watch_responses = WatchClient::new(server.channel().await).watch(request_stream).await.expect("the stream opens").into_inner();
     assert!(watch_responses.message().await.expect("the stream has no error").expect("the stream stays open").created);
 }

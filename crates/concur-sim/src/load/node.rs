@@ -99,7 +99,7 @@ impl Node {
     pub(super) fn new(place: usize, machine: usize, may_restart: bool) -> Self {
         let state = may_restart.then(BTreeMap::new);
         Self {
-            place: place,
+            place,
             machine,
             process: None,
             boot_count: 0,

@@ -104,7 +104,7 @@ impl Simulation<'_> {
         let sent_at = self.transmit(replica_place, place, bytes, sent_at);
         self.count_bytes(replica_place, place, bytes);
         match self.one_way_delay(replica_place, place) {
-            Some(delay) => self.schedule_at(sent_at + delay, Event::Reply { operation, replica: replica, succeeded: result.is_ok() }),
+            Some(delay) => self.schedule_at(sent_at + delay, Event::Reply { operation, replica, succeeded: result.is_ok() }),
             None => self.schedule_retry(operation),
         }
     }

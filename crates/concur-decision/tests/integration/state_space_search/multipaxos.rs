@@ -27,7 +27,7 @@ fn base_case() -> SearchCase<MultiPaxos> {
         first_leader,
         timer_firings_max,
         uses_clock: true,
-        is_irrelevant: is_irrelevant,
+        is_irrelevant,
         ..SearchCase::default()
     }
 }
