@@ -90,7 +90,7 @@ impl SearchSpace<'_> {
         let staleness_for = |&(writer, _): &(usize, f64)| {
             let (writer_access_ms, origin) = self.nearest_replica(&candidate.replicas, &[], writer);
             let committer = if candidate.strategy.0.traits.delay == CommitPath::Leader { rtts.leader } else { origin };
-            let committer_rtts = &rtts.rtt_ms[committer];
+            let committer_rtts = &rtts.rtts_between[committer];
             ((committer_rtts[entry_replica] - access_ms) - (committer_rtts[origin] + writer_access_ms)) / 2.0
         };
         self.clients.iter().map(staleness_for).fold(0.0, f64::max)
@@ -150,7 +150,7 @@ impl ClientRouting {
 /// The round trips in ms among the surviving replicas, the round trip to each one's quorums, and the leader.
 pub(crate) struct ReplicaRtts {
     replica_count: usize,
-    rtt_ms: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
+    rtts_between: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
     /// The round trip from each replica to its nearest quorum, by phase.
     quorum_ms: [[f64; REPLICAS_MAX]; 3],
     pub(crate) leader: usize,
@@ -166,32 +166,33 @@ impl ReplicaRtts {
             return None;
         }
         let sizes = PHASES.map(|phase| quorums.size(phase));
-        let mut rtts = Self::rtt_ms(space, &candidate.replicas, lost_regions, sizes);
+        let mut rtts = Self::rtts_between(space, &candidate.replicas, lost_regions, sizes);
         rtts.leader = candidate.leader.unwrap_or_default();
         if lost_regions.contains(&candidate.replicas[rtts.leader]) {
             // The replica that serves the remaining clients best becomes leader.
             let routing = ClientRouting::new(space, &candidate.replicas, lost_regions);
             let mean_latency =
-                |leader: usize| routing.mean_ms(|entry_replica| rtts.rtt_ms[entry_replica][leader]) + rtts.quorum_ms[1][leader];
+                |leader: usize| routing.mean_ms(|entry_replica| rtts.rtts_between[entry_replica][leader]) + rtts.quorum_ms[1][leader];
             let survivors = (0..candidate.replicas.len()).filter(|replica| !lost_regions.contains(&candidate.replicas[*replica]));
             rtts.leader = survivors.min_by(|a, b| mean_latency(*a).total_cmp(&mean_latency(*b)))?;
         }
         Some(rtts)
     }
 
-    pub(crate) fn rtt_ms(space: &SearchSpace<'_>, replicas: &[usize], lost_regions: &[usize], sizes: [usize; 3]) -> Self {
+    pub(crate) fn rtts_between(space: &SearchSpace<'_>, replicas: &[usize], lost_regions: &[usize], sizes: [usize; 3]) -> Self {
         let replica_count = replicas.len().min(REPLICAS_MAX);
-        let mut rtts = Self { replica_count, rtt_ms: [[0.0; REPLICAS_MAX]; REPLICAS_MAX], quorum_ms: [[0.0; REPLICAS_MAX]; 3], leader: 0 };
+        let mut rtts =
+            Self { replica_count, rtts_between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX], quorum_ms: [[0.0; REPLICAS_MAX]; 3], leader: 0 };
         for a in 0..replica_count {
             for b in 0..replica_count {
                 let is_lost = lost_regions.contains(&replicas[a]) || lost_regions.contains(&replicas[b]);
-                rtts.rtt_ms[a][b] = match a == b {
+                rtts.rtts_between[a][b] = match a == b {
                     true => 0.0,
                     false if is_lost => f64::INFINITY,
                     false => space.rtt_ms[replicas[a]][replicas[b]],
                 };
             }
-            let mut row = rtts.rtt_ms[a];
+            let mut row = rtts.rtts_between[a];
             row[..replica_count].sort_unstable_by(f64::total_cmp);
             for (quorum_row, size) in rtts.quorum_ms.iter_mut().zip(sizes) {
                 quorum_row[a] = row.get(size.wrapping_sub(1)).copied().filter(|_| size <= replica_count).unwrap_or(f64::INFINITY);
@@ -220,8 +221,12 @@ impl ReplicaRtts {
     }
 
     fn write_ms(&self, delay: CommitPath, entry_replica: usize, conflict_rate: f64) -> f64 {
-        let latency_min =
-            delay.min_latency_with(|phase, replica| self.quorum_ms(phase, replica), |a, b| self.rtt_ms[a][b], self.leader, entry_replica);
+        let latency_min = delay.min_latency_with(
+            |phase, replica| self.quorum_ms(phase, replica),
+            |a, b| self.rtts_between[a][b],
+            self.leader,
+            entry_replica,
+        );
         let slow_round_ms = self.quorum_ms(Phase::Accept, entry_replica);
         match delay {
             CommitPath::Leader => latency_min,
@@ -230,7 +235,7 @@ impl ReplicaRtts {
             CommitPath::Fast => latency_min + conflict_rate * slow_round_ms,
             CommitPath::TwoRounds => latency_min * (1.0 + conflict_rate),
             // Idle replicas have to skip their slots.
-            CommitPath::Turns => self.rtt_ms[entry_replica][..self.replica_count]
+            CommitPath::Turns => self.rtts_between[entry_replica][..self.replica_count]
                 .iter()
                 .copied()
                 .filter(|access_ms| access_ms.is_finite())
@@ -240,7 +245,7 @@ impl ReplicaRtts {
 
     fn read_ms(&self, delay: CommitPath, level: Freshness, entry_replica: usize) -> f64 {
         let strong_ms = match delay {
-            CommitPath::Leader => self.rtt_ms[entry_replica][self.leader] + self.quorum_ms(Phase::Prepare, self.leader),
+            CommitPath::Leader => self.rtts_between[entry_replica][self.leader] + self.quorum_ms(Phase::Prepare, self.leader),
             _ => self.quorum_ms(Phase::Prepare, entry_replica),
         };
         match level {

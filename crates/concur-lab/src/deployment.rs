@@ -27,7 +27,7 @@ impl Candidate {
     /// The scenario's system with this candidate as its default namespace. Members that the scenario does not list get addresses on this
     /// machine. The other namespaces are placed by the closed forms; if one cannot be placed on these members, it keeps its constraints,
     /// and the system does not validate.
-    pub fn build_system(&self, space: &SearchSpace<'_>) -> System {
+    pub fn system(&self, space: &SearchSpace<'_>) -> System {
         let assignments = assign_namespaces(space, self, |_, ranked| Ok(CandidateResult::new(ranked[0].clone())));
         build_system(space, self, &assignments.unwrap_or_default())
     }

@@ -172,7 +172,7 @@ fn first_pass(
     };
     for (index, replicas) in placements.iter().enumerate().filter(|(_, replicas)| space.survives_losses(replicas, sizes)) {
         let routing = ClientRouting::new(space, replicas, &[]);
-        let mut rtts = ReplicaRtts::rtt_ms(space, replicas, &[], sizes);
+        let mut rtts = ReplicaRtts::rtts_between(space, replicas, &[], sizes);
         // One `lead` list serves all namespaces: each takes the first region in which it has a voter.
         let preferred_region = space.preferred_leader_regions.iter().find(|region| replicas.contains(region));
         let may_lead = |&replica: &usize| {

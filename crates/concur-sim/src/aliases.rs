@@ -77,7 +77,7 @@ impl Topology {
         self.two_phase_latency(quorums, site)
     }
 
-    pub fn lone(&self, delay: concur_core::Delay, quorums: &QuorumSystem, leader: usize, site: usize) -> Duration {
+    pub fn lone(&self, delay: concur_core::CommitPath, quorums: &QuorumSystem, leader: usize, site: usize) -> Duration {
         self.uncontended_latency(delay, quorums, leader, site)
     }
 

@@ -234,7 +234,7 @@ impl World<'_> {
             local_group.initial_config = membership.latest_with(id)?.clone();
         }
         let (tuning, initial_config) = (&schedule.tuning, local_group.initial_config.clone());
-        let strategy = membership.strategy_named(&initial_config.strategy);
+        let strategy = membership.strategy(&initial_config.strategy);
         let config = Config {
             group: group_id(group),
             epoch: initial_config.epoch,

@@ -80,7 +80,7 @@ impl World<'_> {
 
     /// Whether the change would leave enough undamaged members.
     fn is_change_safe(&self, group: usize, change: &Change) -> bool {
-        let next = self.groups[group].membership.latest().next(change, |name| Some(self.groups[group].membership.strategy_named(name)));
+        let next = self.groups[group].membership.latest().next(change, |name| Some(self.groups[group].membership.strategy(name)));
         next.is_ok_and(|next| self.has_healthy_quorum(group, &next, |_| true))
             || !self.nodes.iter().any(|node| node.is_compromised_in(group))
     }
@@ -94,7 +94,7 @@ impl World<'_> {
         let pick = |ids: &[ReplicaId]| ids.get(choice % ids.len().max(1)).copied();
         let leader = self.current_leader(group).filter(|&id| latest.voters().contains(id)).or(pick(&voters));
         let can_remove_voter = voters.len() > 2 || (voters.len() == 2 && planned_change.pick.is_multiple_of(4));
-        let has_leader = self.groups[group].membership.strategy_named(&latest.strategy).traits.has_leader;
+        let has_leader = self.groups[group].membership.strategy(&latest.strategy).traits.has_leader;
         let target_member = match planned_change.kind {
             ChangeKind::AddVoter if voters.len() + non_voters.len() >= VOTERS_MAX => return None,
             ChangeKind::AddVoter | ChangeKind::AddObserver => {

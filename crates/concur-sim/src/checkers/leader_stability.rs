@@ -73,7 +73,7 @@ impl World<'_> {
     fn is_majority(&self, group: usize, machines: ReplicaSet) -> bool {
         let latest = self.groups[group].membership.latest();
         let ids: ReplicaSet = machines.iter().filter_map(|machine| self.nodes[usize::from(machine.0)].groups[group].id).collect();
-        latest.quorums(&self.groups[group].membership.strategy_named(&latest.strategy)).is_quorum(Phase::Accept, ids)
+        latest.quorums(&self.groups[group].membership.strategy(&latest.strategy)).is_quorum(Phase::Accept, ids)
     }
 
     /// Whether partitions are the only active faults, and no earlier fault has left messages in flight.

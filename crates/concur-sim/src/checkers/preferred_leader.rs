@@ -50,7 +50,7 @@ impl World<'_> {
         let preferred_leader = preferred_members.filter(|member| member.role.votes()).map(|member| member.id).next()?;
         let leader = self.current_leader(group);
         let is_up = |id: ReplicaId| membership.machine_of(id).is_some_and(|machine| self.nodes[machine].driver(group).is_some());
-        let is_required = membership.strategy_named(&latest.strategy).traits.has_leader
+        let is_required = membership.strategy(&latest.strategy).traits.has_leader
             && latest.level >= OPERATOR_CHANGE_LEVEL
             && latest.voters().iter().all(is_up)
             && !leader.is_some_and(|leader| is_chosen_by_operator(membership, leader));

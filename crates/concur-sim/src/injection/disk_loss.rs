@@ -56,7 +56,7 @@ impl World<'_> {
             for (_, &id) in learners.iter().enumerate().filter(|(position, _)| subset & 1 << position != 0) {
                 let change = Change::Promote { id, incarnation: 1 };
                 // A member that one learner replaces cannot be replaced by another.
-                next = next.next(&change, |name| Some(self.groups[group].membership.strategy_named(name))).unwrap_or(next);
+                next = next.next(&change, |name| Some(self.groups[group].membership.strategy(name))).unwrap_or(next);
             }
             self.groups[group].membership.is_quorum(&next, healthy_set)
         })

@@ -93,14 +93,18 @@ pub enum Expectation {
     AppliedBefore(String, String),
 }
 
+// The valid forms, for error messages.
+const STEP_FORMS: &str = "`strategy NAME`, `message_bytes N`, `replicas N`, `deliver LINK`, `lose LINK`, `repeat LINK`, \
+    `talk REPLICAS`, `elect r0 by REPLICAS`, `run REPLICAS for 2 s`, `heal`, `expect …`, or a replica's action such as `r0 crashes`";
+const REPLICA_ACTION_FORMS: &str = "`submits NAME [of KEYS]`, `seals NAME`, `wakes`, `holds its disk`, `syncs`, `crashes`, \
+    `restarts`, `hears that r1 is up|down`, `wants 0.3` or `reads`";
+const EXPECTATION_FORMS: &str = "`A before B`, `[no] r0 > r1 [KIND]`, or replicas followed by `decided NAMES`, \
+    `decided NAME at 0.3`, `is ROLE`, `[never] noted TRANSITION`, `refused NAME` or `granted [nothing]`";
+
 /// Parses one step.
 pub(super) fn parse_step(text: &str) -> Result<Step, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let syntax_error = || {
-        format!(
-            "`{text}` is not a valid step; expected `strategy NAME`, `message_bytes N`, `replicas N`, `deliver LINK`, `lose LINK`, `repeat LINK`, `talk REPLICAS`, `elect r0 by REPLICAS`, `run REPLICAS for 2 s`, `heal`, `expect …`, or a replica and its action, such as `r0 crashes`"
-        )
-    };
+    let syntax_error = || format!("`{text}` is not a valid step; expected {STEP_FORMS}");
     match words[..] {
         ["strategy", name] => Ok(Step::Strategy(name.into())),
         ["message_bytes", bytes] => Ok(Step::MessageBytes(bytes.parse().map_err(|_| format!("`{bytes}` is not a number of bytes"))?)),
@@ -110,13 +114,17 @@ pub(super) fn parse_step(text: &str) -> Result<Step, String> {
         ["lose", ref rest @ ..] => Ok(Step::Lose(parse_message_filter(rest)?)),
         ["repeat", ref rest @ ..] => Ok(Step::Repeat(parse_message_filter(rest)?)),
         ["talk", ref rest @ ..] => Ok(Step::Talk(parse_selector(rest)?)),
-        ["elect", candidate, "by", ref rest @ ..] => Ok(Step::Elect(parse_replica(candidate).ok_or_else(|| format!("`{candidate}` is not a replica; write it as `r0`"))?, parse_selector(rest)?)),
+        ["elect", candidate, "by", ref rest @ ..] => Ok(Step::Elect(
+            parse_replica(candidate).ok_or_else(|| format!("`{candidate}` is not a replica; write it as `r0`"))?,
+            parse_selector(rest)?,
+        )),
         ["run", ref rest @ .., "for", amount, unit] => {
             let sides = rest.split(|word| *word == "|").map(parse_selector).collect::<Result<_, _>>()?;
             Ok(Step::Run(sides, parse_duration(amount, unit)?))
         }
         ["expect", ref rest @ ..] => Ok(Step::Expect(parse_expectation(rest)?)),
-        [first_word, ref rest @ ..] => parse_replica_step(parse_replica(first_word).ok_or_else(syntax_error)?, rest).ok_or_else(|| format!("`{}` is not a valid action of a replica; expected `submits NAME [of KEYS]`, `seals NAME`, `wakes`, `holds its disk`, `syncs`, `crashes`, `restarts`, `hears that r1 is up|down`, `wants 0.3` or `reads`", rest.join(" "))),
+        [first_word, ref rest @ ..] => parse_replica_step(parse_replica(first_word).ok_or_else(syntax_error)?, rest)
+            .ok_or_else(|| format!("`{}` is not a valid action of a replica; expected {REPLICA_ACTION_FORMS}", rest.join(" "))),
         [] => Err(syntax_error()),
     }
 }
@@ -139,12 +147,7 @@ fn parse_replica_step(replica: ReplicaId, rest: &[&str]) -> Option<Step> {
 }
 
 fn parse_expectation(words: &[&str]) -> Result<Expectation, String> {
-    let syntax_error = || {
-        format!(
-            "`{}` is not a valid expectation; expected `A before B`, `[no] r0 > r1 [KIND]`, or replicas followed by `decided NAMES`, `decided NAME at 0.3`, `is ROLE`, `[never] noted TRANSITION`, `refused NAME` or `granted [nothing]`",
-            words.join(" ")
-        )
-    };
+    let syntax_error = || format!("`{}` is not a valid expectation; expected {EXPECTATION_FORMS}", words.join(" "));
     if let [first, "before", second] = *words {
         return Ok(Expectation::AppliedBefore(first.into(), second.into()));
     }

@@ -19,7 +19,7 @@ pub(crate) struct MembershipHistory {
     /// Addresses that only a rejected change would have introduced.
     rejected_addresses: BTreeSet<String>,
     /// The group's initial strategy, which need not be registered.
-    strategy_named: Strategy,
+    strategy: Strategy,
 }
 
 /// The name of a machine.
@@ -40,7 +40,7 @@ pub(crate) fn initial_incarnation(machine: usize) -> u64 {
 impl MembershipHistory {
     /// Creates the initial configuration from the first machines, with or without their disks' incarnations.
     pub(crate) fn new(schedule: &Schedule, spec: &Group) -> Self {
-        let Group { strategy: strategy_named, named: names_incarnations, sizes, .. } = *spec;
+        let Group { strategy, named: names_incarnations, sizes, .. } = *spec;
         let replicas = schedule.replicas;
         let member = |machine: usize| Member {
             id: ReplicaId(machine as u8),
@@ -50,12 +50,12 @@ impl MembershipHistory {
             peer: format!("{}:0", machine_name(machine)),
             ..Member::default()
         };
-        let mut initial_config = Configuration::initial(strategy_named.traits.name, (0..replicas).map(member).collect());
+        let mut initial_config = Configuration::initial(strategy.traits.name, (0..replicas).map(member).collect());
         (initial_config.counts, initial_config.level) = (sizes, schedule.initial_feature_level());
-        assert!(initial_config.check_strategy(&strategy_named).is_ok(), "the generated quorums intersect");
+        assert!(initial_config.check_strategy(&strategy).is_ok(), "the generated quorums intersect");
         let machines = (0..replicas).map(|machine| (ReplicaId(machine as u8), machine)).collect();
         let configurations = BTreeMap::from([(Epoch(0), Arc::new(initial_config))]);
-        Self { configurations, machines, rejected_addresses: BTreeSet::new(), strategy_named }
+        Self { configurations, machines, rejected_addresses: BTreeSet::new(), strategy }
     }
 
     /// The configuration of the latest epoch that any replica has reached.
@@ -84,25 +84,25 @@ impl MembershipHistory {
     }
 
     /// The protocol of that name.
-    pub(crate) fn strategy_named(&self, name: &str) -> Strategy {
-        let other = (name != self.strategy_named.traits.name).then(|| concur_decision::find(name));
-        other.flatten().unwrap_or(self.strategy_named)
+    pub(crate) fn strategy(&self, name: &str) -> Strategy {
+        let other = (name != self.strategy.traits.name).then(|| concur_decision::find(name));
+        other.flatten().unwrap_or(self.strategy)
     }
 
     /// The protocol of an epoch.
     pub(crate) fn strategy_of(&self, epoch: Epoch) -> Strategy {
-        self.configuration_of(epoch).map_or(self.strategy_named, |configuration| self.strategy_named(&configuration.strategy))
+        self.configuration_of(epoch).map_or(self.strategy, |configuration| self.strategy(&configuration.strategy))
     }
 
     /// Whether these voters are a quorum for both the prepare and the accept phase.
     pub(crate) fn is_quorum(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
-        let quorums = configuration.quorums(&self.strategy_named(&configuration.strategy));
+        let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, voters) && quorums.is_quorum(Phase::Accept, voters)
     }
 
     /// Whether these voters are a quorum for at least one phase, prepare or accept.
     pub(crate) fn is_quorum_for_any_phase(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
-        let quorums = configuration.quorums(&self.strategy_named(&configuration.strategy));
+        let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, voters) || quorums.is_quorum(Phase::Accept, voters)
     }
 
