@@ -23,7 +23,7 @@ pub(super) fn stream(
     permit: OwnedSemaphorePermit,
 ) -> ReceiverStream<Result<pb::SnapshotPart, Status>> {
     let is_caught_up = source.caught_up;
-    let to_chunk = move |payload| pb::SnapshotPart { payload, is_caught_up };
+    let to_chunk = move |payload| pb::SnapshotPart { payload, caught_up: is_caught_up };
     chunked_response::stream(permit, to_chunk, move |out| {
         let view = source.view().map_err(engine_failure)?;
         let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark: view.mark.clone() };

@@ -120,7 +120,7 @@ fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
         EndReason::Final(reason) => (reason, false),
         EndReason::RetryElsewhere(reason) => (reason, true),
     };
-    pb::WatchReply { id, ended: reason, can_retry_elsewhere, ..Default::default() }
+    pb::WatchReply { id, ended: reason, elsewhere: can_retry_elsewhere, ..Default::default() }
 }
 
 /// Converts a watch's events to replies until either side ends.
@@ -131,7 +131,7 @@ async fn forward_events(id: u64, mut subscription: Subscription, replies: ReplyS
                 pb::WatchReply { id, revision, events: changes.into_iter().map(event_to_proto).collect(), ..Default::default() }
             }
             WatchUpdate::Compacted(oldest_revision) => pb::WatchReply {
-                oldest_revision,
+                compacted: oldest_revision,
                 ..end_reply(id, EndReason::Final("the history at the start revision is compacted".into()))
             },
             WatchUpdate::Ended(reason) => end_reply(id, EndReason::Final(reason)),

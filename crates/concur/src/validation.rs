@@ -7,7 +7,7 @@ use crate::regions::canonical_name;
 use crate::schema::{self, Field};
 use crate::spelling::closest_match;
 use crate::{Finding, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
-use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, duration_to_string as show};
+use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, duration_to_string};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -400,8 +400,10 @@ fn check_goals(system: &System, findings: &mut Vec<Finding>) {
 
 fn check_latency_goal(system: &System, goal: Duration, findings: &mut Vec<Finding>) {
     let Some((bounds, source)) = crate::prediction::latency_lower_bounds(system) else {
-        let what =
-            format!("the write latency goal of {} cannot be checked: the round trips between members are unknown", show_duration(goal));
+        let what = format!(
+            "the write latency goal of {} cannot be checked: the round trips between members are unknown",
+            duration_to_string(goal)
+        );
         let why = "write latency is determined by the round trips";
         let fix = "give every member a cloud region, such as `eu-central-1`, or add `[[link]]` tables";
         return findings.push(Finding::warning("C037", "goals.write_latency", what, why, fix));
@@ -409,9 +411,10 @@ fn check_latency_goal(system: &System, goal: Duration, findings: &mut Vec<Findin
     let Some((member, bound)) = bounds.into_iter().filter(|(_, bound)| *bound > goal).max_by_key(|(_, bound)| *bound) else {
         return check_predicted_latency(system, goal, findings);
     };
-    let what = format!("{} is impossible: the nearest quorum is {} away from {member}", show_duration(goal), show_duration(bound));
+    let what =
+        format!("{} is impossible: the nearest quorum is {} away from {member}", duration_to_string(goal), duration_to_string(bound));
     let why = "no strategy can commit a write before a quorum has responded";
-    let fix = format!("raise the goal to {} or more, or place the members closer together", show_duration(bound));
+    let fix = format!("raise the goal to {} or more, or place the members closer together", duration_to_string(bound));
     findings.push(downgrade_if_from_catalog(Finding::error("C032", "goals.write_latency", what, why, fix), source));
 }
 
@@ -426,12 +429,12 @@ fn downgrade_if_from_catalog(finding: Finding, source: RoundTripSource) -> Findi
 fn check_predicted_latency(system: &System, goal: Duration, findings: &mut Vec<Finding>) {
     let latencies = system.predict().latencies;
     let slow_members: Vec<_> =
-        latencies.iter().filter(|l| l.usual > goal).map(|l| format!("{} {}", l.member, show_duration(l.usual))).collect();
+        latencies.iter().filter(|l| l.usual > goal).map(|l| format!("{} {}", l.member, duration_to_string(l.usual))).collect();
     if !slow_members.is_empty() {
         let what = format!(
             "with {}, writes take longer than {} at: {}",
             system.decision_making.0.traits.title,
-            show_duration(goal),
+            duration_to_string(goal),
             slow_members.join(", ")
         );
         let why = "a quorum could respond in time, but this strategy adds further message delays";
@@ -486,7 +489,7 @@ fn check_durations(system: &System, findings: &mut Vec<Finding>) {
     let links = system.links.iter().enumerate().map(|(i, link)| (format!("link[{i}].round_trip"), link.round_trip));
     let goal = system.goals.write_latency.map(|goal| ("goals.write_latency".to_owned(), goal));
     for (field, duration) in timeouts.chain(links).chain(goal).filter(|(_, duration)| *duration > DURATION_MAX) {
-        let what = format!("{} is longer than a year", show_duration(duration));
+        let what = format!("{} is longer than a year", duration_to_string(duration));
         findings.push(Finding::error(
             "C045",
             field,
@@ -512,17 +515,17 @@ fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
     if timeouts.heartbeat >= timeouts.election {
         let what = format!(
             "the heartbeat interval ({}) is not below the election timeout ({})",
-            show_duration(timeouts.heartbeat),
-            show_duration(timeouts.election)
+            duration_to_string(timeouts.heartbeat),
+            duration_to_string(timeouts.election)
         );
         let why = "followers would start an election between two heartbeats of a healthy leader";
-        let fix = format!("set `heartbeat` to a tenth of `election`, such as {}", show_duration(timeouts.election / 10));
+        let fix = format!("set `heartbeat` to a tenth of `election`, such as {}", duration_to_string(timeouts.election / 10));
         findings.push(Finding::error("C040", "timeouts.heartbeat", what, why, fix));
     } else if timeouts.heartbeat.saturating_mul(3) > timeouts.election {
         let what = format!(
             "fewer than three heartbeats ({}) fit into an election timeout ({})",
-            show_duration(timeouts.heartbeat),
-            show_duration(timeouts.election)
+            duration_to_string(timeouts.heartbeat),
+            duration_to_string(timeouts.election)
         );
         let why = "a single late or lost heartbeat could trigger a spurious election";
         findings.push(Finding::warning("C043", "timeouts.heartbeat", what, why, "set `election` to ten times `heartbeat`"));
@@ -532,17 +535,17 @@ fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
     if timeouts.election <= round_trip_max {
         let what = format!(
             "the election timeout ({}) is not above the longest round trip ({})",
-            show_duration(timeouts.election),
-            show_duration(round_trip_max)
+            duration_to_string(timeouts.election),
+            duration_to_string(round_trip_max)
         );
         let why = "a candidate would time out before its votes arrive, so a leader might never be elected";
-        let fix = format!("set `election` to at least ten round trips: {}", show_duration(round_trip_max * 10));
+        let fix = format!("set `election` to at least ten round trips: {}", duration_to_string(round_trip_max * 10));
         findings.push(downgrade_if_from_catalog(Finding::error("C041", "timeouts.election", what, why, fix), source));
     } else if timeouts.election < round_trip_max * 5 {
         let what = format!(
             "the election timeout ({}) is below five times the longest round trip ({})",
-            show_duration(timeouts.election),
-            show_duration(round_trip_max)
+            duration_to_string(timeouts.election),
+            duration_to_string(round_trip_max)
         );
         let why = "jitter of a few round trips would trigger spurious elections";
         findings.push(Finding::warning(
@@ -550,7 +553,7 @@ fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
             "timeouts.election",
             what,
             why,
-            format!("set `election` to {} or more", show_duration(round_trip_max * 10)),
+            format!("set `election` to {} or more", duration_to_string(round_trip_max * 10)),
         ));
     }
 }

@@ -163,8 +163,16 @@ impl WatchStream {
             Ok(response) => response,
             Err(status) => return self.notifications.push(Notification::Violation(format!("the stream ended: {status}"))),
         };
-        let pb::WatchResponse { header, watch_id: id, created, canceled: is_canceled, compact_revision, cancel_reason: reason, fragment: is_fragment, events } =
-            response;
+        let pb::WatchResponse {
+            header,
+            watch_id: id,
+            created,
+            canceled: is_canceled,
+            compact_revision,
+            cancel_reason: reason,
+            fragment: is_fragment,
+            events,
+        } = response;
         let revision = header.map_or(0, |header| header.revision);
         if created {
             if !is_canceled {

@@ -91,11 +91,7 @@ impl Reconciler {
             let chunk_count = chunks.len() as u64;
             for (chunk_index, entries) in (0..).zip(chunks) {
                 proposer.enqueue_command(
-                    QueuedCommand::new(
-                        None,
-                        Item::StateChunk { capture_id, chunk_index, chunk_count, entries },
-                        self.reconcile_at,
-                    ),
+                    QueuedCommand::new(None, Item::StateChunk { capture_id, chunk_index, chunk_count, entries }, self.reconcile_at),
                     cx,
                     out,
                 );

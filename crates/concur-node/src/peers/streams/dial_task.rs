@@ -112,7 +112,7 @@ impl DialTask {
             .await
             .map_err(|_| "timed out connecting")?
             .map_err(|error| error.to_string())?;
-        let hello = Hello { is_reverse, ..self.shared.build_hello(peer.node_id) }.encode_to_vec();
+        let hello = Hello { reverse: is_reverse, ..self.shared.build_hello(peer.node_id) }.encode_to_vec();
         // A timeout is not a rejection. Otherwise a peer that is still starting would be left on gRPC for as long as it runs.
         let open_result =
             timeout(CONNECT_TIMEOUT, framing::open(stream, Some(&hello))).await.map_err(|_| "timed out waiting for a hello")?;
