@@ -231,7 +231,10 @@ fn take_long_varint(rest: &mut &[u8]) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = *rest.split_off_first()?;
-        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+        if shift == 63 && byte > 1 {
+            return None;
+        }
+        number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             return Some(number);
         }
@@ -502,5 +505,14 @@ mod tests {
         assert!(Vec::<u64>::from_bytes(&huge_length).is_err());
         assert!(Bytes::from_bytes(&huge_length).is_err());
         assert!(Sample::from_bytes(&Bytes::from_static(&[9])).is_err());
+    }
+
+    #[test]
+    fn both_varint_decoders_reject_overflow() {
+        for (tail, expected) in [(&[0x01][..], Some(u64::MAX)), (&[0x02], None), (&[0x81, 0x00], None)] {
+            let encoded = [&[0xff; 9][..], tail].concat();
+            assert_eq!(take_varint(&mut encoded.as_slice()), expected, "{tail:?}");
+            assert_eq!(u64::from_bytes(&encoded.into()).ok(), expected, "{tail:?}");
+        }
     }
 }

@@ -113,8 +113,8 @@ impl StateMachine for Kv {
         Some(self.leases.tolerance_ms())
     }
 
-    fn set_deadline_tolerance_ms(&mut self, allowance_ms: u64) {
-        self.leases.set_tolerance_ms(allowance_ms);
+    fn set_deadline_tolerance_ms(&mut self, tolerance_ms: u64) {
+        self.leases.set_tolerance_ms(tolerance_ms);
         self.is_summary_dirty = true;
     }
 

@@ -87,7 +87,8 @@ fn latencies_text(name: &str, topology: &Topology, lines: &[SiteLatencies]) -> S
     let published_cell = |line: &SiteLatencies, is_contended| {
         line.measured_and_published(is_contended).map(|(_, published)| format_ms(published)).unwrap_or_else(|| "-".into())
     };
-    let headers = ["STRATEGY", "LEADER", "SITE", "ALONE", "CLOSED FORM", "PRINTED", "CONTENDED COMMIT", "PRINTED", "CONTENDED ANSWER"];
+    let headers =
+        ["STRATEGY", "LEADER", "SITE", "UNCONTENDED", "CLOSED FORM", "PUBLISHED", "CONTENDED COMMIT", "PUBLISHED", "CONTENDED RESPONSE"];
     let mut table = Table::new(&headers);
     for line in lines {
         table.add_row([

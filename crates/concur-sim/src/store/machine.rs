@@ -67,8 +67,8 @@ impl StateMachine for CheckedStore {
         self.kv.deadline_tolerance_ms()
     }
 
-    fn set_deadline_tolerance_ms(&mut self, allowance_ms: u64) {
-        self.kv.set_deadline_tolerance_ms(allowance_ms);
+    fn set_deadline_tolerance_ms(&mut self, tolerance_ms: u64) {
+        self.kv.set_deadline_tolerance_ms(tolerance_ms);
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

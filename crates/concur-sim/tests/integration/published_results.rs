@@ -114,7 +114,7 @@ fn rows() -> Vec<Row> {
     vec![
         Row {
             source: "Paxi, SIGMOD 2019",
-            description: "writes a second that a Multi-Paxos leader carries, with 3, 5, 7 and 9 replicas",
+            description: "Multi-Paxos throughput in writes per second, with 3, 5, 7 and 9 replicas",
             published_ranges: exact(&[23_256.0, 14_493.0, 10_526.0, 8_264.0]),
             measurements: [3, 5, 7, 9].map(throughput_max).to_vec(),
             tolerance_percent: 10.0,
@@ -122,7 +122,7 @@ fn rows() -> Vec<Row> {
         },
         Row {
             source: "Mencius, OSDI 2008",
-            description: "how busy three replicas are that saturate Multi-Paxos, the leader first, in percent",
+            description: "CPU utilisation of three saturated Multi-Paxos replicas, leader first, in percent",
             published_ranges: exact(&[100.0, 50.0, 50.0]),
             measurements: utilisation.iter().map(|share| share * 100.0).collect(),
             tolerance_percent: 15.0,
@@ -130,7 +130,7 @@ fn rows() -> Vec<Row> {
         },
         Row {
             source: "frankenpaxos",
-            description: "throughput of EPaxos by that of Multi-Paxos, three replicas, 50 clients",
+            description: "throughput of EPaxos relative to Multi-Paxos, three replicas, 50 clients",
             published_ranges: vec![(1.17, 1.27)],
             measurements: vec![ratio],
             tolerance_percent: 15.0,
@@ -138,7 +138,7 @@ fn rows() -> Vec<Row> {
         },
         Row {
             source: "EPaxos Revisited, NSDI 2021",
-            description: "Multi-Paxos led from CA, clients in CA, VA, OR, JP and EU, ms",
+            description: "Multi-Paxos with the leader in CA, latency in ms from CA, VA, OR, JP and EU",
             published_ranges: exact(&[64.0, 128.0, 90.0, 162.0, 201.0]),
             measurements: medians(&Load { leader: Some(0), ..load("multipaxos", cloud_rtts) }),
             tolerance_percent: 6.0,
@@ -146,7 +146,7 @@ fn rows() -> Vec<Row> {
         },
         Row {
             source: "EPaxos, SOSP 2013",
-            description: "EPaxos, five sites, every command conflicts, until it is executed, ms",
+            description: "EPaxos, five sites, 100% conflicts, execution latency in ms",
             published_ranges: vec![(304.0, 319.0)],
             measurements: contended_medians("epaxos", "sosp13-5"),
             tolerance_percent: 5.0,
@@ -164,12 +164,12 @@ fn rows() -> Vec<Row> {
         },
         Row {
             source: "EPaxos, SOSP 2013",
-            description: "Mencius, five sites, every command conflicts, until it is executed, ms",
+            description: "Mencius, five sites, 100% conflicts, execution latency in ms",
             published_ranges: vec![(274.0, 296.0)],
             measurements: contended_medians("mencius", "sosp13-5"),
             tolerance_percent: 5.0,
             exception: Some(
-                "the paper's program announces a commit only when its owner has heard of every slot before it, Concur's as soon as a majority has voted; with the paper's rule Concur takes 264–278 ms too",
+                "the paper's owner announces a commit only once it has learned every earlier slot, Concur's once a majority has voted; with the paper's rule Concur takes 264–278 ms too",
             ),
         },
     ]

@@ -13,7 +13,6 @@
 //! That is slower, but no reply waits for it, and no repair is needed after a crash.
 
 mod block;
-mod block_pipeline;
 mod error;
 mod map_reader;
 mod map_writer;
@@ -33,7 +32,6 @@ use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
 use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
 
-use self::block_pipeline::{BlockPipeline, SnapshotPart};
 use self::error::engine_error;
 use self::map_writer::MapLayout;
 use self::shared_state::SharedState;
@@ -70,7 +68,6 @@ struct PendingInstall {
     generation: u64,
     /// The bytes staged since the last sync.
     unsynced_bytes: usize,
-    pipeline: BlockPipeline,
 }
 
 impl RedbEngine {
@@ -219,15 +216,6 @@ impl RedbEngine {
         map_writer::put(transaction, map, self.map_layout(transaction, map)?, batch.iter().map(|(key, value)| (&key[..], value.as_deref())))
     }
 
-    fn put_parts(
-        &self,
-        transaction: &WriteTransaction,
-        map: &MapTables,
-        parts: impl IntoIterator<Item = SnapshotPart>,
-    ) -> Result<(), Error> {
-        parts.into_iter().try_for_each(|chunk| map_writer::put_part(transaction, map, self.map_layout(transaction, map)?, chunk))
-    }
-
     fn map_layout(&self, transaction: &WriteTransaction, map: &MapTables) -> Result<MapLayout, Error> {
         Ok(match self.format {
             PLAIN_FORMAT => MapLayout::Plain,
@@ -236,16 +224,15 @@ impl RedbEngine {
         })
     }
 
-    /// Accounts for `bytes` more of an install. Returns the staged map, whether this transaction must be durable, and the pipeline of
-    /// pending parts.
-    fn advance_install(&mut self, group: GroupId, bytes: usize) -> Result<(MapTables, bool, &mut BlockPipeline), EngineError> {
+    /// Accounts for `bytes` more of an install. Returns the staged map, and whether this transaction must be durable.
+    fn advance_install(&mut self, group: GroupId, bytes: usize) -> Result<(MapTables, bool), EngineError> {
         let install = self.pending_installs.get_mut(&group).ok_or_else(no_install_error)?;
         install.unsynced_bytes += bytes;
         let is_durable = install.unsynced_bytes >= INSTALL_SYNC_BYTES;
         if is_durable {
             install.unsynced_bytes = 0;
         }
-        Ok((MapTables::for_state(group, install.generation), is_durable, &mut install.pipeline))
+        Ok((MapTables::for_state(group, install.generation), is_durable))
     }
 
     /// Simulates a full disk.
@@ -342,9 +329,7 @@ impl Engine for RedbEngine {
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {
         let next_generation = self.generation(group)?.max(self.last_generations.get(&group).copied().unwrap_or(0)) + 1;
         self.last_generations.insert(group, next_generation);
-        let aborted_install = self
-            .pending_installs
-            .insert(group, PendingInstall { generation: next_generation, unsynced_bytes: 0, pipeline: BlockPipeline::start() });
+        let aborted_install = self.pending_installs.insert(group, PendingInstall { generation: next_generation, unsynced_bytes: 0 });
         self.file.set_urgent(true);
         self.run_transaction(false, |transaction| {
             aborted_install
@@ -354,17 +339,14 @@ impl Engine for RedbEngine {
     }
 
     fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
-        let (map, is_durable, pipeline) = self.advance_install(group, batch_bytes(batch))?;
-        let earlier: Vec<SnapshotPart> = pipeline.collect();
-        self.run_transaction(is_durable, |transaction| {
-            self.put_parts(transaction, &map, earlier).and_then(|()| self.write_batch_to_map(transaction, &map, batch))
-        })
+        let (map, is_durable) = self.advance_install(group, batch_bytes(batch))?;
+        self.run_transaction(is_durable, |transaction| self.write_batch_to_map(transaction, &map, batch))
     }
 
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
-        let (map, is_durable, pipeline) = self.advance_install(group, entries.size_bytes())?;
-        let oldest = pipeline.push(entries);
-        self.run_transaction(is_durable, |transaction| self.put_parts(transaction, &map, oldest))
+        let (map, is_durable) = self.advance_install(group, entries.size_bytes())?;
+        let changes = entries.iter().map(|(key, value)| (key, Some(value)));
+        self.run_transaction(is_durable, |transaction| map_writer::put(transaction, &map, self.map_layout(transaction, &map)?, changes))
     }
 
     fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
@@ -374,11 +356,9 @@ impl Engine for RedbEngine {
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
-        let PendingInstall { generation: next_generation, pipeline, .. } =
-            self.pending_installs.remove(&group).ok_or_else(no_install_error)?;
+        let next_generation = self.pending_installs.remove(&group).ok_or_else(no_install_error)?.generation;
         let current_map = MapTables::for_state(group, self.generation(group)?);
         let finish = |transaction: &WriteTransaction| {
-            self.put_parts(transaction, &MapTables::for_state(group, next_generation), pipeline)?;
             transaction.open_table(GROUPS)?.insert(group.0, (next_generation, &mark[..]))?;
             current_map.delete(transaction)
         };

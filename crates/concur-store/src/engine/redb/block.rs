@@ -87,7 +87,7 @@ impl BlockBuilder {
 
     /// Call this after the last entry and before [`head`](Self::head).
     pub(super) fn compute_checksums(&mut self) {
-        if self.needs_body() && self.checksums.is_empty() {
+        if self.needs_body() {
             self.checksums.extend(self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes()));
         }
     }

@@ -5,7 +5,6 @@ use std::ops::Bound;
 use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
 use super::block::{BlockBuilder, BlockHead, BlockSize, HEAD_BYTES_MAX, corrupt_block_error};
-use super::block_pipeline::SnapshotPart;
 use super::tables::{CHECKSUMS, MapTables, RawBytes};
 
 /// A key and its new value; `None` removes the key.
@@ -37,26 +36,6 @@ pub(super) fn put<'a>(
         _ => put_plain(transaction, map, remaining_changes)?,
     }
     writer.close(transaction, map)
-}
-
-/// Adds a snapshot part. Uses its prebuilt blocks if they sort after all existing ones.
-pub(super) fn put_part(
-    transaction: &WriteTransaction,
-    map: &MapTables,
-    layout: MapLayout,
-    (entries, prebuilt): SnapshotPart,
-) -> Result<(), Error> {
-    if let (MapLayout::Packed, Some(prebuilt), Some((first, _))) = (layout, prebuilt, entries.iter().next()) {
-        let mut writer = BlockWriter::open(transaction, map)?;
-        if writer.heads.last()?.is_none_or(|(last, _)| last.value() < first) {
-            for block in prebuilt {
-                writer.builder = block;
-                writer.finish_block()?;
-            }
-            return writer.close(transaction, map);
-        }
-    }
-    put(transaction, map, layout, entries.iter().map(|(key, value)| (key, Some(value))))
 }
 
 /// Moves about `bytes_max` from a map's plain table into blocks. Drops the table once it is empty, and returns whether it did.
