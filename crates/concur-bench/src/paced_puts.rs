@@ -124,9 +124,9 @@ pub(crate) fn record_latency(latencies: &mut Histogram<u64>, latency: Duration) 
 /// Opens a pool of connections, distributed across the endpoints.
 pub(crate) fn open_channels(endpoints: &[Endpoint]) -> Result<Vec<Channel>, BenchError> {
     let endpoint_for = |index: usize| {
-        let endpoint_for = TonicEndpoint::from_shared(format!("http://{}", endpoints[index % endpoints.len()]));
-        let endpoint_for = endpoint_for.map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
-        Ok(endpoint_for.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy())
+        let endpoint = TonicEndpoint::from_shared(format!("http://{}", endpoints[index % endpoints.len()]));
+        let endpoint = endpoint.map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
+        Ok(endpoint.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy())
     };
     (0..CONNECTIONS_MAX).map(endpoint_for).collect()
 }

@@ -128,7 +128,7 @@ impl<S: FnMut(&str)> SystemRun<'_, S> {
     fn measure_all_events(&mut self, busy_process_count: usize, steady_duration: Duration) -> Result<(), BenchError> {
         self.busy_process_count = busy_process_count;
         self.cluster.set_busy_processes(busy_process_count)?;
-        self.measure_event("nothing", None, |_| {
+        self.measure_event("steady state", None, |_| {
             std::thread::sleep(steady_duration);
             Ok(steady_duration.into())
         })?;

@@ -200,8 +200,8 @@ fn settings_text(settings: &[SourcedSetting]) -> String {
 
 fn settings_from_file(file: &Path) -> CliResult<Vec<SourcedSetting>> {
     let document = Document::read(&read(file)?);
-    let to_failure = |to_failure: concur::ValidationError| {
-        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid system\n{to_failure}", file.display()))
+    let to_failure = |error: concur::ValidationError| {
+        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid system\n{error}", file.display()))
     };
     let system = document.clone().into_system().map_err(to_failure)?;
     Ok(settings_from_system(&system, |field| document.place(field), &file.display().to_string()))

@@ -68,7 +68,7 @@ pub(crate) enum ErrorClass {
     WrongMember,
     /// The request had no effect: the session is unknown.
     NoSession,
-    /// The request had no effect: the token belongs to another history.
+    /// The request had no effect: the token belongs to another cluster or from before a restore.
     HistoryMismatch,
     /// Every member would reject the request.
     Permanent,

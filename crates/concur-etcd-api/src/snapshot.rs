@@ -13,13 +13,13 @@ use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering as Atomically};
+use std::sync::atomic::{AtomicU64, Ordering as AtomicOrdering};
 use std::time::{Duration, Instant, SystemTime};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 /// How long the node waits for a read index.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Stream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
@@ -31,7 +31,7 @@ impl Etcd {
             )
         };
         let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let deadline = Instant::now() + READ_INDEX_TIMEOUT;
         let ordering =
             self.store.read(Level::Eventual, full_read_footprint(), deadline, |kv| kv.config().ordering).await.map_err(rejection_status)?;
         if ordering == Ordering::PerKey {
@@ -49,15 +49,15 @@ impl Etcd {
         let remaining_counter = Arc::new(AtomicU64::new(0));
         let producer_counter = remaining_counter.clone();
         let to_response = move |blob: bytes::Bytes| {
-            let remaining_before = remaining_counter.load(Atomically::Relaxed);
+            let remaining_before = remaining_counter.load(AtomicOrdering::Relaxed);
             let remaining_bytes = remaining_before.saturating_sub(blob.len() as u64);
-            remaining_counter.store(remaining_bytes, Atomically::Relaxed);
+            remaining_counter.store(remaining_bytes, AtomicOrdering::Relaxed);
             pb::SnapshotResponse { header: None, remaining_bytes, blob, version: ETCD_VERSION.into() }
         };
         Ok(Response::new(chunked_response::stream(permit, to_response, move |out| {
             let view = source.view().map_err(|error| ProducerError::Internal(error.to_string()))?;
             let exporter = Exporter::measure(view, metadata).map_err(export_failure)?;
-            producer_counter.store(exporter.size_bytes(), Atomically::Relaxed);
+            producer_counter.store(exporter.size_bytes(), AtomicOrdering::Relaxed);
             let hash = exporter.write(&mut *out).map_err(export_failure)?;
             // The hash goes in a separate chunk.
             out.flush()?;

@@ -1,4 +1,4 @@
-//! Every placement, strategy, quorum and leader that meets the constraints, ranked by the closed forms.
+//! Every placement, strategy, quorum and leader that meets the constraints, ranked by their closed-form latency.
 //!
 //! The first pass computes the healthy latency alone, once for all strategies with the same delay and quorum sizes. The second pass adds
 //! the latency after each loss for the best candidates of the first.
@@ -84,9 +84,9 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
         (namespace, "") => format!("no candidate for `{namespace}`"),
         (namespace, jurisdiction) => format!("no candidate for `{namespace}` in the jurisdiction {jurisdiction}"),
     };
-    let survivors =
+    let feasible_candidates =
         shortlist(space, Objective::SlowestWrite).0.into_iter().map(|candidate| (space.slowest_write_ms(&candidate), candidate));
-    if let Some(((best_ms, best), goal)) = survivors.min_by(|a, b| a.0.total_cmp(&b.0)).zip(space.goals.write_latency) {
+    if let Some(((best_ms, best), goal)) = feasible_candidates.min_by(|a, b| a.0.total_cmp(&b.0)).zip(space.goals.write_latency) {
         let (goal, best_ms, title) = (format_latency(to_ms(goal)), best_ms.ceil(), best.strategy.0.traits.title);
         let problem = format!(
             "{subject} completes every region's writes within {goal}; the best reachable is {best_ms} ms, with {title} {}",

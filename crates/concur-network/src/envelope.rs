@@ -76,7 +76,7 @@ pub enum Body {
     /// Entries that the sender has applied, in its apply order.
     FeedChunk(FeedChunk),
     /// The sender no longer retains the entries that the receiver lacks: the receiver must install a snapshot.
-    FeedGone {},
+    SnapshotRequired {},
     /// A non-voter requests a read barrier: a frontier at which it may serve reads with this footprint.
     BarrierRequest {
         /// The sender's id for the request.
@@ -230,7 +230,7 @@ impl Body {
             | Self::SnapshotRequest { .. }
             | Self::SnapshotGone { .. }
             | Self::FeedRequest { .. }
-            | Self::FeedGone {}
+            | Self::SnapshotRequired {}
             | Self::BarrierRequest { .. }
             | Self::BarrierResponse { .. }
             | Self::Term { .. } => 64,
@@ -274,7 +274,7 @@ wire_enum!(Body {
     6 => SnapshotGone { transfer_id },
     7 => FeedRequest { frontier, is_start },
     8 => FeedChunk(feed),
-    9 => FeedGone {},
+    9 => SnapshotRequired {},
     10 => BarrierRequest { id, footprint },
     11 => BarrierResponse { id, frontier },
     12 => NoDurableState { incarnation },

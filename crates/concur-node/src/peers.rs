@@ -55,7 +55,7 @@ pub(crate) trait Links: Debug {
         self.send(to, false, bytes);
     }
 
-    /// Sends the queued envelopes without blocking. Returns whether any are left for a task, which runs only when the caller yields.
+    /// Sends the queued envelopes without blocking. Returns true if envelopes remain for the writer task, which runs only when the caller yields.
     fn flush(&mut self) -> bool;
 
     /// Reports the durable log position to the peers.

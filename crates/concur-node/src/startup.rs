@@ -93,7 +93,7 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
         salt: random(),
         feature_level: FEATURE_LEVEL,
     };
-    // Record the join before the disk gets its identity. Otherwise it could be mistaken for a founder's disk and vote.
+    // Record the join before the disk gets its identity. Otherwise it could be mistaken for an initial member's disk and vote.
     let write_join_record = |root: &std::path::Path| join_record.as_ref().map_or(Ok(()), |record| record.write(root));
     let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_join_record)?;
     metadata_files::check_join_record(&mut dir, join_record.is_some())?;

@@ -52,7 +52,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     (CUSTOM_QUORUM_SIZES, None),
     ("message waits for a restart", Some(Fault::Stale)),
     ("log checkpoint", None),
-    ("state fetched", Some(Fault::PowerLoss)),
+    ("snapshot fetched", Some(Fault::PowerLoss)),
     ("state installed", Some(Fault::PowerLoss)),
     ("view lost", Some(Fault::PowerLoss)),
     ("retried in a session", Some(Fault::Loss)),
@@ -70,7 +70,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     ("epoch entered as first leader", Some(Fault::Change)),
     ("snapshot of a later epoch installed", Some(Fault::Change)),
     ("feed applied", Some(Fault::Change)),
-    ("feed gone", Some(Fault::Change)),
+    ("snapshot required", Some(Fault::Change)),
     ("promotion proposed", Some(Fault::Change)),
     ("change rejected", Some(Fault::Change)),
     ("disk of another incarnation does not vote", Some(Fault::LostDisk)),
@@ -89,7 +89,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     ("an even number of voters", Some(Fault::Change)),
     ("seven voters", Some(Fault::Change)),
     ("a single voter is left", Some(Fault::Change)),
-    ("a removed machine stopped for good", Some(Fault::Change)),
+    ("removed node retired", Some(Fault::Change)),
     ("observer added", Some(Fault::Observer)),
     ("observer promoted", Some(Fault::Observer)),
     ("observer removed", Some(Fault::Observer)),
@@ -99,7 +99,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     ("crashed between two epochs", Some(Fault::Change)),
     ("crashed while it followed", Some(Fault::Change)),
     ("disk lost by one that knew to those that did not", Some(Fault::LostDisk)),
-    ("a lost disk votes again", Some(Fault::LostDisk)),
+    ("rebuilt member is a voter", Some(Fault::LostDisk)),
 ];
 
 /// A row of the coverage table.

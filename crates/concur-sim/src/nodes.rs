@@ -115,8 +115,8 @@ impl World<'_> {
         let ballot_check =
             process.running_drivers().try_for_each(|(group, driver)| self.check_ballot_after_restart(group, node_index, driver));
         self.nodes[node_index].process = Some(Box::new(process));
-        let disk_run = self.nodes[node_index].disk_boot;
-        self.trace_note(node_index, || format!("starts boot {} of disk incarnation {}", disk_run.boot_count, disk_run.incarnation));
+        let disk_boot = self.nodes[node_index].disk_boot;
+        self.trace_note(node_index, || format!("starts boot {} of disk incarnation {}", disk_boot.boot_count, disk_boot.incarnation));
         ballot_check?;
         for (group, mut out) in outputs {
             let result = self.perform_output(group, node_index, &mut out).and_then(|()| self.check_chains(group, node_index));

@@ -82,7 +82,7 @@ impl World<'_> {
     fn is_change_safe(&self, group: usize, change: &Change) -> bool {
         let next = self.groups[group].membership.latest().next(change, |name| Some(self.groups[group].membership.strategy(name)));
         next.is_ok_and(|next| self.has_healthy_quorum(group, &next, |_| true))
-            || !self.nodes.iter().any(|node| node.is_compromised_in(group))
+            || !self.nodes.iter().any(|node| node.has_lost_state_in(group))
     }
 
     /// Resolves a planned change against the current configuration.

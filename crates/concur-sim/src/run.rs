@@ -177,7 +177,7 @@ impl World<'_> {
             Event::ChangeDue { group, task } => self.try_planned_change(group, task),
             Event::Maintenance { group } => self.maintain_members(group),
             Event::StartMember { group, node, id } => self.start_added_member(group, node, id),
-            Event::Retire { group, node, id } => self.retire_machine(group, node, id),
+            Event::Retire { group, node, id } => self.retire_node(group, node, id),
             Event::ReplaceDisk { node } => self.replace_disk(node),
             Event::ReconfigCrash { node, boot } => self.crash_during_reconfig(node, boot),
             Event::AdvanceClient { group, client } => self.advance_client(group, client),

@@ -35,7 +35,7 @@ pub struct RegionReads {
 
 impl Picture for ReadLevels {
     fn question(&self) -> String {
-        "What do weaker reads save, and what do they miss?".into()
+        "How much faster, and how stale, are local reads?".into()
     }
 
     fn answer(&self) -> String {

@@ -34,7 +34,12 @@ impl Picture for RegionLatencies {
         let Some((row, (region, lowest_ms))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return answer };
         answer += &match lowest_ms {
             _ if lowest_ms > ms * 1.005 && self.rows.len() == 2 => {
-                format!(" With {}, those in {} do: {}.", inline_name(&row.name), inline_name(region), Unit::Milliseconds.text(lowest_ms))
+                format!(
+                    " With {}, the slowest region is {}: {}.",
+                    inline_name(&row.name),
+                    inline_name(region),
+                    Unit::Milliseconds.text(lowest_ms)
+                )
             }
             _ if lowest_ms > ms * 1.005 => {
                 format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
@@ -86,7 +91,8 @@ impl RegionLatencies {
             return Table::default();
         }
         let columns = self.regions.iter().cloned().chain(["worst".into()]).collect();
-        let caption = "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; the stronger the orange, the higher above it.";
+        let caption =
+            "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; darker orange is further above it.";
         Table { corner_header: String::new(), columns, rows, caption: caption.into() }
     }
 
@@ -128,7 +134,7 @@ mod tests {
             regions: vec!["virginia".into(), "tokyo".into()],
             rows: vec![Row::new("epaxos", [72.0, 152.0]), Row::new("raft", [72.0, 225.0])],
         };
-        let answer = "With epaxos, clients in tokyo wait longest: 152 ms. With raft, those in tokyo do: 225 ms.";
+        let answer = "With epaxos, clients in tokyo wait longest: 152 ms. With raft, the slowest region is tokyo: 225 ms.";
         assert_eq!(picture.answer(), answer);
         picture.rows.swap(0, 1);
         assert!(picture.answer().ends_with("With epaxos, no region waits longer than 152 ms (tokyo)."), "{}", picture.answer());

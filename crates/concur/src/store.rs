@@ -243,7 +243,7 @@ impl Store {
         let query = Query::Range(RangeQuery { key: key.into(), ..RangeQuery::default() }).to_bytes();
         let (level, response) = self.handle.read(token.clone(), options, self.default_read_level, query, self.timeout).await;
         let (reply, reply_token) = response?;
-        // A token from another history is left unchanged, so that token-based read levels keep rejecting it.
+        // A token from another cluster or from before a restore is left unchanged, so that token-based read levels keep rejecting it.
         let _ = token.merge_response(&reply_token);
         match decode_reply(&reply.body)? {
             Reply::Read(Answer::Range(range)) => Ok(ReadResponse { value: range.kvs.into_iter().next().map(|kv| kv.value), level }),

@@ -1,6 +1,6 @@
 //! View change (§4.2): view requests, promises, and choosing the next view's initial log.
 //!
-//! A view request is not binding. A promise is: a replica makes it durable before sending it, and then rejects all earlier views. Every
+//! A view request is not binding. A promise is binding: a replica makes it durable before sending it, and then rejects all earlier views. Every
 //! entry committed in such a view is durable at a quorum whose replicas had that view's whole log, and one of them is among the replicas
 //! that promise. So the best log of a quorum, ranked by last normal view and then by length, contains every committed entry.
 

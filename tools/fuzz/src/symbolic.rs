@@ -71,7 +71,7 @@ impl Bindings {
     }
 
     pub(crate) fn resolve_txn(&self, txn: &pb::TxnRequest) -> pb::TxnRequest {
-        let resolve_ops = |resolve_ops: &[pb::RequestOp]| resolve_ops.iter().map(|op| self.resolve_op(op)).collect();
+        let resolve_ops = |ops: &[pb::RequestOp]| ops.iter().map(|op| self.resolve_op(op)).collect();
         pb::TxnRequest {
             compare: txn.compare.iter().map(|compare| self.resolve_compare(compare)).collect(),
             success: resolve_ops(&txn.success),

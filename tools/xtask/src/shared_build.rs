@@ -25,7 +25,7 @@ pub(crate) fn check() -> Result<()> {
         ensure!(
             differing_packages.is_empty(),
             "`{command}` would rebuild these with other features than `cargo test --workspace`:\n  {}\n\
-             Find the difference with `cargo tree --workspace -e features -i CRATE`. For tests, tools/testkit/Cargo.toml can make it up.",
+             Find the difference with `cargo tree --workspace -e features -i CRATE`. For tests, tools/testkit/Cargo.toml can enable the missing features.",
             differing_packages.join("\n  ")
         );
     }

@@ -85,7 +85,7 @@ impl EPaxos {
         {
             self.proposal_numbers.remove(&id);
             if is_noop {
-                cx.note("own command lost", Some(instance));
+                cx.note("own value lost", Some(instance));
                 cx.refuse(id, Refusal::Lost);
             }
         }

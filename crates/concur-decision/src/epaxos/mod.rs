@@ -128,7 +128,7 @@ impl Protocol for EPaxos {
             "recovery finished with the command",
             "recovery finished with a no-op",
             "learned by catch-up",
-            "own command lost",
+            "own value lost",
             "barrier read",
         ],
     };
@@ -227,12 +227,10 @@ impl EPaxos {
     fn is_well_formed(&self, message: &Message) -> bool {
         let lanes = self.lanes.len();
         let is_valid_instance = |instance: &Instance| usize::from(instance.lane.0) < lanes && instance.number < NUMBER_MAX;
-        let are_valid_bounds =
-            |are_valid_bounds: &[u64]| are_valid_bounds.len() == lanes && are_valid_bounds.iter().all(|&below| below <= NUMBER_MAX);
-        let are_valid_deps = |are_valid_deps: &Deps| are_valid_bounds(&are_valid_deps.0);
-        let is_valid_ballot = |is_valid_ballot: &Ballot| is_valid_ballot.round <= ROUND_MAX;
-        let is_valid_range =
-            |is_valid_range: &InstanceRange| is_valid_instance(&is_valid_range.first) && is_valid_range.count <= NUMBER_MAX;
+        let are_valid_bounds = |bounds: &[u64]| bounds.len() == lanes && bounds.iter().all(|&below| below <= NUMBER_MAX);
+        let are_valid_deps = |deps: &Deps| are_valid_bounds(&deps.0);
+        let is_valid_ballot = |ballot: &Ballot| ballot.round <= ROUND_MAX;
+        let is_valid_range = |range: &InstanceRange| is_valid_instance(&range.first) && range.count <= NUMBER_MAX;
         match message {
             Message::PreAccept { instance, value, deps: proposed_deps } => {
                 is_valid_instance(instance)

@@ -288,7 +288,7 @@ impl Mencius {
     /// Whether each slot and each ballot in the message belongs to the right replica.
     fn is_well_formed(&self, from: ReplicaId, message: &Message) -> bool {
         let is_valid_ballot = |ballot: &Ballot| (1..=ROUND_MAX).contains(&ballot.round);
-        let is_non_empty = |is_non_empty: &SlotRange| is_non_empty.from < is_non_empty.end;
+        let is_non_empty = |range: &SlotRange| range.from < range.end;
         match message {
             Message::Accept { slot, value, .. } => self.owner(*slot) == from && !value.is_noop(),
             Message::Commit { slot } => self.owner(*slot) == from,

@@ -111,7 +111,7 @@ impl Protocol for MultiPaxos {
         reads: "read index: one round of heartbeats, shared by all waiting reads, once the values found in phase 1 are decided",
         choose: "a leader near its clients and a total order; any replica that reaches a majority can lead, however far behind it is, so \
                  it survives partitions that stop protocols whose leader must have the latest log",
-        avoid: "clients are spread over distant regions; every write goes through the leader, whose loss stops the group for an election timeout",
+        avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until the next election",
         transitions: &[
             ELECTED,
             STEPPED_DOWN,

@@ -40,19 +40,19 @@ impl Paxos {
         let local_value = self.local_values.get_mut(&slot);
         match (highest_value, local_value) {
             (None, Some(local_value)) => {
-                local_value.is_offered = true;
+                local_value.is_proposed = true;
                 let value = Arc::clone(&local_value.value);
                 self.skip_unused_below(slot, prepare_ranges, cx);
                 value
             }
             (None, None) => Arc::new(Value::Noop),
             (Some(highest_value), Some(local_value)) if highest_value == local_value.value => {
-                local_value.is_offered = true;
+                local_value.is_proposed = true;
                 highest_value
             }
             (Some(highest_value), local_value) => {
                 cx.note(FOUND_VALUE, Some(Instance::slot(slot)));
-                if local_value.is_some_and(|local_value| !local_value.is_offered) {
+                if local_value.is_some_and(|local_value| !local_value.is_proposed) {
                     self.reassign_value(slot, cx);
                 }
                 highest_value

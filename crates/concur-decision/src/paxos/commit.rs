@@ -12,7 +12,7 @@ impl Paxos {
     /// every replica has voted, even if its response is still in flight, and so has the value. A replica that lacks a value requests it.
     /// Each value thus crosses a link only once.
     pub(super) fn broadcast_decisions(&mut self, decisions: Vec<(u64, Ballot, Arc<Value>)>, cx: &mut Context<Self>) {
-        let mut chosen_ranges = Vec::new();
+        let mut decided_ranges = Vec::new();
         for (slot, ballot, value) in decisions {
             let instance = Some(Instance::slot(slot));
             cx.note(SLOT_DECIDED, instance);
@@ -22,18 +22,24 @@ impl Paxos {
             if is_own_turn(slot, cx) && self.local_values.get(&slot).is_some_and(|local_value| local_value.value == value) {
                 self.slot_picker.record_won_turn();
             }
-            push_slot(&mut chosen_ranges, slot, ballot);
+            push_slot(&mut decided_ranges, slot, ballot);
             self.learn_decision(slot, value, cx);
         }
-        if !chosen_ranges.is_empty() {
-            cx.send_after(Ticket(0), cx.config.others(), Message::Decided { chosen_ranges, values: Vec::new() });
+        if !decided_ranges.is_empty() {
+            cx.send_after(Ticket(0), cx.config.others(), Message::Decided { decided_ranges, values: Vec::new() });
         }
     }
 
     /// Learns decisions from a peer. A decision is final regardless of the ballot that this replica has promised.
-    pub(super) fn handle_decided(&mut self, from: ReplicaId, chosen_ranges: &[BallotRange], values: Vec<Decision>, cx: &mut Context<Self>) {
+    pub(super) fn handle_decided(
+        &mut self,
+        from: ReplicaId,
+        decided_ranges: &[BallotRange],
+        values: Vec<Decision>,
+        cx: &mut Context<Self>,
+    ) {
         let mut missing_ranges = Vec::new();
-        for (slot, ballot) in iter_slots(chosen_ranges).filter(|(slot, _)| !self.slots.is_decided(*slot)).collect::<Vec<_>>() {
+        for (slot, ballot) in iter_slots(decided_ranges).filter(|(slot, _)| !self.slots.is_decided(*slot)).collect::<Vec<_>>() {
             // Once a value is chosen at a ballot, every vote at a higher one is for the same value (Paxos Made Simple §2.2, P2b).
             match self.slots.vote(slot).filter(|(vote_ballot, _)| *vote_ballot >= ballot).map(|(_, value)| Arc::clone(value)) {
                 Some(value) => self.learn_decision(slot, value, cx),
@@ -51,15 +57,15 @@ impl Paxos {
         }
         if !missing_ranges.is_empty() {
             // A request makes no promise.
-            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ValueRequest { chosen_ranges: missing_ranges });
+            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ValueRequest { decided_ranges: missing_ranges });
         }
         self.start_ticking(cx);
     }
 
     /// Sends a peer the decided values of slots in which it did not vote.
-    pub(super) fn handle_value_request(&self, to: ReplicaId, chosen_ranges: &[BallotRange], cx: &mut Context<Self>) {
+    pub(super) fn handle_value_request(&self, to: ReplicaId, decided_ranges: &[BallotRange], cx: &mut Context<Self>) {
         let mut responses = ResponseBatch::default();
-        for (slot, _) in iter_slots(chosen_ranges) {
+        for (slot, _) in iter_slots(decided_ranges) {
             match self.slots.value(slot) {
                 Some(value) => responses.add_decision(slot, value, cx.config.message_bytes_max),
                 None if slot < self.slots.base() => responses.add_compaction_notice(),

@@ -135,14 +135,14 @@ pub enum Message {
     /// These slots are decided (*Success*).
     Decided {
         /// Decisions identified by ballot. A replica that voted in the slot at this ballot or a higher one has the value.
-        chosen_ranges: Vec<BallotRange>,
+        decided_ranges: Vec<BallotRange>,
         /// Decisions with their values, for replicas that requested them.
         values: Vec<Decision>,
     },
     /// Requests the values of decided slots in which the sender did not vote.
     ValueRequest {
         /// The slots and their ballots.
-        chosen_ranges: Vec<BallotRange>,
+        decided_ranges: Vec<BallotRange>,
     },
     /// A progress summary, or a request or response for missed decisions.
     CatchUp(CatchUp),
@@ -226,8 +226,8 @@ wire_enum!(Message {
     2 => Accept { noops, proposals },
     3 => Accepted { accepted_ranges },
     4 => Nack { rejections },
-    5 => Decided { chosen_ranges, values },
-    6 => ValueRequest { chosen_ranges },
+    5 => Decided { decided_ranges, values },
+    6 => ValueRequest { decided_ranges },
     7 => CatchUp(catch_up),
     8 => ReadRequest { id },
     9 => ReadResponse { id, voted_below },
@@ -260,7 +260,7 @@ mod tests {
             Message::Promise { promised_ranges: ranges.clone(), votes: vec![ReportedVote { slot: 9, ballot, vote: vote.clone() }] },
             Message::Accept { noops: ranges.clone(), proposals: vec![Proposal { slot: 9, vote: vote.clone() }] },
             Message::Nack { rejections: vec![Rejection { slot: 1, requested_ballot: ballot, promised_ballot: ballot }] },
-            Message::Decided { chosen_ranges: ranges.clone(), values: vec![Decision { slot: 7, value: Value::Noop }] },
+            Message::Decided { decided_ranges: ranges.clone(), values: vec![Decision { slot: 7, value: Value::Noop }] },
             Message::CatchUp(CatchUp::Request { from: 3 }),
         ] {
             assert_eq!(Message::from_bytes(&message.to_bytes()), Ok(message));

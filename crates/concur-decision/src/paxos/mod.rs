@@ -131,7 +131,7 @@ enum Stage {
 struct LocalValue {
     value: Arc<Value>,
     /// Whether it was proposed in phase 2 of that slot. If so, it may be decided there by any replica that drives the slot.
-    is_offered: bool,
+    is_proposed: bool,
 }
 
 impl DrivenSlot {
@@ -149,13 +149,13 @@ const SLOT_DECIDED: &str = "decided";
 const FOUND_VALUE: &str = "found a peer's value in phase 1";
 const BALLOT_REJECTED: &str = "ballot rejected";
 const BACKED_OFF: &str = "backed off from a duel";
-const HOLE_FILLED: &str = "hole finished with a no-op";
-const HOLE_RECOVERED: &str = "hole finished with a value";
-const TURN_SKIPPED: &str = "unused turn skipped";
+const HOLE_FILLED: &str = "hole filled with a no-op";
+const HOLE_RECOVERED: &str = "hole recovered with a value";
+const TURN_SKIPPED: &str = "unused own slot skipped";
 const VALUE_MOVED: &str = "own value moved to another slot";
-const OWN_VALUE_LOST: &str = "own command lost";
+const OWN_VALUE_LOST: &str = "own value lost";
 const LEARNED_BY_CATCH_UP: &str = "learned by catch-up";
-const SNAPSHOT_FETCHED: &str = "state fetched";
+const SNAPSHOT_FETCHED: &str = "snapshot fetched";
 const BARRIER_READ: &str = "barrier read";
 
 impl Protocol for Paxos {
@@ -255,8 +255,8 @@ impl Paxos {
             Message::Accept { noops, proposals } => self.handle_accept(from, &noops, proposals, cx),
             Message::Accepted { accepted_ranges } => self.handle_accepted(from, &accepted_ranges, cx),
             Message::Nack { rejections } => self.handle_nack(from, &rejections, cx),
-            Message::Decided { chosen_ranges, values } => self.handle_decided(from, &chosen_ranges, values, cx),
-            Message::ValueRequest { chosen_ranges } => self.handle_value_request(from, &chosen_ranges, cx),
+            Message::Decided { decided_ranges, values } => self.handle_decided(from, &decided_ranges, values, cx),
+            Message::ValueRequest { decided_ranges } => self.handle_value_request(from, &decided_ranges, cx),
             Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
             Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
             Message::ReadResponse { id, voted_below } => self.handle_read_response(from, id, voted_below, cx),
@@ -272,8 +272,8 @@ impl Paxos {
 
 /// Whether every number is within bounds, the message does not exceed the slot limit, and every ballot belongs to its sender.
 fn is_well_formed(from: ReplicaId, message: &Message) -> bool {
-    let is_valid_slot = |is_valid_slot: u64| is_valid_slot < messages::NUMBER_MAX;
-    let is_valid_ballot = |is_valid_ballot: Ballot| (1..messages::NUMBER_MAX).contains(&is_valid_ballot.round);
+    let is_valid_slot = |slot: u64| slot < messages::NUMBER_MAX;
+    let is_valid_ballot = |ballot: Ballot| (1..messages::NUMBER_MAX).contains(&ballot.round);
     let is_within_limits = |ranges: &[BallotRange]| {
         let count = ranges.iter().try_fold(0, |sum: u64, range| sum.checked_add(range.count));
         ranges.iter().all(BallotRange::is_well_formed) && count.is_some_and(|count| count <= SLOTS_MAX)
@@ -295,10 +295,10 @@ fn is_well_formed(from: ReplicaId, message: &Message) -> bool {
         Message::Nack { rejections } => {
             rejections.iter().all(|rejection| is_valid_slot(rejection.slot) && is_valid_ballot(rejection.promised_ballot))
         }
-        Message::Decided { chosen_ranges, values } => {
-            is_within_limits(chosen_ranges) && values.iter().all(|decision| is_valid_slot(decision.slot))
+        Message::Decided { decided_ranges, values } => {
+            is_within_limits(decided_ranges) && values.iter().all(|decision| is_valid_slot(decision.slot))
         }
-        Message::ValueRequest { chosen_ranges } => is_within_limits(chosen_ranges),
+        Message::ValueRequest { decided_ranges } => is_within_limits(decided_ranges),
         Message::CatchUp(catch_up) => Paxos::is_valid_catch_up(catch_up),
         Message::ReadResponse { voted_below, .. } => is_valid_slot(*voted_below),
         Message::ReadRequest { .. } => true,

@@ -31,7 +31,7 @@ impl ResponseBatch {
         if self.bytes > 0 && self.bytes + value.size_bytes() > bytes_max {
             let promise_message =
                 Message::Promise { promised_ranges: std::mem::take(&mut self.promised_ranges), votes: std::mem::take(&mut self.votes) };
-            let decided_message = Message::Decided { chosen_ranges: Vec::new(), values: std::mem::take(&mut self.decisions) };
+            let decided_message = Message::Decided { decided_ranges: Vec::new(), values: std::mem::take(&mut self.decisions) };
             self.full_messages.extend([promise_message, decided_message]);
             self.bytes = 0;
         }
@@ -67,7 +67,7 @@ impl ResponseBatch {
         }
         // A quorum holds every decision durably, so this message waits for no record.
         if !self.decisions.is_empty() {
-            cx.send_after(Ticket(0), to, Message::Decided { chosen_ranges: Vec::new(), values: self.decisions });
+            cx.send_after(Ticket(0), to, Message::Decided { decided_ranges: Vec::new(), values: self.decisions });
         }
         if self.has_compacted_slot {
             cx.send_after(Ticket(0), to, Message::CatchUp(CatchUp::Compacted { below: slots.base() }));

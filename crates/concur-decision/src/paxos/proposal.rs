@@ -115,7 +115,7 @@ impl Paxos {
             }
             let round = if is_own_turn(slot, cx) { IN_TURN_ROUND } else { OUT_OF_TURN_ROUND };
             self.start_driving(slot, round, &mut prepare_ranges, cx);
-            self.local_values.insert(slot, LocalValue { value, is_offered: false });
+            self.local_values.insert(slot, LocalValue { value, is_proposed: false });
             self.proposal_slots.insert(id, slot);
             self.slot_picker.uncontended_proposal_count = self.slot_picker.uncontended_proposal_count.saturating_add(1);
         }

@@ -51,7 +51,7 @@ impl Paxos {
     pub(super) fn back_off(&mut self, slot: u64, cx: &mut Context<Self>) {
         let Some(DrivenSlot { attempt_count, highest_round, is_hole, .. }) = self.driven_slots.remove(&slot) else { return };
         cx.note(BALLOT_REJECTED, Some(Instance::slot(slot)));
-        let is_local_value_offered = self.local_values.get(&slot).map(|is_local_value_offered| is_local_value_offered.is_offered);
+        let is_local_value_offered = self.local_values.get(&slot).map(|is_local_value_offered| is_local_value_offered.is_proposed);
         let mut watch = WatchedSlot { wait_ticks: None, attempt_count: attempt_count.saturating_add(1), highest_round };
         if is_local_value_offered == Some(true) || is_hole {
             cx.note(BACKED_OFF, Some(Instance::slot(slot)));

@@ -79,7 +79,7 @@ impl Protocol for Raft {
                   election quorum and every append quorum",
         reads: "read index: one round of heartbeats, shared by all waiting reads, once an entry of the leader's own term is committed",
         choose: "a leader near its clients, a total order, the best-understood protocol and the lowest cost per command on a LAN",
-        avoid: "clients are spread over distant regions; every write goes through the leader, whose loss stops the group for an election timeout",
+        avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until the next election",
         transitions: &[
             ELECTED,
             STEPPED_DOWN,
@@ -150,7 +150,7 @@ const PRE_VOTE_REJECTED: &str = "pre-vote rejected";
 const VOTE_REJECTED: &str = "vote rejected: log behind";
 const APPEND_REJECTED: &str = "append rejected";
 const SUFFIX_TRUNCATED: &str = "suffix truncated";
-const SNAPSHOT_FETCHED: &str = "state fetched";
+const SNAPSHOT_FETCHED: &str = "snapshot fetched";
 const LEADERSHIP_TRANSFERRED: &str = "leadership transferred";
 
 impl Role {

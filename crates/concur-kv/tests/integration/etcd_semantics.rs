@@ -504,7 +504,7 @@ fn exceeded_quota_rejects_writes_until_disarmed() {
     let revision = store.0.revision();
     assert_eq!(store.compact(revision.0), Reply::Done { revision });
     assert!(!store.0.is_over_quota());
-    assert_eq!(store.expect_rejected(Command::Put(put("a", ""))), KvError::NoSpace, "the alarm stays armed until it is disarmed");
+    assert_eq!(store.expect_rejected(Command::Put(put("a", ""))), KvError::NoSpace, "the alarm stays active until it is disarmed");
     assert_eq!(store.run(Command::AlarmDisarm { alarm }), Reply::Alarms { revision, alarms: vec![alarm] });
     assert_eq!(store.set("a", ""), revision.0 + 1);
 }

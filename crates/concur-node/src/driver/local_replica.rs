@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// The timeout of the initial read. If the replica takes longer to catch up, another read must trigger it again.
+/// The timeout of the initial read. If the replica takes longer to catch up, another read must restart it.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A replica and its pending requests.
@@ -44,7 +44,7 @@ pub struct LocalReplica<M> {
     waiters: Slab<Waiter<M>>,
     /// Reads that must wait until a partly applied command is complete.
     deferred_reads: Vec<(ReadCallback<M>, Answer)>,
-    /// An event was offered since the last step.
+    /// An event was enqueued since the last step.
     pub(super) has_new_events: bool,
 }
 
@@ -113,8 +113,8 @@ impl<M: StateMachine> LocalReplica<M> {
     pub(crate) fn registration(&self, entry: Arc<GroupEntry>, logged_bytes: u64, checkpoint_bytes: u64) -> GroupRegistration {
         let settings = self.replica.settings();
         let (is_per_key, configuration) = (settings.order == Ordering::Partial, settings.configuration.clone());
-        let is_new_founder = logged_bytes == 0 && configuration.epoch.0 == 0;
-        let listing = GroupListing { id: self.id, namespace: self.name.clone(), is_per_key, configuration, is_new_founder };
+        let is_bootstrapping = logged_bytes == 0 && configuration.epoch.0 == 0;
+        let listing = GroupListing { id: self.id, namespace: self.name.clone(), is_per_key, configuration, is_bootstrapping };
         GroupRegistration { entry, listing, logged_bytes, checkpoint_bytes }
     }
 
@@ -143,7 +143,7 @@ impl<M: StateMachine> LocalReplica<M> {
         self.cached_status.term
     }
 
-    /// The time at which the driver visited the group.
+    /// The time at which the driver stepped the group.
     pub fn now(&self) -> Instant {
         self.now
     }
@@ -159,7 +159,7 @@ impl<M: StateMachine> LocalReplica<M> {
     }
 
     /// Queues an event for the replica's next step.
-    pub(crate) fn offer_event(&mut self, event: Event) {
+    pub(crate) fn enqueue_event(&mut self, event: Event) {
         self.has_new_events = true;
         self.replica.offer(event);
     }
@@ -167,7 +167,7 @@ impl<M: StateMachine> LocalReplica<M> {
     /// Offers an event from a node, if that node has a replica id in this group.
     pub(crate) fn offer_event_from(&mut self, node: u64, make_event: impl FnOnce(ReplicaId) -> Event) {
         if let Some(id) = self.member_ids.replica_id(node) {
-            self.offer_event(make_event(id));
+            self.enqueue_event(make_event(id));
         }
     }
 
@@ -184,7 +184,7 @@ impl<M: StateMachine> LocalReplica<M> {
             return self.respond(waiter, Err(Refused::Stopping));
         }
         let request_id = RequestId(self.waiters.insert(waiter) as u64);
-        self.offer_event(Event::Request { request_id, request });
+        self.enqueue_event(Event::Request { request_id, request });
     }
 
     /// Sends the replies of a step to their waiters.
@@ -194,8 +194,8 @@ impl<M: StateMachine> LocalReplica<M> {
                 self.respond(Waiter::ReadCallback(callback), response);
             }
         }
-        for (token, response) in replies.drain(..) {
-            if let Some(waiter) = self.waiters.try_remove(token.0 as usize) {
+        for (request_id, response) in replies.drain(..) {
+            if let Some(waiter) = self.waiters.try_remove(request_id.0 as usize) {
                 self.respond(waiter, response);
             }
         }

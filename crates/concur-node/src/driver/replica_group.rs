@@ -63,8 +63,8 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         let local = &mut self.local;
         match notice {
             GroupNotice::Envelope { from, bytes } => local.offer_event_from(from, |from| Event::Message { from, bytes }),
-            GroupNotice::LogDurable(ticket) => local.offer_event(Event::RecordsDurable(ticket)),
-            GroupNotice::StateStored(frontier) => local.offer_event(Event::StateStored(*frontier)),
+            GroupNotice::LogDurable(ticket) => local.enqueue_event(Event::RecordsDurable(ticket)),
+            GroupNotice::StateStored(frontier) => local.enqueue_event(Event::StateStored(*frontier)),
             GroupNotice::WriteCheckpoint => io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily()),
             GroupNotice::OpenView(view) => self.open_view(view, io),
             GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),
@@ -80,7 +80,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn handle_view_chunk(&mut self, view: u64, chunk: Option<ViewChunk>) {
-        self.local.offer_event(Event::ViewChunkRead(view, chunk));
+        self.local.enqueue_event(Event::ViewChunkRead(view, chunk));
     }
 
     fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool {
@@ -303,7 +303,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
 
     fn handle_begin_shutdown(&mut self) {
         self.local.is_stopping = true;
-        self.local.offer_event(Event::Shutdown);
+        self.local.enqueue_event(Event::Shutdown);
     }
 
     /// Opens a view of the group's state for a peer.
@@ -357,7 +357,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 ViewRequest::Open(view) => self.local.engine_requests.push(EngineRequest::OpenView(view)),
                 ViewRequest::Next(view) => {
                     if let Some(chunk) = io.views.next_chunk(self.local.id, view) {
-                        self.local.offer_event(Event::ViewChunkRead(view, Some(chunk)));
+                        self.local.enqueue_event(Event::ViewChunkRead(view, Some(chunk)));
                     }
                 }
             }

@@ -56,7 +56,7 @@ pub enum TokenRefused {
     /// An error that also applies to requests without a token.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The token is from another history, so the writes that it covers may be lost.
+    /// The token is from another cluster or from before a restore, so the writes that it covers may be lost.
     #[error(transparent)]
     OtherHistory(#[from] HistoryMismatch),
     /// Some member runs a release that does not support tokens.
@@ -72,7 +72,7 @@ impl<M: StateMachine> Handle<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`TokenRefused`] if the token is from another history, some member does not support tokens, or the request itself fails.
+    /// Returns [`TokenRefused`] if the token is from another cluster or from before a restore, some member does not support tokens, or the request itself fails.
     pub async fn with_token(&self, token: ReadToken, request: TokenRequest, timeout: Duration) -> TokenResult {
         let _reservation = match &request {
             TokenRequest::Write { body, .. } => Some(self.budget.reserve(body.len())?),

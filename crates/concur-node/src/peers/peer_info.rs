@@ -105,7 +105,7 @@ pub(crate) struct GroupListing {
     pub(crate) is_per_key: bool,
     pub(crate) configuration: Arc<Configuration>,
     /// This node is configured as an initial member, but has not participated in the group yet.
-    pub(crate) is_new_founder: bool,
+    pub(crate) is_bootstrapping: bool,
 }
 
 /// An event from a peer.

@@ -88,7 +88,7 @@ impl FeedSender {
         let bytes_max = feed_chunk_bytes(cx);
         let chunk_after = |frontier: Frontier| Some((self.window.chunk_after_frontier(&frontier, bytes_max)?, frontier));
         let Some(((entries, chunk_end), frontier)) = frontier.and_then(chunk_after) else {
-            return self.send_feed_gone(from, cx, out);
+            return self.send_snapshot_required(from, cx, out);
         };
         self.followers.insert(from, Follower { next_number: chunk_end, chunks_in_flight: 1, last_contact: now });
         send_feed(from, FeedPosition::Frontier(frontier), chunk_end, entries, cx, out);
@@ -105,7 +105,7 @@ impl FeedSender {
         while let Some(id) = self.followers.iter().find(|(_, follower)| is_ready(follower)).map(|(&id, _)| id) {
             let after = self.followers[&id].next_number;
             let Some((entries, chunk_end)) = self.window.chunk_from(after, feed_chunk_bytes(cx)) else {
-                self.send_feed_gone(id, cx, out);
+                self.send_snapshot_required(id, cx, out);
                 continue;
             };
             if let Some(follower) = self.followers.get_mut(&id) {
@@ -116,10 +116,10 @@ impl FeedSender {
         }
     }
 
-    fn send_feed_gone(&mut self, id: ReplicaId, cx: &Context, out: &mut Output) {
+    fn send_snapshot_required(&mut self, id: ReplicaId, cx: &Context, out: &mut Output) {
         self.followers.remove(&id);
-        out.trace_notes.push(("feed gone", None));
-        cx.send_body(ReplicaSet::one(id), false, Body::FeedGone {}, out);
+        out.trace_notes.push(("snapshot required", None));
+        cx.send_body(ReplicaSet::one(id), false, Body::SnapshotRequired {}, out);
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Membership {
     promotable_since: Option<Time>,
     /// When this replica first noticed that the feature level can be raised, or that the configuration needs confirmation.
     auto_change_due_since: Option<Time>,
-    /// Another founder has derived a different cluster id.
+    /// Another initial member has derived a different cluster id.
     needs_confirmation: bool,
     tenure: LeaderTenure,
     pub(crate) terms: TermTracker,
@@ -78,7 +78,7 @@ impl Membership {
         }
     }
 
-    /// Makes the voters agree on one configuration, because another founder has derived a different cluster id.
+    /// Makes the voters agree on one configuration, because another initial member has derived a different cluster id.
     pub(crate) fn request_confirmation(&mut self) {
         self.needs_confirmation = true;
     }

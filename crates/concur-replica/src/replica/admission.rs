@@ -129,7 +129,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Body::FeedRequest { frontier, is_start } => self.feeds.sender.handle_request(from, frontier, is_start, &self.cx, out),
             Body::FeedChunk(feed) => self.handle_feed(from, feed, out),
-            Body::FeedGone {} => self.handle_feed_gone(from, out),
+            Body::SnapshotRequired {} => self.handle_feed_gone(from, out),
             // A barrier's frontier carries its own epoch.
             Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),
             body if epoch == self.cx.epoch() && !self.cx.lifecycle.is_changing_epoch() => {

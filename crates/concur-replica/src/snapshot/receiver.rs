@@ -92,7 +92,7 @@ impl<M> SnapshotReceiver<M> {
         if is_in_flight || from == cx.me() || frontier.is_some_and(|frontier| group.sequencer.covers(frontier)) {
             return;
         }
-        out.trace_notes.push(("state fetched", None));
+        out.trace_notes.push(("snapshot fetched", None));
         self.incoming_snapshot = Some(IncomingSnapshot::new(from, cx.now));
         self.request_chunk_if_due(group.peers, cx, out);
     }

@@ -119,7 +119,7 @@ fn malformed_bodies_have_no_effect() {
             chunk(vec![(Bytes::from_static(b"\0m"), mark.to_bytes())]),
             Body::Protocol(Bytes::new()),
             Body::FeedChunk(feed),
-            Body::FeedGone {},
+            Body::SnapshotRequired {},
             Body::NoDurableState { incarnation: 0 },
             Body::BarrierResponse { id: ReadId { boot: BootCount(9), number: 9 }, frontier: None },
             chunk(state_entries(&with_unknown_strategy)),

@@ -171,7 +171,7 @@ async fn trigger_store_errors(triggered_errors: &mut TriggeredErrors) {
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     triggered_errors.assert_error(errors::BAD_TRANSFEREE, maintenance.move_leader(pb::MoveLeaderRequest { target_id: 99 }).await);
     let corruption_alarm = pb::AlarmRequest { action: 1, member_id: 0, alarm: pb::AlarmType::Corrupt as i32 };
-    maintenance.alarm(corruption_alarm).await.expect("the alarm is armed");
+    maintenance.alarm(corruption_alarm).await.expect("the alarm is raised");
     triggered_errors.assert_error(errors::CORRUPT, kv.put(put("a")).await);
     node.serving_state.set_leader(0, 2);
     let mut require_leader_request = Request::new(range(0));

@@ -353,7 +353,7 @@ async fn members_status_alarms_and_hashes_are_reported() {
     let hash = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.expect("the hash is computed").into_inner();
     assert_eq!(hash.hash_revision, 2);
     let alarm = |action, alarm| pb::AlarmRequest { action, member_id: 5, alarm };
-    let arm_response = maintenance.alarm(alarm(1, 1)).await.expect("the alarm is armed").into_inner();
+    let arm_response = maintenance.alarm(alarm(1, 1)).await.expect("the alarm is raised").into_inner();
     assert_eq!((arm_response.alarms.len(), arm_response.alarms[0].member_id, arm_response.alarms[0].alarm), (1, 5, 1));
     let no_space_error = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
     assert_eq!(error_code_and_text(kv.put(put("b", "1")).await), no_space_error);
@@ -398,7 +398,7 @@ async fn full_store_rejects_writes_until_disarmed() {
     let revision =
         kv.range(range("k", "")).await.expect("the range succeeds").into_inner().header.expect("the response has a header").revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("the compaction succeeds");
-    assert_eq!(error_code_and_text(kv.put(put("k", "1")).await), no_space_error, "the alarm stays armed until it is disarmed");
+    assert_eq!(error_code_and_text(kv.put(put("k", "1")).await), no_space_error, "the alarm stays active until it is disarmed");
     // Another member's alarm, or the type `NONE`, lists nothing and changes nothing.
     for ignored_request in [alarm(2, 5, 1), alarm(2, 0, 0), alarm(1, 0, 0), alarm(2, 0, 2)] {
         assert!(maintenance.alarm(ignored_request).await.expect("the alarm request succeeds").into_inner().alarms.is_empty());

@@ -91,7 +91,7 @@ impl World<'_> {
             Role::Observer => MemberState::Observer,
         };
         let lag_conditions = [
-            (node.is_compromised_in(group) && self.schedule.operated, "was not rebuilt"),
+            (node.has_lost_state_in(group) && self.schedule.operated, "was not rebuilt"),
             (status.configuration.epoch != latest.epoch, "is in an earlier epoch"),
             (status.role != expected_role, "does not have its configured role"),
             (!self.groups[group].ledger.is_caught_up(driver.replica.machine().chains()), "has not applied every command"),

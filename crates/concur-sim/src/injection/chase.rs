@@ -214,7 +214,7 @@ fn reconfig_crash_probability(name: &str) -> Option<u32> {
     Some(match name {
         "reconfiguration proposed" | "promotion proposed" | "reconfiguration applied" | "epoch entered" => 50_000,
         "reconfiguration applied from the feed" | "epoch entered by snapshot" | "epoch entered as first leader" => 80_000,
-        "state fetched" | "state installed" | "snapshot of a later epoch installed" | "feed gone" => 80_000,
+        "snapshot fetched" | "state installed" | "snapshot of a later epoch installed" | "snapshot required" => 80_000,
         "feed applied" => 4_000,
         _ => return None,
     })

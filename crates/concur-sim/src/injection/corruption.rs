@@ -11,7 +11,7 @@ use std::time::Duration;
 impl World<'_> {
     /// Makes a node's next log write get lost or misdirected, if enough other members are healthy.
     pub(crate) fn plan_silent_fault(&mut self, node_index: usize, fault: Fault) {
-        if self.nodes[node_index].process.is_none() || self.nodes[node_index].is_compromised() || !self.can_damage(node_index) {
+        if self.nodes[node_index].process.is_none() || self.nodes[node_index].has_lost_state() || !self.can_damage(node_index) {
             return;
         }
         let write_fault = if fault == Fault::LostWrite { WriteFault::Lost } else { self.misdirected_write(node_index) };
@@ -57,7 +57,7 @@ impl World<'_> {
     /// Corrupts a byte of the engine's state, if enough other members are healthy.
     pub(crate) fn corrupt_state(&mut self, node_index: usize) {
         let entries = self.nodes[node_index].groups.iter().map(|local| local.stored_state.len() as u64).sum();
-        if !self.can_damage(node_index) || entries == 0 || self.nodes[node_index].is_compromised() {
+        if !self.can_damage(node_index) || entries == 0 || self.nodes[node_index].has_lost_state() {
             return;
         }
         let entry_index = self.rng.below(entries) as usize;
@@ -72,7 +72,7 @@ impl World<'_> {
 
     /// Deletes the newest log segment or the engine's whole state, if enough other members are healthy.
     pub(crate) fn lose_files(&mut self, node_index: usize, fault: Fault) {
-        if !self.can_damage(node_index) || self.nodes[node_index].is_compromised() {
+        if !self.can_damage(node_index) || self.nodes[node_index].has_lost_state() {
             return;
         }
         let node = &mut self.nodes[node_index];

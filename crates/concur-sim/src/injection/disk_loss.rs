@@ -63,7 +63,7 @@ impl World<'_> {
     }
 
     fn healthy_members(&self, group: usize, is_included: impl Fn(usize) -> bool) -> ReplicaSet {
-        let is_healthy = |&node: &usize| !self.nodes[node].is_compromised_in(group) && is_included(node);
+        let is_healthy = |&node: &usize| !self.nodes[node].has_lost_state_in(group) && is_included(node);
         (0..self.nodes.len()).filter(is_healthy).filter_map(|node| self.nodes[node].groups[group].id).collect()
     }
 
@@ -84,7 +84,7 @@ impl World<'_> {
     /// Destroys a disk as soon as that is safe.
     pub(crate) fn lose_disk_or_wait(&mut self, episode_index: usize, episode: &Episode) {
         let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
-        if self.nodes[node].is_compromised() || !self.nodes[node].may_start() {
+        if self.nodes[node].has_lost_state() || !self.nodes[node].may_start() {
             return;
         }
         let election_timeout = self.schedule.tuning.election;
@@ -174,18 +174,18 @@ impl World<'_> {
     pub(crate) fn advance_old_copy_episode(&mut self, episode_index: usize, episode: &Episode) {
         let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
         // This fault needs an operator to erase the disk afterwards.
-        if self.nodes[node].is_compromised() || !self.nodes[node].may_start() || !self.schedule.operated {
+        if self.nodes[node].has_lost_state() || !self.nodes[node].may_start() || !self.schedule.operated {
             self.nodes[node].disk_copy = None;
             return;
         }
         let restart_count = if episode.fault == Fault::OldCopy { 2 } else { u64::from(episode.strength % 2) };
-        let disk_run = self.nodes[node].disk_boot;
+        let disk_boot = self.nodes[node].disk_boot;
         match &self.nodes[node].disk_copy {
             None => self.copy_disk(node),
-            Some(copy) if copy.disk_boot.incarnation != disk_run.incarnation || self.is_sole_quorum(node, &copy.epochs) => {
+            Some(copy) if copy.disk_boot.incarnation != disk_boot.incarnation || self.is_sole_quorum(node, &copy.epochs) => {
                 self.nodes[node].disk_copy = None
             }
-            Some(copy) if disk_run.boot_count < copy.disk_boot.boot_count + restart_count => self.kill_and_restart(node),
+            Some(copy) if disk_boot.boot_count < copy.disk_boot.boot_count + restart_count => self.kill_and_restart(node),
             Some(copy) => {
                 let DiskBoot { incarnation, boot_count } = copy.disk_boot;
                 let report = DiskReport {

@@ -41,12 +41,12 @@ impl World<'_> {
         let node = &self.nodes[node];
         let has_other_incarnation =
             |member: &Member| member.role == Role::Voter && ![0, node.disk_boot.incarnation].contains(&member.incarnation);
-        !node.is_compromised_in(group) && node.groups[group].id.and_then(|id| latest.member(id)).is_some_and(has_other_incarnation)
+        !node.has_lost_state_in(group) && node.groups[group].id.and_then(|id| latest.member(id)).is_some_and(has_other_incarnation)
     }
 
     fn repair_member(&mut self, group: usize, node: usize, latest: &Configuration) {
         let member = self.nodes[node].groups[group].id.and_then(|id| latest.member(id));
-        let (Some(member), disk_run) = (member, self.nodes[node].disk_boot) else {
+        let (Some(member), disk_boot) = (member, self.nodes[node].disk_boot) else {
             self.nodes[node].groups[group].is_rebuilding = false;
             return;
         };
@@ -54,7 +54,7 @@ impl World<'_> {
             // Until all members know the new incarnation, an observer may still be promoted with the old one.
             Role::Observer if !self.is_incarnation_known(group, node, member.id) => {}
             Role::Promised { .. } => {}
-            Role::Voter if member.incarnation != disk_run.incarnation => {
+            Role::Voter if member.incarnation != disk_boot.incarnation => {
                 let task = self.groups[group].spec.wishes.len() + node;
                 let change = Change::Rebuild { id: member.id };
                 let others: Vec<ReplicaId> = latest.replica_ids().without(member.id).iter().collect();
@@ -66,7 +66,7 @@ impl World<'_> {
                 self.request_change(group, task, recipient, change);
             }
             role => {
-                self.coverage.insert(if role == Role::Voter { "a lost disk votes again" } else { "a lost disk observes again" });
+                self.coverage.insert(if role == Role::Voter { "rebuilt member is a voter" } else { "rebuilt member is an observer" });
                 self.nodes[node].groups[group].is_rebuilding = false;
             }
         }
@@ -153,7 +153,7 @@ impl World<'_> {
 
     /// Permanently stops a removed machine once its data is no longer needed. While it belongs to another group, it keeps its state of this
     /// one and still serves it.
-    pub(crate) fn retire_machine(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
+    pub(crate) fn retire_node(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
         if self.nodes[node].groups[group].id != Some(id) || self.is_in_some_group(node) {
             return Ok(());
         }
@@ -172,7 +172,7 @@ impl World<'_> {
         node.wipe(incarnation);
         node.groups.iter_mut().for_each(LocalGroup::leave);
         node.is_paused = false;
-        self.coverage.insert("a removed machine stopped for good");
+        self.coverage.insert("removed node retired");
         Ok(())
     }
 

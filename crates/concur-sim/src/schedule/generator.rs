@@ -165,7 +165,7 @@ impl Network {
 }
 
 impl Tuning {
-    /// Generates the settings that matter only with membership changes. Absent voters are demoted only in runs without disk loss, so that
+    /// Generates the settings that matter only with membership changes. Unreachable voters are demoted only in runs without disk loss, so that
     /// enough members keep the decided entries.
     fn generate_membership_settings(&mut self, rng: &mut Rng, episodes: &[Episode]) {
         self.feed_bytes_max = [512, 4_096, 65_536, 1 << 20][rng.below(4) as usize];

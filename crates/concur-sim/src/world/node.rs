@@ -216,12 +216,12 @@ impl Node {
     }
 
     /// Whether it has lost durable state of any group.
-    pub(crate) fn is_compromised(&self) -> bool {
-        (0..self.groups.len()).any(|group| self.is_compromised_in(group))
+    pub(crate) fn has_lost_state(&self) -> bool {
+        (0..self.groups.len()).any(|group| self.has_lost_state_in(group))
     }
 
     /// Whether it has lost durable state of this group. If so, it must not vote there with this disk.
-    pub(crate) fn is_compromised_in(&self, group: usize) -> bool {
+    pub(crate) fn has_lost_state_in(&self, group: usize) -> bool {
         self.corruption.is_some() || self.silent_fault.is_some() || self.is_damaged || self.has_old_disk || self.groups[group].is_rebuilding
     }
 

@@ -19,7 +19,7 @@ fn invariants_hold_for_groups_that_share_a_log() {
         assert!(result.failures.is_empty(), "{:?}", result.failures);
         coverage.extend(result.coverage.met.into_keys());
     }
-    for counter in ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "a lost disk votes again"] {
+    for counter in ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "rebuilt member is a voter"] {
         assert!(coverage.contains(counter), "no seed covered: {counter}");
     }
 }

@@ -172,7 +172,7 @@ fn rejected_value_moves_unless_phase_2_has_started() {
     assert!(replica.responses_to(2, rejection(0, own_ballot, other_ballot)).is_empty(), "the value may still be chosen in its slot");
     // The value moves once the slot is known to have another.
     let responses_to_decision =
-        replica.responses_to(1, Message::Decided { chosen_ranges: Vec::new(), values: vec![Decision { slot: 0, value: batch(1, 0) }] });
+        replica.responses_to(1, Message::Decided { decided_ranges: Vec::new(), values: vec![Decision { slot: 0, value: batch(1, 0) }] });
     assert!(matches!(&responses_to_decision[0], Message::Prepare { ranges } if ranges.last().is_some_and(|last| last.first > 0)));
 }
 
@@ -225,7 +225,7 @@ fn slots_of_a_crashed_proposer_are_recovered() {
     world.crash(2);
     world.run_for(ELECTION_TIMEOUT * 5);
     assert!(world.chosen_values[&2].is_noop());
-    assert!(world.trace_note_counts["hole finished with a no-op"] > 0);
+    assert!(world.trace_note_counts["hole filled with a no-op"] > 0);
     // One other replica voted: the slot gets that value.
     let mut world = World::new(3);
     world.submit(2, 0);
@@ -236,7 +236,7 @@ fn slots_of_a_crashed_proposer_are_recovered() {
     world.isolated_replicas.clear();
     world.run_for(ELECTION_TIMEOUT * 5);
     assert_eq!(world.chosen_values[&2], batch(2, 0));
-    assert!(world.trace_note_counts["hole finished with a value"] > 0);
+    assert!(world.trace_note_counts["hole recovered with a value"] > 0);
 }
 
 #[test]
@@ -379,9 +379,9 @@ fn malformed_messages_are_dropped() {
         Message::Accept { noops: ballot_ranges(huge, 2, ballot(1, 1)), proposals: Vec::new() },
         Message::Accepted { accepted_ranges: ballot_ranges(huge - 1, 9, own_ballot) },
         rejection(0, own_ballot, ballot(huge, 1)),
-        Message::Decided { chosen_ranges: ballot_ranges(huge, 9, own_ballot), values: Vec::new() },
-        Message::Decided { chosen_ranges: Vec::new(), values: vec![Decision { slot: huge, value: Value::Noop }] },
-        Message::ValueRequest { chosen_ranges: ballot_ranges(huge, 9, own_ballot) },
+        Message::Decided { decided_ranges: ballot_ranges(huge, 9, own_ballot), values: Vec::new() },
+        Message::Decided { decided_ranges: Vec::new(), values: vec![Decision { slot: huge, value: Value::Noop }] },
+        Message::ValueRequest { decided_ranges: ballot_ranges(huge, 9, own_ballot) },
         Message::ReadResponse { id: ReadId { boot: BootCount(1), number: 1 }, voted_below: huge },
     ];
     let checkpoint_before = replica.protocol.checkpoint();

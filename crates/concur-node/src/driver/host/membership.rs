@@ -40,16 +40,16 @@ impl Host {
         if condition.has_leader
             && !had_leader
             && *self.resources.ready_sender.borrow()
-            && let Some(listing) = self.membership.listings.iter_mut().find(|listing| listing.id == id && listing.is_new_founder)
+            && let Some(listing) = self.membership.listings.iter_mut().find(|listing| listing.id == id && listing.is_bootstrapping)
         {
-            listing.is_new_founder = false;
+            listing.is_bootstrapping = false;
             self.update_peers();
         }
     }
 
     /// Records that this node has participated in its groups, so its data belongs to its current member ids.
     pub(super) fn record_participation(&mut self) {
-        self.membership.listings.iter_mut().for_each(|listing| listing.is_new_founder = false);
+        self.membership.listings.iter_mut().for_each(|listing| listing.is_bootstrapping = false);
         self.update_peers();
     }
 

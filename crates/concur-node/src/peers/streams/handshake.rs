@@ -196,7 +196,7 @@ impl SharedPeerState {
             level: identity.feature_level,
             name: identity.display_name.clone(),
             cluster_id: directory.cluster_id(),
-            memberships: directory.groups.iter().filter(|group| !group.is_new_founder).filter_map(membership).collect(),
+            memberships: directory.groups.iter().filter(|group| !group.is_bootstrapping).filter_map(membership).collect(),
             reverse: false,
             members: other_members.map(attributes::to_message).collect(),
         }

@@ -34,7 +34,7 @@ pub(crate) async fn corrupt_member_is_live_but_not_ready() {
     use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
     let server = TestServer::start().await;
     let corruption_alarm = pb::AlarmRequest { action: 1, member_id: 5, alarm: 2 };
-    MaintenanceClient::new(server.channel().await).alarm(corruption_alarm).await.expect("the alarm is armed");
+    MaintenanceClient::new(server.channel().await).alarm(corruption_alarm).await.expect("the alarm is raised");
     let (status, body) = server.get("/readyz").await;
     assert!(status == 503 && body.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{status} {body}");
     assert_eq!(server.get("/readyz?exclude=data_corruption").await.0, 200);

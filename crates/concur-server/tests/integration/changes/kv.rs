@@ -131,7 +131,7 @@ pub(crate) async fn full_store_allows_reads_and_deletes() {
     let (mut kv, mut maintenance) = (server.kv().await, MaintenanceClient::new(server.channel().await));
     kv.put(put("a", "v")).await.expect("the put succeeds");
     let alarm = |action| pb::AlarmRequest { action, member_id: 5, alarm: 1 };
-    maintenance.alarm(alarm(1)).await.expect("the alarm is armed");
+    maintenance.alarm(alarm(1)).await.expect("the alarm is raised");
     assert_error(kv.put(put("a", "v")).await, Code::ResourceExhausted, NO_SPACE);
     let nested_put = || txn(vec![Op::RequestTxn(txn(vec![Op::RequestPut(put("a", "v"))]))]);
     assert_error(kv.txn(nested_put()).await, Code::ResourceExhausted, NO_SPACE);

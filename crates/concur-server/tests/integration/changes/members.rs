@@ -19,7 +19,7 @@ pub(crate) async fn status_reports_versions_quota_and_alarms() {
     let downgrade = status.downgrade_info.expect("the status has downgrade info");
     assert_eq!((downgrade.enabled, downgrade.target_version.as_str()), (false, ""));
     let alarm = |action| pb::AlarmRequest { action, member_id: 5, alarm: 1 };
-    maintenance.alarm(alarm(1)).await.expect("the alarm is armed");
+    maintenance.alarm(alarm(1)).await.expect("the alarm is raised");
     let status = maintenance.status(pb::StatusRequest {}).await.expect("the status request succeeds").into_inner();
     assert_eq!(status.errors.len(), 1);
     assert!(status.errors[0].contains("alarm:NOSPACE"), "{status:?}");
@@ -80,12 +80,12 @@ pub(crate) async fn health_exclusion_covers_every_members_alarm() {
     let server = TestServer::start().await;
     let mut maintenance = MaintenanceClient::new(server.channel().await);
     for member_id in [5, 6, 0] {
-        maintenance.alarm(pb::AlarmRequest { action: 1, member_id, alarm: 1 }).await.expect("the alarm is armed");
+        maintenance.alarm(pb::AlarmRequest { action: 1, member_id, alarm: 1 }).await.expect("the alarm is raised");
     }
     let alarm_list = maintenance.alarm(pb::AlarmRequest::default()).await.expect("the alarms are listed").into_inner();
-    let mut armed_alarms: Vec<_> = alarm_list.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-    armed_alarms.sort_unstable();
-    assert_eq!(armed_alarms, [(0, 1), (5, 1), (6, 1)]);
+    let mut active_alarms: Vec<_> = alarm_list.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
+    active_alarms.sort_unstable();
+    assert_eq!(active_alarms, [(0, 1), (5, 1), (6, 1)]);
     let (status, body) = server.get("/health").await;
     assert_eq!((status, body.trim()), (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
     assert_eq!(server.get("/health?exclude=NOSPACE").await.0, 200);

@@ -79,9 +79,9 @@ fn golden_page_matches_the_table() {
 const PAGE_INTRO: &str = "# What changed in etcd 3.6 and 3.7
 
 Every change that a client of the v3 API can see, in etcd 3.6, 3.7, and 3.5 from 3.5.2 on. The last column names the test that checks it against
-Concur, or explains why Concur differs or is not affected. etcd 3.7.3 passes the tests in `tests/integration/changes` too.
+Concur, or explains why Concur differs or is not affected. etcd 3.7.3 passes the tests in `crates/concur-server/tests/integration/changes` too.
 
-The list comes from etcd's announcements, advisories and change logs (3.7 up to 3.7.1; 3.6 up to 3.6.17, and of 3.6.7 to 3.6.15 the fixes that they name),
+The list comes from etcd's announcements, advisories and change logs (3.7 up to 3.7.1; 3.6 up to 3.6.17, and for 3.6.7 to 3.6.15 only the fixes that the announcements name),
 and from the source of 3.7.3. The tests in `crates/concur-server/tests/integration/changes` cover the list and generate this page.
 
 ";

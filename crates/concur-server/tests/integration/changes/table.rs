@@ -103,7 +103,7 @@ changes! {
     "3.6.0" "" Maintenance "each Snapshot chunk has the storage version" => external("tests/system/etcd_snapshots.rs" members_restored_from_an_etcd_snapshot_agree);
     "3.6.0" "11715" Maintenance "Downgrade validates a downgrade" => local(members::downgrade_target_is_validated);
     "3.6.0" "11715" Maintenance "Downgrade performs a downgrade" => not_applicable("rejected, because no Concur format depends on etcd's version; use a snapshot to move to an older etcd");
-    "3.5.0" "13084" Maintenance "an alarm without a type cannot be armed" => local(members::alarm_without_a_type_is_ignored);
+    "3.5.0" "13084" Maintenance "an alarm without a type cannot be raised" => local(members::alarm_without_a_type_is_ignored);
     "3.5.2" "13476" Maintenance "excluding an alarm from the health check excludes it for all members that raised it" => local(members::health_exclusion_covers_every_members_alarm);
     "3.5.5" "14272" Maintenance "a corruption alarm names the corrupt member" => not_applicable("members with different data are rejected when they join or catch up; only a client raises that alarm");
     "3.5.5" "14419" Maintenance "listing alarms writes nothing that would keep a member from restarting" => not_applicable("listing alarms is a read");
@@ -137,7 +137,7 @@ changes! {
     "3.6.0" "16595" HTTP "JSON errors have `code` and `message`" => local(http_endpoints::json_errors_have_code_and_message);
     "unchanged" "" HTTP "election requests without a leader key do not stop the server" => local(http_endpoints::election_calls_without_a_leader_key_are_rejected);
     "3.6.0" "13565" HTTP "peer listeners do not serve clients" => not_applicable("peer listeners speak only Concur's own protocol");
-    "3.5.8" "15589" HTTP "plain HTTP can have separate listeners" => not_applicable("`--listen-client-http-urls` adds listeners, each of which serves both");
+    "3.5.8" "15589" HTTP "plain HTTP can have separate listeners" => not_applicable("`--listen-client-http-urls` adds listeners, each of which serves HTTP and gRPC");
     "3.5.8" "15452" HTTP "streams of one connection do not starve each other" => not_applicable("Concur uses another HTTP/2 library; `watch.rs` tests a stream of thousands of watchers");
     "3.5.10" "16790" HTTP "an HTTP/2 request with a `connection` header is rejected" => not_applicable("HTTP/2 forbids it, and the HTTP/2 library resets such a stream");
     "3.7.1" "22143" HTTP "a client that sends no headers is disconnected" => external("crates/concur-server/tests/integration/limits.rs" incomplete_headers_time_out);
@@ -156,7 +156,7 @@ changes! {
     "3.6.0" "13635" Binary "members can find each other by a discovery service (`--discovery-*`)" => not_applicable("rejected: list the members explicitly");
     "3.6.0" "15408" Binary "the log is snapshotted more often (`--snapshot-count`)" => not_applicable("internal to etcd; the flag is accepted and ignored");
     "3.7.0" "20187" Binary "the v2 store is no longer read" => not_applicable("Concur does not run on etcd's data directories; `concur import etcd` imports their data");
-    "3.6.17" "22686" Binary "`--force-new-cluster` leaves no member behind that cannot start" => not_applicable("`concur recover` does this");
+    "3.6.17" "22686" Binary "`--force-new-cluster` removes the other members cleanly" => not_applicable("use `concur recover`");
     "3.6.0" "13133" Tools "commands, flags and output of etcdctl and etcdutl" => not_applicable("affects only those tools; every version of them works with Concur");
     "3.6.0" "15274" Tools "clientv3, the Go packages, the proxy, container images, compilers and libraries" => not_applicable("affects only clients and etcd's build");
 }
