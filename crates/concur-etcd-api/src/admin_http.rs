@@ -48,7 +48,7 @@ impl<B> Service<Request<B>> for AdminService {
 pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFuture {
     let is_get = request.method() == Method::GET;
     let (path, params) = (request.uri().path().to_owned(), HealthQuery::parse(request.uri().query().unwrap_or("")));
-    if params.namespace.is_some() && ["/health", "/livez", "/readyz"].contains(&path.as_str()) {
+    if params.namespace.is_some() && ["/health", "/livez", "/readyz"].iter().any(|endpoint| path.starts_with(endpoint)) {
         return etcd.monitor.handle_request(request);
     }
     let headers = request.into_parts().0.headers;
@@ -167,7 +167,7 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
         checks.push(("non_learner".into(), if is_learner { Err("not supported for learner".into()) } else { Ok(()) }));
     }
     if etcd.store.serving_state().is_removed() {
-        checks.push(("membership".into(), Err("this node was removed from the cluster and is stopping".into())));
+        checks.push(("membership".into(), Err("this node was removed from the etcd API's namespace".into())));
     }
     checks.retain(|(name, _)| !params.excludes(name));
     checks

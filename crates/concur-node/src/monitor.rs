@@ -6,10 +6,9 @@
 
 use crate::config::NodeConfig;
 use crate::group_table::{GroupEntry, Groups};
-use crate::handle::{GroupStatus, InFlightBudget, Refused, TokenRefused, TokenRequest};
+use crate::handle::{GroupStatus, InFlightBudget, MemberState};
 use crate::metrics::{NodeMetrics, PeerMetrics, from_open_metrics};
 use crate::sync_observer::SyncObserver;
-use concur_core::{Freshness, ReadToken};
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
 use concur_http::{ResponseFuture, text_response};
 use futures_util::future::join_all;
@@ -118,6 +117,9 @@ impl Monitor {
         if probe == Probe::Liveness {
             return Ok(());
         }
+        if status.state == MemberState::Removed {
+            return Err("this node was removed".into());
+        }
         if let Some(alarm) = status.alarms.iter().find(|alarm| !query.excludes(alarm)) {
             return Err(format!("ALARM {alarm}"));
         }
@@ -133,12 +135,7 @@ impl Monitor {
         if status.leader == 0 {
             return Err("no leader is known".into());
         }
-        let barrier = TokenRequest::Wait { level: Freshness::Strong };
-        match group.any_handle().with_token(ReadToken::default(), barrier, self.check_timeout).await {
-            // A group that is ordered per key has no barrier over all keys. Its acting leader shows that a quorum is connected.
-            Ok(_) | Err(TokenRefused::Refused(Refused::NeedsQuery)) => Ok(()),
-            Err(error) => Err(format!("a linearizable read failed: {error}")),
-        }
+        group.any_handle().probe_quorum(self.check_timeout).await.map_err(|error| format!("a linearizable read failed: {error}"))
     }
 
     async fn group_status(&self, group: &GroupEntry) -> Result<GroupStatus, String> {

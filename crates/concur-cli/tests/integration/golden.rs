@@ -25,7 +25,7 @@ fn split_words(line: &str) -> Vec<String> {
 
 fn run_transcript(line: &str, directory: &Path) -> String {
     let closed_address = free_address();
-    let words = split_words(&line.replace("{closed_address}", &closed_address));
+    let words = split_words(&line.replace("{closed}", &closed_address));
     let binary_index = words.iter().position(|word| word == "concur").expect("every command runs concur");
     let mut command = crate::concur();
     for variable in &words[..binary_index] {
@@ -35,7 +35,7 @@ fn run_transcript(line: &str, directory: &Path) -> String {
     let output = command.args(&words[binary_index + 1..]).current_dir(directory).stdin(Stdio::null()).output().unwrap();
     let mut transcript = format!("$ {line}\n");
     for (prefix, text) in [('>', output.stdout), ('!', output.stderr)] {
-        for line in String::from_utf8(text).unwrap().replace(&closed_address, "{closed_address}").lines() {
+        for line in String::from_utf8(text).unwrap().replace(&closed_address, "{closed}").lines() {
             writeln!(transcript, "{}", format!("{prefix} {line}").trim_end()).unwrap();
         }
     }

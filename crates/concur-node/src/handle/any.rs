@@ -1,8 +1,8 @@
 //! `AnyHandle` is a group's handle without the type of its state machine.
 
-use super::{Answer, GroupStatus, Handle, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
+use super::{Answer, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, SessionId, StateMachine};
+use concur_core::{Footprint, Freshness, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
 use concur_replica::Refused;
 use std::any::Any;
@@ -27,6 +27,8 @@ pub trait AnyHandle: Any + Send + Sync {
     fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>>;
     fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer>;
     fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>>;
+    /// Performs a linearizable read of one key, which needs a quorum even in a group that is ordered per key.
+    fn probe_quorum(&self, timeout: Duration) -> BoxFuture<Result<(), Refused>>;
 }
 
 impl<M: StateMachine> AnyHandle for Handle<M> {
@@ -67,5 +69,10 @@ impl<M: StateMachine> AnyHandle for Handle<M> {
     fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>> {
         let handle = self.clone();
         Box::pin(async move { Handle::snapshot_source(&handle, timeout).await })
+    }
+
+    fn probe_quorum(&self, timeout: Duration) -> BoxFuture<Result<(), Refused>> {
+        let (handle, footprint) = (self.clone(), Footprint::read(Bytes::from_static(b"health")));
+        Box::pin(async move { handle.read_with(Level::Strong, footprint, timeout, |_| ()).await.map(drop) })
     }
 }

@@ -299,6 +299,7 @@ async fn metrics_and_health_cover_every_running_group() {
     cluster.wait_for_http_text(0, "/health?namespace=third", "no leader is known in namespace third");
     cluster.wait_for_http_text(0, "/health", r#""health":"true""#);
     cluster.wait_for_http_text(1, "/health?namespace=third", " 404 ");
+    cluster.wait_for_http_text(0, "/readyz/linearizable_read?namespace=third", " 404 ");
 
     cluster.nodes[1].control.start_group(third_group).await.unwrap();
     cluster.wait_for_http_text(0, "/health?namespace=third", r#""health":"true""#);
@@ -306,6 +307,19 @@ async fn metrics_and_health_cover_every_running_group() {
     cluster.wait_for_http_text(0, "/metrics", r#"concur_revision{namespace="third",strategy="raft",region=""} 1"#);
     cluster.nodes[0].control.stop_group("third").await.unwrap();
     assert!(!http::get(&cluster.system.members[0].client, "/metrics").contains("third"));
+}
+
+#[tokio::test]
+async fn health_probe_of_a_per_key_group_needs_a_quorum() {
+    let cluster = TestCluster::start(3, 1);
+    let per_key_group = GroupOptions { order: concur_core::Ordering::Partial, ..cluster.group_options("keys", "store", "epaxos") };
+    cluster.start_group(&per_key_group).await;
+    cluster.wait_for_http_text(0, "/health?namespace=keys", r#""health":"true""#);
+    for node in &cluster.nodes[1..] {
+        node.control.stop_group("keys").await.unwrap();
+    }
+    let group = cluster.nodes[0].groups.get("keys").unwrap();
+    assert!(group.any_handle().probe_quorum(std::time::Duration::from_millis(200)).await.is_err());
 }
 
 #[tokio::test]

@@ -3,9 +3,9 @@
 #![no_main]
 
 use bytes::Bytes;
+use concur_node::read_frames;
 use concur_parser_fuzz::input::{Connection, complete, join, split};
 use concur_parser_fuzz::round_trip::{check_envelope, find_variants};
-use concur_node::read_frames;
 
 concur_parser_fuzz::target!(run, seeds);
 

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use concur_parser_fuzz::input::{Connection, complete, join, split};
 use concur_http::fuzzing::repair_authorities;
+use concur_parser_fuzz::input::{Connection, complete, join, split};
 
 concur_parser_fuzz::target!(run, seeds);
 
