@@ -141,7 +141,7 @@ pub struct Tuning {
     pub unawaited_max: usize,
     /// [`concur_replica::Settings::batch_commands_max`].
     pub batch_commands_max: usize,
-    /// [`concur_replica::Settings::transfer_bytes_max`].
+    /// [`concur_replica::Settings::snapshot_chunk_bytes`].
     pub transfer_bytes_max: usize,
     /// The fan-out: whether a message goes to all voters, or at first only to a quorum.
     pub volume: Fanout,
@@ -149,7 +149,7 @@ pub struct Tuning {
     pub feed_bytes_max: usize,
     /// The most instances by which a member may lag and still count as caught up.
     pub close_instances_max: u64,
-    /// [`concur_replica::Settings::absence_max`].
+    /// [`concur_replica::Settings::absence_timeout`].
     pub absence_max: Option<Duration>,
     /// [`concur_replica::Settings::session_ttl`].
     pub session_ttl: Duration,

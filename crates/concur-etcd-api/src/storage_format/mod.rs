@@ -9,7 +9,7 @@
 //! | `members`, `members_removed`, `cluster` | the membership, which a restored cluster discards |
 //! | `auth`, `authUsers`, `authRoles` | whether auth is enabled; users; roles |
 //!
-//! [`Exporter`] writes a file from a view of the engine. [`inspect`] and [`Importer`] read one. Both directions preserve the whole history
+//! `Exporter` writes a file from a view of the engine. [`inspect`] and [`Importer`] read one. Both directions preserve the whole history
 //! since the last compaction: versions, tombstones, create revisions, leases with their remaining TTL, alarms, users and roles.
 //!
 //! An exported file has no cluster version and the storage version of etcd 3.6, so that etcd 3.4 and later accept it.

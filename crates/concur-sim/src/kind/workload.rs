@@ -46,7 +46,7 @@ pub struct OperationMix {
 /// The fields of an [`Operation`] that a kind generates.
 #[derive(Debug, Clone, Copy)]
 pub struct GeneratedOperation {
-    /// [`Operation::kind`].
+    /// [`Operation::act`].
     pub kind: OperationKind,
     /// [`Operation::key`], below [`OperationMix::key_count`].
     pub key: u8,
