@@ -23,7 +23,7 @@
 //!
 //! Keys are always in memory. Values are too, until the store is attached to its stored state ([`concur_core::StateMachine::stored_in`]);
 //! from then on it caches the latest values and reads the others from the engine. A large store also stores its index there, so that it can
-//! start without reading its values ([`concur_core::StateMachine::`]).
+//! start without reading its values ([`concur_core::StateMachine::resume`]).
 //!
 //! Users and roles are part of the replicated state ([`Auth`]). A command carries its sender's account, and the store checks permissions
 //! when it applies the command.

@@ -188,12 +188,12 @@ impl World<'_> {
 }
 
 /// The log space that a replica's checkpoints may use. A checkpoint that exceeds the checkpoint interval triggers the next one immediately,
-/// before its predecessor is released.
+/// before its predecessor is released. Its remaining steps are written after that next one begins, so they can trigger a third.
 fn checkpoint_allowance_bytes(driver: &ReplicaDriver, checkpoint_bytes: u64) -> u64 {
     // Each step is a separate frame, whose header makes it spill into one more block.
     let logged_bytes = |bytes: u64| (bytes / CHECKPOINT_STEP_BYTES as u64 + 1) * (CHECKPOINT_STEP_BYTES + BLOCK_BYTES) as u64;
     let current_bytes: u64 = driver.replica.checkpoint().iter().map(|record| record.len() as u64 + 64).sum();
     let [earlier, last, next] = driver.checkpoint_sizes;
-    let earlier = if last > checkpoint_bytes { logged_bytes(earlier) } else { 0 };
+    let earlier = if earlier.max(last) > checkpoint_bytes { logged_bytes(earlier) } else { 0 };
     earlier + logged_bytes(last.max(current_bytes)) + logged_bytes(next.max(current_bytes))
 }
