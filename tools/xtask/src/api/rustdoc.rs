@@ -134,6 +134,7 @@ impl<'a> Walker<'a> {
 
     /// Runs after all modules were walked, when every public name is known.
     fn list_types(&mut self) -> Result<()> {
+        let cross_crate_impls = self.cross_crate_impls()?;
         while let Some((path, item)) = self.pending_types.pop() {
             let (kind, details) = item.inner();
             self.list_fields(&path, item)?;
@@ -153,11 +154,30 @@ impl<'a> Walker<'a> {
                     self.add_fact(&path, &format!("requires {}", member.name()));
                 }
             }
-            for block in self.items(item, &details["impls"]) {
+            let other_impls = cross_crate_impls.iter().filter(|(argument, _)| *argument == item.id()).map(|&(_, block)| block);
+            for block in self.items(item, &details["impls"]).into_iter().chain(other_impls) {
                 self.list_impl(&path, block)?;
             }
         }
         Ok(())
+    }
+
+    /// The trait implementations with a type argument from another crate of the workspace. rustdoc lists `impl From<A> for B` under `A`
+    /// only if both are in one crate, so moving `A` would otherwise look like a break.
+    fn cross_crate_impls(&self) -> Result<Vec<(ItemId<'a>, Item<'a>)>> {
+        let mut impls = Vec::new();
+        for (krate, json) in self.crates {
+            for block in json["index"].as_object().into_iter().flatten().map(|(_, json)| Item { krate, json }) {
+                let ("impl", details) = block.inner() else { continue };
+                let mut ids = Vec::new();
+                collect_type_ids(&details["trait"]["args"], &mut ids);
+                for id in ids {
+                    impls
+                        .extend(self.resolve(block, id)?.filter(|argument| argument.krate != krate).map(|argument| (argument.id(), block)));
+                }
+            }
+        }
+        Ok(impls)
     }
 
     fn list_fields(&mut self, path: &str, item: Item<'a>) -> Result<()> {

@@ -156,7 +156,7 @@ changes! {
     "3.6.0" "13635" Binary "members can find each other by a discovery service (`--discovery-*`)" => not_applicable("rejected: list the members explicitly");
     "3.6.0" "15408" Binary "the log is snapshotted more often (`--snapshot-count`)" => not_applicable("internal to etcd; the flag is accepted and ignored");
     "3.7.0" "20187" Binary "the v2 store is no longer read" => not_applicable("Concur does not run on etcd's data directories; `concur import etcd` imports their data");
-    "3.6.17" "22686" Binary "`--force-new-cluster` removes the other members cleanly" => not_applicable("use `concur recover`");
+    "3.6.17" "22686" Binary "`--force-new-cluster` removes the other members cleanly" => not_applicable("use the command `concur recover`");
     "3.6.0" "13133" Tools "commands, flags and output of etcdctl and etcdutl" => not_applicable("affects only those tools; every version of them works with Concur");
     "3.6.0" "15274" Tools "clientv3, the Go packages, the proxy, container images, compilers and libraries" => not_applicable("affects only clients and etcd's build");
 }
