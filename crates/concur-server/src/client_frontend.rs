@@ -139,6 +139,10 @@ impl ClientRouter {
         if let Some(etcd) = &self.etcd {
             return etcd.route(request);
         }
+        if request.headers().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            let status = tonic::Status::unimplemented("this node does not host the etcd API's namespace; connect to a member that does");
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
         match self.rules.early_response(&request) {
             Some(response) => Box::pin(std::future::ready(Ok(response))),
             None => self.monitor.handle_request(request),

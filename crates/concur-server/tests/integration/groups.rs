@@ -7,6 +7,7 @@ use concur_core::{ApplyContext, Corrupt, Footprint, Level, ReplicaId, ReplicaSet
 use concur_http::Listeners;
 use concur_node::handle::Refused;
 use concur_node::{GroupError, GroupOptions, Groups, Node, NodeConfig, NodeControl, NodeError, PeerTransport, group_id};
+use concur_proto::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use concur_server::ClientFrontend;
 use concur_testkit::{TIMEOUT, TempDir, free_address, http, wait_for};
 use futures_util::future::join_all;
@@ -345,4 +346,8 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
     let status = serde_json::to_value(cluster.members()[0].handle("keys").unwrap().status().await.unwrap()).unwrap();
     assert_eq!((&status["strategy"], &status["members"][0]["member"]["name"]), (&"epaxos".into(), &"n1".into()));
     assert!(http::post(&system.members[0].client, "/health", "").contains(" 405 "));
+
+    let channel = tonic::transport::Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect_lazy();
+    let error = KvClient::new(channel).range(RangeRequest::default()).await.unwrap_err();
+    assert!(error.message().contains("does not host the etcd API's namespace"), "{error}");
 }
