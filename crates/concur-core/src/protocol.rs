@@ -18,8 +18,8 @@
 //! state and reports `Installed` once it is durable; the protocol never sees the state.
 
 use crate::{
-    BatchId, BootCount, CommitPath, Epoch, Frontier, GroupId, Instance, LaneId, Phase, QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng,
-    Run, Ticket, Time, Value, Wire,
+    BatchId, BootCount, CommitPath, Epoch, Frontier, GroupId, Instance, LaneId, LinkDelays, Phase, QuorumSystem, ReadId, ReplicaId,
+    ReplicaSet, Rng, Run, Ticket, Time, Value, Wire,
 };
 use std::fmt;
 use std::hash::Hash;
@@ -78,6 +78,12 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     /// leader that replicates a log.
     fn proposal_routing(&self) -> ProposalRouting {
         ProposalRouting::default()
+    }
+
+    /// Whether a timer expires later by the [group's allowance](LinkDelays::group_allowance) while links are saturated. This suits a timer
+    /// that retransmits data, but not one that sends a leader's heartbeats. The default is false.
+    fn waits_for_links(_timer: Self::Timer) -> bool {
+        false
     }
 }
 
@@ -361,6 +367,8 @@ pub struct Context<P: Protocol> {
     pub rng: Rng,
     /// The group's configuration.
     pub config: Arc<Config>,
+    /// How long data waits on the links to the other replicas.
+    pub link_delays: LinkDelays,
     effects: Vec<Effect<P>>,
     persisted: Ticket,
 }
@@ -368,7 +376,7 @@ pub struct Context<P: Protocol> {
 impl<P: Protocol> Context<P> {
     /// Creates a context for a replica that has persisted nothing since it started.
     pub fn new(now: Time, rng: Rng, config: Arc<Config>) -> Self {
-        Self { now, rng, config, effects: Vec::new(), persisted: Ticket(0) }
+        Self { now, rng, config, link_delays: LinkDelays::default(), effects: Vec::new(), persisted: Ticket(0) }
     }
 
     /// Persists a record and returns its ticket.

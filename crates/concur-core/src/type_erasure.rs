@@ -6,13 +6,14 @@
 
 use crate::wire::encode_to_bytes;
 use crate::{
-    BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, Health, Input, Inspection, Instance, Mark,
-    Phase, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Ticket, Time, Traits, Urgent,
-    Value, Wire,
+    BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, Health, Input, Inspection, Instance,
+    LinkDelays, Mark, Phase, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Ticket,
+    Time, Traits, Urgent, Value, Wire,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A registry entry: everything needed to run a protocol by name.
 #[derive(Clone, Copy)]
@@ -213,6 +214,8 @@ pub trait AnyProtocol {
     fn proposal_routing(&self) -> ProposalRouting {
         ProposalRouting::default()
     }
+    /// Sets [`Context::link_delays`] for the next steps.
+    fn set_link_delays(&mut self, _delays: &LinkDelays) {}
     /// The protocol's state, for status output and tests.
     fn inspect(&self) -> Inspection;
     /// The ticket of the last persisted record.
@@ -229,7 +232,15 @@ struct ErasedProtocol<P: Protocol> {
 /// Armed timers, indexed by deadline and by name.
 struct Timers<T> {
     by_deadline: BTreeSet<(Time, T)>,
-    deadlines: BTreeMap<T, Time>,
+    deadlines: BTreeMap<T, Deadline>,
+}
+
+#[derive(Clone, Copy)]
+struct Deadline {
+    /// The time that the protocol asked for.
+    requested: Time,
+    /// The timer's key in `by_deadline`. It is later if the timer waits for saturated links.
+    scheduled: Time,
 }
 
 fn recover<P: Protocol>(boot: AnyBoot, start: StartContext, out: &mut Vec<AnyEffect>) -> Result<Box<dyn AnyProtocol>, Corrupt> {
@@ -283,8 +294,16 @@ impl<P: Protocol> ErasedProtocol<P> {
             if due > self.context.now {
                 return;
             }
-            self.timers.disarm(timer);
-            self.handle_input(Input::Expired(timer), out);
+            let Some(Deadline { requested, .. }) = self.timers.disarm(timer) else { return };
+            let Context { now, config, link_delays, .. } = &self.context;
+            let postponed = requested + link_delays.group_allowance();
+            if postponed > *now && P::waits_for_links(timer) {
+                // The links may drain sooner, so check again after a heartbeat interval.
+                let scheduled = postponed.min(*now + config.heartbeat.max(Duration::from_millis(1)));
+                self.timers.arm(timer, Deadline { requested, scheduled });
+            } else {
+                self.handle_input(Input::Expired(timer), out);
+            }
         }
     }
 
@@ -294,7 +313,7 @@ impl<P: Protocol> ErasedProtocol<P> {
         for effect in effects.drain(..) {
             out.push(match effect {
                 Effect::Arm { timer, due } => {
-                    self.timers.arm(timer, due);
+                    self.timers.arm(timer, Deadline { requested: due, scheduled: due });
                     continue;
                 }
                 Effect::Disarm { timer } => {
@@ -371,6 +390,10 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
         self.protocol.proposal_routing()
     }
 
+    fn set_link_delays(&mut self, delays: &LinkDelays) {
+        self.context.link_delays.clone_from(delays);
+    }
+
     fn inspect(&self) -> Inspection {
         self.protocol.inspect()
     }
@@ -381,15 +404,15 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 }
 
 impl<T: Copy + Ord> Timers<T> {
-    fn arm(&mut self, timer: T, due: Time) {
+    fn arm(&mut self, timer: T, deadline: Deadline) {
         self.disarm(timer);
-        self.by_deadline.insert((due, timer));
-        self.deadlines.insert(timer, due);
+        self.by_deadline.insert((deadline.scheduled, timer));
+        self.deadlines.insert(timer, deadline);
     }
 
-    fn disarm(&mut self, timer: T) {
-        if let Some(due) = self.deadlines.remove(&timer) {
-            self.by_deadline.remove(&(due, timer));
-        }
+    fn disarm(&mut self, timer: T) -> Option<Deadline> {
+        let deadline = self.deadlines.remove(&timer)?;
+        self.by_deadline.remove(&(deadline.scheduled, timer));
+        Some(deadline)
     }
 }

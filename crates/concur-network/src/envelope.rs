@@ -111,6 +111,52 @@ pub enum Body {
     },
     /// Any number of protocol messages, with a measurement of the round trip. Needs feature level 4.
     Coalesced(CoalescedMessages),
+    /// A link or the disk of the sender is saturated. Needs feature level 4, as all later variants do.
+    Congestion {
+        /// How long the sender's data waits on its link to the receiver.
+        receiver_delay_ms: u32,
+        /// How long it waits until a quorum has it.
+        quorum_delay_ms: u32,
+    },
+    /// Measures the sender's links. The receiver responds with [`Body::SpeedProbeAck`], and measures its own.
+    SpeedProbe {
+        /// The sender's id for the probe.
+        id: u64,
+        /// Bytes without meaning.
+        padding: Bytes,
+    },
+    /// The sender has received a probe.
+    SpeedProbeAck {
+        /// The id of the probe.
+        id: u64,
+    },
+    /// The result of the sender's measurement.
+    Speed(MemberSpeed),
+    /// The sender cannot reach a leader, and asks whether the receiver can.
+    LeaderQuery {},
+    /// The sender is the leader, or can reach it.
+    LeaderReport {
+        /// The leader.
+        leader: concur_core::ReplicaId,
+    },
+    /// A value whose origin cannot reach the leader. The receiver passes it on if it comes from its origin, and otherwise proposes it.
+    Relay {
+        /// The value.
+        value: Value,
+        /// Whether it travels ahead of bulk data.
+        is_urgent: bool,
+    },
+}
+
+/// How fast a voter's disk and links are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemberSpeed {
+    /// The time of a typical sync of its log.
+    pub sync_ms: u32,
+    /// The time in which a probe reached a majority.
+    pub probe_ms: u32,
+    /// Whether its links are saturated, or its writes take much longer than they used to. Distance alone causes neither.
+    pub is_degraded: bool,
 }
 
 /// The protocol messages that a thrifty replica had queued for one voter.
@@ -239,6 +285,12 @@ impl Envelope {
         r.byte().ok()?;
         GroupId::get(&mut r).ok()
     }
+
+    /// Whether an encoded envelope contains a snapshot chunk.
+    pub fn is_snapshot_chunk(bytes: &Bytes) -> bool {
+        let header = <((u8, GroupId), (Epoch, u8))>::get(&mut Reader::new(bytes.clone()));
+        header.is_ok_and(|((version, _), (_, tag))| version == VERSION && tag == EncodedChunk::TAG)
+    }
 }
 
 impl Body {
@@ -247,7 +299,8 @@ impl Body {
         match self {
             Self::Protocol(message) => message.len(),
             Self::Coalesced(coalesced) => coalesced.messages.iter().map(|message| message.len() + 4).sum(),
-            Self::Forward(value) => value.size_bytes(),
+            Self::Forward(value) | Self::Relay { value, .. } => value.size_bytes(),
+            Self::SpeedProbe { padding, .. } => padding.len(),
             Self::SnapshotChunk(chunk) => chunk.entries.iter().map(|(key, value)| key.len() + value.len() + 8).sum(),
             Self::FeedChunk(feed) => feed.entries.iter().map(FeedEntry::size_bytes).sum(),
             Self::ForwardRejected { .. }
@@ -261,6 +314,11 @@ impl Body {
             | Self::BarrierResponse { .. }
             | Self::ConfirmationRequest { .. }
             | Self::Confirmation { .. }
+            | Self::Congestion { .. }
+            | Self::SpeedProbeAck { .. }
+            | Self::Speed(_)
+            | Self::LeaderQuery {}
+            | Self::LeaderReport { .. }
             | Self::Term { .. } => 64,
         }
     }
@@ -288,6 +346,7 @@ impl FeedEntry {
 }
 
 wire_struct!(CoalescedMessages { messages, probe, echo });
+wire_struct!(MemberSpeed { sync_ms, probe_ms, is_degraded });
 wire_struct!(FeedChunk { boot, after, end, entries });
 wire_enum!(FeedPosition { 0 => Frontier(frontier), 1 => Number(number) });
 wire_struct!(FeedEntry { epoch, instances, value, order });
@@ -311,6 +370,13 @@ wire_enum!(Body {
     14 => Coalesced(coalesced),
     15 => ConfirmationRequest { id, frontier },
     16 => Confirmation { id },
+    17 => Congestion { receiver_delay_ms, quorum_delay_ms },
+    18 => SpeedProbe { id, padding },
+    19 => SpeedProbeAck { id },
+    20 => Speed(speed),
+    21 => LeaderQuery {},
+    22 => LeaderReport { leader },
+    23 => Relay { value, is_urgent },
 });
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Messaging between replicas: the choice of receivers ([`Fanout`]) and the message format ([`Envelope`]).
+//! Messaging between replicas: the choice of receivers ([`Fanout`]), the message format ([`Envelope`]), and the order in which a link sends
+//! ([`SendQueue`]).
 //!
 //! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
@@ -8,7 +9,9 @@
 mod envelope;
 mod fanout;
 mod nearest_quorum;
+mod send_queue;
 
-pub use envelope::{Body, CoalescedMessages, EncodedChunk, Envelope, FeedChunk, FeedEntry, FeedPosition, SnapshotChunk};
+pub use envelope::{Body, CoalescedMessages, EncodedChunk, Envelope, FeedChunk, FeedEntry, FeedPosition, MemberSpeed, SnapshotChunk};
 pub use fanout::{Fanout, NoThriftyEffect, check_thrifty};
 pub use nearest_quorum::NearestQuorum;
+pub use send_queue::{FRAGMENT_BYTES, Fragment, LinkLoad, MessageClass, SendQueue};

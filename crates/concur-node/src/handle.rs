@@ -20,7 +20,7 @@ use bytes::Bytes;
 use concur_core::{Confirmation, Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 pub use concur_replica::{
-    BATCHES_IN_FLIGHT_MAX, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
+    BATCHES_IN_FLIGHT_MAX, ClientId, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
 };
 use concur_store::engine::{EngineError, EngineReader, StateView};
 use std::sync::Arc;
@@ -60,6 +60,8 @@ pub enum GroupRequest<M> {
         body: Bytes,
         /// When the caller stops waiting.
         deadline: Instant,
+        /// Who sent it.
+        client: ClientId,
         /// Receives the response.
         reply: oneshot::Sender<ConfirmedResult>,
     },
@@ -71,6 +73,8 @@ pub enum GroupRequest<M> {
         request: TokenRequest,
         /// When the caller stops waiting.
         deadline: Instant,
+        /// Who sent it.
+        client: ClientId,
         /// Receives the response.
         reply: oneshot::Sender<ConfirmedTokenResult>,
     },
@@ -172,11 +176,12 @@ impl std::fmt::Debug for SnapshotSource {
 pub struct Handle<M> {
     requests: mpsc::Sender<GroupRequest<M>>,
     budget: Arc<InFlightBudget>,
+    client: ClientId,
 }
 
 impl<M> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        Self { requests: self.requests.clone(), budget: self.budget.clone() }
+        Self { requests: self.requests.clone(), budget: self.budget.clone(), client: self.client }
     }
 }
 
@@ -196,7 +201,13 @@ impl<M: StateMachine> Handle<M> {
     #[doc(hidden)]
     pub fn with_budget(requests_max: usize, budget: Arc<InFlightBudget>) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
         let (requests, receiver) = mpsc::channel(requests_max);
-        (Self { requests, budget }, receiver)
+        (Self { requests, budget, client: ClientId::default() }, receiver)
+    }
+
+    /// Returns a handle whose commands count as those of `client`. Under overload, clients that use more than their share are rejected
+    /// first.
+    pub fn for_client(&self, client: ClientId) -> Self {
+        Self { client, ..self.clone() }
     }
 
     /// Proposes a command and waits for its reply. Within a session the group applies it at most once.
@@ -222,10 +233,9 @@ impl<M: StateMachine> Handle<M> {
     /// Enqueues the command immediately, before the returned future is polled.
     #[doc(hidden)]
     pub fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = ConfirmedResult> {
-        let enqueue_result = self
-            .budget
-            .reserve(body.len())
-            .and_then(|reservation| Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, reply })?)));
+        let enqueue_result = self.budget.reserve(body.len()).and_then(|reservation| {
+            Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, client: self.client, reply })?))
+        });
         async {
             let (_reservation, response) = enqueue_result?;
             response.await.unwrap_or(Err(Refused::Unknown))

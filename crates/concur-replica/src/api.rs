@@ -6,7 +6,7 @@ use concur_core::{
     Ordering, ReplicaId, ReplicaSet, Run, SessionId, Strategy, Ticket, Value,
 };
 use concur_execution::{Consistency, SessionPosition, Stamp};
-use concur_network::Fanout;
+use concur_network::{Fanout, LinkLoad};
 use concur_peers::{Change as Reconfiguration, Configuration, FEATURE_LEVEL};
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -67,6 +67,11 @@ pub struct Settings {
     /// The queueing delay that the replica aims for under overload. Once commands have waited longer for a whole second, it rejects those
     /// that would, with [`Refused::Busy`]. It also rejects a command that would wait beyond its deadline. `None` disables both.
     pub queue_delay_target: Option<Duration>,
+    /// The group's weight among the groups that saturate a link or a disk together.
+    pub share: u32,
+    /// Whether voters compare their disks and links when writes are slow, and a leader that is much slower than the others transfers its
+    /// leadership.
+    pub detects_slow_members: bool,
     /// The maximum number of waiting reads.
     pub pending_reads_max: usize,
     /// The maximum number of queued peer messages. Further messages are dropped, as on a lossy link.
@@ -132,6 +137,8 @@ impl Settings {
             pending_commands_max: PENDING_COMMANDS_MAX,
             pending_bytes_max: 64 << 20,
             queue_delay_target: None,
+            share: 1,
+            detects_slow_members: false,
             pending_reads_max: 16_384,
             inbox_messages_max: 16_384,
             session_ttl: Duration::from_secs(600),
@@ -161,22 +168,14 @@ pub enum Event {
         /// The request.
         request: Request,
     },
-    /// Like [`Event::Request`] for a command, but a successful reply waits until the other members have applied it. The members that have
-    /// not are listed in [`Output::unconfirmed_members`].
-    RequestEverywhere {
+    /// Like [`Event::Request`], for a command with options.
+    Command {
         /// The driver's id for it.
         request_id: RequestId,
         /// The request.
         request: Request,
-    },
-    /// Like [`Event::Request`] for a command that has another [`Priority`] than a client's writes.
-    PriorityRequest {
-        /// The driver's id for it.
-        request_id: RequestId,
-        /// The request.
-        request: Request,
-        /// Its priority.
-        priority: Priority,
+        /// Its priority, its client, and when to reply.
+        options: CommandOptions,
     },
     /// A peer sent an envelope.
     Message {
@@ -195,8 +194,38 @@ pub enum Event {
     PeerFeatureLevel(ReplicaId, u32),
     /// The driver has read a chunk of a view, as requested in [`Output::view_requests`]. `None` means that the view is no longer available.
     ViewChunkRead(u64, Option<ViewChunk>),
+    /// The driver has measured its disk and its links. It reports about once per heartbeat interval while one of them is slow, and once
+    /// more afterwards.
+    Resources(ResourceLoad),
     /// The node is about to stop.
     Shutdown,
+}
+
+/// The load on the disk and the links that a replica uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResourceLoad {
+    /// The load of the link to each peer. Idle links may be left out.
+    pub links: Vec<(ReplicaId, LinkLoad)>,
+    /// The median time of the log's last few syncs.
+    pub sync_latency: Duration,
+    /// Whether syncs are slow because of the amount of data.
+    pub is_disk_saturated: bool,
+}
+
+/// Identifies a client, such as a connection, for fair admission under overload. Callers without an id share id 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct ClientId(pub u64);
+
+/// The options of an [`Event::Command`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CommandOptions {
+    /// How it is treated under overload.
+    pub priority: Priority,
+    /// Who sent it.
+    pub client: ClientId,
+    /// Whether a successful reply waits until the other members have applied it. The members that have not are listed in
+    /// [`Output::unconfirmed_members`].
+    pub executes_everywhere: bool,
 }
 
 /// How a command is treated under overload.
@@ -440,7 +469,8 @@ pub struct Output {
     pub deferrable_sends: Vec<usize>,
     /// Replies to clients.
     pub replies: Vec<(RequestId, Result<Reply, Refused>)>,
-    /// For each successful reply to an [`Event::RequestEverywhere`], in the order of `replies`: the members that have not confirmed it.
+    /// For each successful reply to a command that [executes everywhere](CommandOptions::executes_everywhere), in the order of `replies`:
+    /// the members that have not confirmed it.
     pub unconfirmed_members: Vec<(RequestId, ReplicaSet)>,
     /// The changes for the engine to write. No reply waits for them.
     pub write_batch: Option<WriteBatch>,
@@ -538,12 +568,45 @@ pub struct Status {
     pub role: MemberState,
     /// The member whose feed it follows, if any.
     pub feed_source: Option<ReplicaId>,
+    /// The member through which it reaches the leader, if it has no link of its own.
+    pub relay: Option<RelayRoute>,
+    /// The voters whose disk or links are much slower than the others'.
+    pub slow_members: Vec<(ReplicaId, SlowResource)>,
     /// A description of the uncommitted change that it proposed.
     pub pending_change: Option<String>,
     /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.
     pub pending_leader_transfer: Option<String>,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
     pub epoch_change_duration: Option<Duration>,
+}
+
+/// An indirect route to the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RelayRoute {
+    /// The voter that passes writes and reads on.
+    pub via: ReplicaId,
+    /// The leader, as that voter reports it.
+    pub leader: ReplicaId,
+}
+
+/// The resource that makes a member slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SlowResource {
+    /// Its log syncs slowly.
+    Disk,
+    /// Its links have a low rate or a high latency.
+    Link,
+}
+
+impl SlowResource {
+    /// The name in logs and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Link => "link",
+        }
+    }
 }
 
 /// How well a replica keeps up with its clients' commands.

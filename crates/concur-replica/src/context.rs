@@ -1,14 +1,17 @@
 //! `Context` holds the state that every component of a replica reads: its settings, its lifecycle state and the time of the current step.
 
-use crate::api::{MemberState, OutgoingMessage, Output, Settings};
+use crate::api::{MemberState, OutgoingMessage, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
-use concur_core::{BatchId, Epoch, Inspection, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
+use concur_core::{BatchId, Epoch, Inspection, LinkDelays, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
 use concur_network::{Body, Envelope};
 use concur_peers::{Configuration, Role};
 use std::time::Duration;
 
 /// The minimum retry delay. It guarantees that each step terminates, whatever the configured timeouts.
 pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
+
+/// The first feature level with messages about congestion, the members' speed, and relays.
+const GRAY_FAILURE_LEVEL: u32 = 4;
 
 /// The state that every component reads.
 pub(crate) struct Context {
@@ -19,6 +22,12 @@ pub(crate) struct Context {
     /// The node is about to stop.
     pub(crate) is_stopping: bool,
     pub(crate) rng: Rng,
+    /// The queueing delays of saturated links.
+    pub(crate) link_delays: LinkDelays,
+    /// The members to which the driver has no connection.
+    pub(crate) disconnected_members: ReplicaSet,
+    /// The route of a voter that cannot reach the leader directly.
+    pub(crate) relay: Option<RelayRoute>,
 }
 
 impl Context {
@@ -43,6 +52,16 @@ impl Context {
     /// The protocol's view of its state; empty if the replica is not a voter.
     pub(crate) fn inspect(&self) -> Inspection {
         self.lifecycle.protocol().map(|protocol| protocol.inspect()).unwrap_or_default()
+    }
+
+    /// The leader, if this replica leads or is connected to it.
+    pub(crate) fn reachable_leader(&self) -> Option<ReplicaId> {
+        self.inspect().leader.filter(|&leader| !self.disconnected_members.contains(leader))
+    }
+
+    /// Whether every member understands the messages about congestion, the members' speed, and relays.
+    pub(crate) fn handles_gray_failures(&self) -> bool {
+        self.settings.configuration.level >= GRAY_FAILURE_LEVEL
     }
 
     /// This replica's state as a member of the group.
@@ -82,4 +101,9 @@ impl Context {
         let bytes = Envelope { group: config.group, epoch: config.epoch, body }.encode();
         out.sends.extend(to.iter().map(|to| OutgoingMessage { to, is_urgent, bytes: bytes.clone() }));
     }
+}
+
+/// A duration in milliseconds, for a message.
+pub(crate) fn to_millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -66,10 +66,7 @@ impl Inbox {
         out.records.clear();
         out.sends.clear();
         for event in self.events.drain(..) {
-            if let Event::Request { request_id, .. }
-            | Event::RequestEverywhere { request_id, .. }
-            | Event::PriorityRequest { request_id, .. } = event
-            {
+            if let Event::Request { request_id, .. } | Event::Command { request_id, .. } = event {
                 out.replies.push((request_id, Err(Refused::Stopping)));
             }
         }

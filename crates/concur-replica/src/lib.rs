@@ -28,6 +28,9 @@
 //! | `confirmations` | holds a reply until the other members have applied its command |
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
 //! | `peers` | tracks the other members' liveness and progress |
+//! | `congestion` | tracks the queueing delays of the members' links |
+//! | `slow_members` | finds the voters whose disk or links are much slower than the others' |
+//! | `relay` | reaches the leader through another voter |
 //! | `membership` | proposes membership changes and leadership transfers, and derives the term |
 //! | `group_time` | advances the replicated clock, and expires sessions |
 //! | `feed` | streams applied entries to learners, and to voters that missed the end of an epoch |
@@ -46,6 +49,7 @@ mod applied_state;
 mod applier;
 mod batch_item;
 mod confirmations;
+mod congestion;
 mod context;
 mod feed;
 #[cfg(fuzzing)]
@@ -58,15 +62,18 @@ mod membership;
 mod peers;
 mod proposer;
 mod reads;
+mod relay;
 mod replica;
 mod replication;
 mod settings;
+mod slow_members;
 mod snapshot;
 mod storage;
 mod stored_state;
 
 pub use api::*;
 pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
+pub use concur_network::LinkLoad;
 pub use replica::Replica;
 pub use stored_state::{
     configuration_of, epoch_start_entries, is_replica_key, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch, stored_key,

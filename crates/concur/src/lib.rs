@@ -72,8 +72,8 @@ pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
 pub use concur_node::NodeError;
 pub use concur_node::handle::{
-    Answer, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,
-    SnapshotSource, Stamp, TokenRefused,
+    Answer, ClientId, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply,
+    Session, SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_server::NodeOptions;
 

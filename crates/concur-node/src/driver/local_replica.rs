@@ -12,7 +12,7 @@ use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
 use concur_peers::Configuration;
-use concur_replica::{Consistency, Event, Output, Priority, Refused, Replica, Request, RequestId};
+use concur_replica::{ClientId, CommandOptions, Consistency, Event, Output, Priority, Refused, Replica, Request, RequestId};
 use slab::Slab;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -197,13 +197,14 @@ impl<M: StateMachine> LocalReplica<M> {
     }
 
     /// Submits a client's command.
-    pub(super) fn submit_command(&mut self, waiter: Waiter<M>, request: Request, urgency: Urgency) {
-        let executes_everywhere = self.executes_everywhere;
-        self.submit(waiter, request, |request_id, request| match urgency {
-            Urgency::Normal if executes_everywhere => Event::RequestEverywhere { request_id, request },
-            Urgency::Normal | Urgency::PromptReply => Event::Request { request_id, request },
-            Urgency::Critical => Event::PriorityRequest { request_id, request, priority: Priority::High },
-        });
+    pub(super) fn submit_command(&mut self, waiter: Waiter<M>, request: Request, urgency: Urgency, client: ClientId) {
+        let (priority, executes_everywhere) = match urgency {
+            Urgency::Normal => (Priority::Normal, self.executes_everywhere),
+            Urgency::PromptReply => (Priority::Normal, false),
+            Urgency::Critical => (Priority::High, false),
+        };
+        let options = CommandOptions { priority, client, executes_everywhere };
+        self.submit(waiter, request, |request_id, request| Event::Command { request_id, request, options });
     }
 
     fn submit(&mut self, waiter: Waiter<M>, request: Request, into_event: impl FnOnce(RequestId, Request) -> Event) {
@@ -269,7 +270,8 @@ impl<M: StateMachine> LocalReplica<M> {
 
     fn propose_with(&mut self, body: Bytes, priority: Priority) {
         let request = Request::Command { session: None, body, timeout: Duration::from_secs(5) };
-        self.submit(Waiter::Internal, request, |request_id, request| Event::PriorityRequest { request_id, request, priority });
+        let options = CommandOptions { priority, ..CommandOptions::default() };
+        self.submit(Waiter::Internal, request, |request_id, request| Event::Command { request_id, request, options });
     }
 
     /// Requests that the engine store all applied changes, after a read barrier if one completes before the deadline.

@@ -239,9 +239,9 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 local.cached_status.rejected_by_disk += 1;
                 let _ = reply.send(Err(Refused::Busy));
             }
-            GroupRequest::Command { session, body, deadline, reply } => {
+            GroupRequest::Command { session, body, deadline, client, reply } => {
                 let (timeout, urgency) = (local.time_left(deadline), urgency(&body));
-                local.submit_command(Waiter::Command(reply), Request::Command { session, body, timeout }, urgency);
+                local.submit_command(Waiter::Command(reply), Request::Command { session, body, timeout }, urgency, client);
             }
             GroupRequest::Token { request: TokenRequest::Write { body, .. }, reply, .. }
                 if local.rejects_growth && self.tasks.as_ref().is_none_or(|tasks| tasks.needs_space(&body)) =>
@@ -249,14 +249,14 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 local.cached_status.rejected_by_disk += 1;
                 let _ = reply.send(Err(Refused::Busy.into()));
             }
-            GroupRequest::Token { token, request: kind, deadline, reply } => {
+            GroupRequest::Token { token, request: kind, deadline, client, reply } => {
                 let is_write = kind.is_write();
                 let urgency = if let TokenRequest::Write { body, .. } = &kind { Some(urgency(body)) } else { None };
                 match local.build_token_request(&token, kind, local.time_left(deadline)) {
                     Ok(request) => {
                         let waiter = Waiter::Token(TokenWaiter { token, is_write, is_command: urgency.is_some(), reply });
                         match urgency {
-                            Some(urgency) => local.submit_command(waiter, request, urgency),
+                            Some(urgency) => local.submit_command(waiter, request, urgency, client),
                             None => local.submit_request(waiter, request),
                         }
                     }

@@ -91,7 +91,7 @@ impl<M: StateMachine> Handle<M> {
             _ => None,
         };
         let deadline = Instant::now() + timeout;
-        self.send_request(|reply| GroupRequest::Token { token, request, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::Token { token, request, deadline, client: self.client, reply }).await?
     }
 
     /// Runs a query at the level in `options`, or else at `default_level`. Also returns the level that was served.

@@ -39,7 +39,7 @@ impl Applier {
             Ordering::Partial => batch.logged_ms,
         };
         let is_local = cx.is_local(batch.id);
-        let waiting_clients = if is_local { components.proposer.complete_batch(batch.id.number, cx.now) } else { Vec::new() };
+        let waiting_clients = if is_local { components.proposer.complete_batch(batch.id.number, cx) } else { Vec::new() };
         let stamp = current_stamp(Level::Strong, &components.state.sequencer, cx);
         let mut context = BatchContext { id: batch.id, time_ms, is_local, stamp, waiting_clients: waiting_clients.into_iter() };
         let (mut decoded_items, mut items) = (batch_item::decode(&batch.commands), std::mem::take(&mut self.item_buffer));

@@ -1,5 +1,5 @@
 //! The receiving side of a feed. A non-voter applies another member's entries in that member's apply order. A voter does the same to reach
-//! a reconfiguration entry that the others have already applied.
+//! a reconfiguration entry that the others have already applied, and while it needs a [relay](crate::relay).
 //!
 //! An observer always follows a source. A voter that learns of a later epoch buffers the feed of a member in that epoch until it contains
 //! the reconfiguration entry; it then applies the buffer and enters the next epoch. A replica that has no state, or needs entries that its
@@ -17,6 +17,7 @@ use concur_core::{BootCount, Epoch, Frontier, Instance, Ordering, ReplicaId, Rep
 use concur_execution::Sequencer;
 use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The number of unanswered requests after which another source is chosen.
 const REQUESTS_PER_SOURCE_MAX: u32 = 3;
@@ -27,6 +28,8 @@ const BUFFERED_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct FeedReceiver {
     source: Option<ReplicaId>,
+    /// The source is this voter's relay, whose entries are applied as they arrive.
+    is_relayed: bool,
     /// The source's boot count, and the feed number of the next expected instance.
     expected_position: Option<(BootCount, u64)>,
     /// Chunks that arrived out of order, at most as many as a source has in flight.
@@ -55,6 +58,19 @@ impl FeedReceiver {
     pub(crate) fn reset_for_epoch(&mut self, sources: ReplicaSet, now: Time) {
         let source = self.source.filter(|&source| sources.contains(source));
         *self = Self { source, request_at: now, source_change_count: self.source_change_count, progressed_at: now, ..Self::default() };
+    }
+
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.is_relayed
+    }
+
+    /// Follows a voter's relay, or stops following one. A feed that leads to a later epoch takes precedence.
+    pub(crate) fn follow_relay(&mut self, cx: &Context) {
+        let source = cx.relay.map(|route| route.via);
+        if cx.lifecycle.is_voter() && source != self.source && (self.is_relayed || self.source.is_none()) {
+            let (is_relayed, source_change_count) = (source.is_some(), self.source_change_count);
+            *self = Self { source, is_relayed, source_change_count, request_at: cx.now, progressed_at: cx.now, ..Self::default() };
+        }
     }
 
     /// Requests the feed again, after a snapshot was installed.
@@ -87,7 +103,8 @@ impl FeedReceiver {
             return;
         }
         let retry_interval = cx.settings.config.heartbeat * 2;
-        if self.source.is_none() || self.unanswered_request_count >= REQUESTS_PER_SOURCE_MAX || self.is_source_stale(is_fetching, group) {
+        let has_failed = self.unanswered_request_count >= REQUESTS_PER_SOURCE_MAX || self.is_source_stale(is_fetching, group);
+        if self.source.is_none() || (has_failed && !self.is_relayed) {
             self.progressed_at = cx.now;
             self.source = self.choose_source(group);
             self.later_epoch_peer = None;
@@ -95,6 +112,11 @@ impl FeedReceiver {
             self.source_change_count += 1;
         }
         self.request_at = cx.now + retry_interval;
+        // The next chunk may be waiting on a saturated link, and a new request would make the source send it again.
+        let allowance = self.source.map_or(Duration::ZERO, |source| cx.link_delays.allowance_for(source));
+        if self.expected_position.is_some() && cx.now < self.progressed_at + allowance {
+            return;
+        }
         self.unanswered_request_count += 1;
         let Some(source) = self.source else { return };
         let frontier = (!cx.lifecycle.is_empty()).then(|| self.received_frontier(group.sequencer, cx));
@@ -232,7 +254,8 @@ impl FeedReceiver {
     /// later epoch may have lost that epoch in a crash; a voter then chooses another source, or none.
     fn is_source_stale(&self, is_fetching: bool, group: GroupView<'_>) -> bool {
         let cx = group.cx;
-        let is_stale = cx.now.since(self.progressed_at) > cx.settings.config.election && !is_fetching;
+        let allowance = self.source.map_or(Duration::ZERO, |source| cx.link_delays.allowance_for(source));
+        let is_stale = cx.now.since(self.progressed_at) > cx.settings.config.election + allowance && !is_fetching;
         let is_other_member_ahead = |id: ReplicaId| Some(id) != self.source && group.is_ahead(id);
         is_stale && (cx.lifecycle.is_voter() || self.later_epoch_peer.is_some() || cx.other_members().iter().any(is_other_member_ahead))
     }

@@ -85,6 +85,10 @@ impl FeedSender {
         if frontier.as_ref().is_some_and(|frontier| frontier.epoch > cx.epoch()) {
             return; // The follower is ahead of this replica.
         }
+        let has_unacknowledged_chunks = self.followers.get(&from).is_some_and(|follower| follower.chunks_in_flight > 0);
+        if has_unacknowledged_chunks && cx.link_delays.backlogged_peers.contains(from) {
+            return; // The chunks are still on their way.
+        }
         let bytes_max = feed_chunk_bytes(cx);
         let chunk_after = |frontier: Frontier| Some((self.window.chunk_after_frontier(&frontier, bytes_max)?, frontier));
         let Some(((entries, chunk_end), frontier)) = frontier.and_then(chunk_after) else {

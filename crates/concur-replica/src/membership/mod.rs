@@ -5,6 +5,7 @@ mod future_epoch_buffer;
 mod leader_tenure;
 mod preferred_leader;
 mod reconfiguration;
+mod slow_leader;
 mod term;
 
 use crate::api::Output;
@@ -12,8 +13,9 @@ use crate::context::Context;
 use crate::peers::group_view::GroupView;
 use crate::proposer::Proposer;
 use crate::replication::Replication;
+use crate::slow_members::SlowMembers;
 use crate::storage::Storage;
-use concur_core::Time;
+use concur_core::{ReplicaSet, Time};
 use concur_peers::Configuration;
 use future_epoch_buffer::FutureEpochBuffer;
 use leader_tenure::LeaderTenure;
@@ -30,6 +32,8 @@ pub(crate) struct Membership {
     /// Another initial member has derived a different cluster id.
     needs_confirmation: bool,
     tenure: LeaderTenure,
+    /// The voters to which leadership is not transferred automatically.
+    slow_voters: ReplicaSet,
     pub(crate) terms: TermTracker,
     /// Messages of epochs that this replica has not entered yet.
     pub(crate) future_messages: FutureEpochBuffer,
@@ -42,6 +46,7 @@ pub(crate) struct Membership {
 pub(crate) struct ChangeComponents<'a> {
     pub(crate) group: GroupView<'a>,
     pub(crate) storage: &'a Storage,
+    pub(crate) slow_members: &'a SlowMembers,
     pub(crate) proposer: &'a mut Proposer,
     pub(crate) replication: &'a mut Replication,
 }
@@ -53,6 +58,7 @@ impl Membership {
             auto_change_due_since: None,
             needs_confirmation: false,
             tenure: LeaderTenure::new(now),
+            slow_voters: ReplicaSet::EMPTY,
             terms: TermTracker::default(),
             future_messages: FutureEpochBuffer::default(),
             has_unreported_configuration: true,

@@ -60,8 +60,8 @@ impl Membership {
             }
             Err(blocker) => blocker,
         };
-        let preferred_member =
-            most_preferred(cx.settings.configuration.voters(), cx).and_then(|id| cx.settings.configuration.member(id))?;
+        let preferred_member = most_preferred(cx.settings.configuration.voters().minus(self.slow_voters), cx)
+            .and_then(|id| cx.settings.configuration.member(id))?;
         Some(format!("{} is preferred and waits for {blocker}", preferred_member.name))
     }
 
@@ -99,7 +99,9 @@ impl Membership {
         let cx = group.cx;
         let configuration = &cx.settings.configuration;
         let is_more_preferred = |id: &ReplicaId| preference_rank(*id, cx) < preference_rank(cx.me(), cx);
-        let Some(id) = most_preferred(configuration.voters(), cx).filter(is_more_preferred) else { return Ok(None) };
+        let Some(id) = most_preferred(configuration.voters().minus(self.slow_voters), cx).filter(is_more_preferred) else {
+            return Ok(None);
+        };
         if cx.inspect().leader != Some(cx.me()) {
             return Ok(None);
         }
@@ -127,7 +129,7 @@ pub(super) fn most_preferred(members: ReplicaSet, cx: &Context) -> Option<Replic
 }
 
 /// The index of a member, or of its region, in the preference list; the list's length if neither is listed.
-fn preference_rank(id: ReplicaId, cx: &Context) -> usize {
+pub(super) fn preference_rank(id: ReplicaId, cx: &Context) -> usize {
     let preferences = &cx.settings.preferred_leaders;
     let member = cx.settings.configuration.member(id);
     let rank = member.and_then(|member| preferences.iter().position(|name| *name == member.name || *name == member.region));

@@ -22,7 +22,9 @@ impl Proposer {
         cx: &Context,
         out: &mut Output,
     ) {
-        let (commands_max, bytes_max) = (cx.settings.batch_commands_max.max(1), cx.settings.batch_bytes_max);
+        let (spare_commands, spare_bytes) = self.spare_capacity(lane).unwrap_or((usize::MAX, usize::MAX));
+        let commands_max = cx.settings.batch_commands_max.min(spare_commands).max(1);
+        let bytes_max = cx.settings.batch_bytes_max.min(spare_bytes);
         let queue = &mut self.queues[lane as usize];
         let queued_bytes = queue.bytes();
         let mut commands = Vec::with_capacity(queued_bytes.min(bytes_max));
@@ -60,7 +62,9 @@ impl Proposer {
         let id = BatchId { origin: cx.me(), boot: cx.settings.boot_count, number };
         let value = Value::Batch(Batch { id, logged_ms: cx.wall_ms, footprint, commands: commands.into() });
         let retry_at = cx.now + retry_timeout(0, cx);
-        self.inflight.by_number.insert(number, InflightBatch::new(value.clone(), lane, waiting_clients, cx.now, retry_at));
+        let bytes_in_flight = self.inflight.bytes(lane) + value.size_bytes();
+        let batch = InflightBatch { bytes_in_flight, ..InflightBatch::new(value.clone(), lane, waiting_clients, cx.now, retry_at) };
+        self.inflight.by_number.insert(number, batch);
         self.pacer.record_proposal(lane, cx.now);
         replication.push_input(AnyInput::Submit(value));
     }

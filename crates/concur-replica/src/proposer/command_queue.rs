@@ -1,6 +1,6 @@
 //! The queue of commands that wait for a batch.
 
-use crate::api::{Priority, RequestId};
+use crate::api::{ClientId, Priority, RequestId};
 use crate::batch_item::Item;
 use concur_core::{Footprint, Frontier, Time};
 use std::collections::VecDeque;
@@ -21,6 +21,7 @@ pub(crate) struct QueuedCommand {
     pub(crate) item: Item,
     pub(crate) deadline: Time,
     pub(crate) priority: Priority,
+    pub(crate) client: ClientId,
     /// When it entered the queue.
     pub(crate) queued_at: Time,
     /// Its read and write sets, if they cannot be derived from the item.
@@ -33,7 +34,7 @@ impl QueuedCommand {
     /// Creates a command whose read and write sets are derived from its item.
     pub(crate) fn new(request_id: Option<RequestId>, item: Item, deadline: Time) -> Self {
         let priority = if request_id.is_some() { Priority::Normal } else { Priority::Maintenance };
-        Self { request_id, item, deadline, priority, queued_at: Time(0), footprint: None, required_frontier: None }
+        Self { request_id, item, deadline, priority, client: ClientId(0), queued_at: Time(0), footprint: None, required_frontier: None }
     }
 }
 

@@ -5,7 +5,9 @@
 //! - if no leader is known, as soon as the protocol has handled an input that may reveal the leader, but after at least a quarter of a
 //!   heartbeat interval and at most a whole one ([`Replication::retry_at`]);
 //! - if a peer rejected it without naming a leader, or was overloaded, after 1, 2, 4, then 8 heartbeats;
-//! - otherwise after an election timeout, which doubles with each retry.
+//! - otherwise after an election timeout, which doubles with each retry, and grows while links are saturated.
+//!
+//! A replica that has no link to the leader sends its batches through a [relay](crate::relay).
 
 use super::Proposer;
 use super::inflight::{BACKOFF_DOUBLINGS_MAX, retry_timeout};
@@ -43,6 +45,28 @@ impl Proposer {
             Some(id) if applied_table.contains(id) => out.trace_notes.push(("duplicate batch skipped", None)),
             Some(_) if cx.settings.bundle_commands_min.is_some() => self.bundler.add_forwarded(from, value, cx.now),
             Some(_) => replication.push_input(AnyInput::Submit(value)),
+        }
+    }
+
+    /// Handles a value whose origin cannot reach the leader: passes it on to the leader, or proposes it.
+    pub(crate) fn handle_relay(
+        &mut self,
+        from: ReplicaId,
+        (value, is_urgent): (Value, bool),
+        applied_table: &AppliedTable,
+        replication: &mut Replication,
+        cx: &Context,
+        out: &mut Output,
+    ) {
+        let Some(origin) = value.id().map(|id| id.origin).filter(|origin| cx.other_members().contains(*origin)) else {
+            return out.trace_notes.push(("malformed envelope dropped", None));
+        };
+        match cx.reachable_leader().filter(|&leader| leader != cx.me() && origin == from) {
+            Some(leader) => {
+                out.trace_notes.push(("batch relayed to the leader", None));
+                cx.send_body(ReplicaSet::one(leader), is_urgent, Body::Relay { value, is_urgent }, out);
+            }
+            None => self.handle_forward(origin, value, applied_table, replication, cx, out),
         }
     }
 
@@ -103,7 +127,7 @@ impl Proposer {
         let retry_at = cx.now + retry_timeout(retry_count, cx);
         let Some(batch) = self.inflight.by_number.get_mut(&number) else { return };
         batch.retry_count = retry_count;
-        batch.retry_at = retry_at;
+        (batch.retry_at, batch.sent_at) = (retry_at, cx.now);
         batch.redirect_count = 0;
         batch.awaits_leader = false;
         (batch.is_retrying, batch.is_rejected) = (true, false);
@@ -119,17 +143,22 @@ impl Proposer {
         let Some(batch) = self.inflight.by_number.get_mut(&number) else { return true };
         let rotation = (batch.retry_count + batch.redirect_count) as usize % candidates.len().max(1);
         let fallback = if cx.lifecycle.is_voter() { None } else { candidates.iter().nth(rotation) };
-        let to = leader.filter(|&to| to != me && voters.contains(to)).or(fallback);
+        let leader = leader.filter(|&to| to != me && voters.contains(to));
+        // A non-voter learns of the leader from a voter that can reach it.
+        let is_cut_off = cx.handles_gray_failures() && leader.is_some_and(|leader| cx.disconnected_members.contains(leader));
+        let relay = cx.relay.map(|route| route.via).or(fallback.filter(|&voter| is_cut_off && Some(voter) != leader));
+        let to = relay.or(leader).or(fallback);
         // Do not resend the batch to a replica that already has it and has become unresponsive. Poll the protocol until it names another
         // leader, or that replica responds.
         let is_unresponsive = |to: &ReplicaId| peers.get(*to).is_some_and(|peer| cx.now.since(peer.last_contact) >= contact_timeout);
-        let to = to.filter(|to| batch.forwarded_to != Some(*to) || !is_unresponsive(to));
+        let to = to.filter(|to| batch.forwarded_to != Some(*to) || cx.relay.is_some() || !is_unresponsive(to));
         let Some(to) = to.filter(|_| batch.redirect_count < REDIRECTS_MAX) else { return false };
         batch.redirect_count += 1;
         batch.forwarded_to = Some(to);
-        batch.retry_at = retry_at;
-        let body = Body::Forward(batch.value.clone());
-        cx.send_body(ReplicaSet::one(to), batch.lane == Lane::High, body, out);
+        (batch.retry_at, batch.sent_at) = (retry_at, cx.now);
+        let (value, is_urgent) = (batch.value.clone(), batch.lane == Lane::High);
+        let body = if relay.is_some() { Body::Relay { value, is_urgent } } else { Body::Forward(value) };
+        cx.send_body(ReplicaSet::one(to), is_urgent, body, out);
         true
     }
 

@@ -25,6 +25,10 @@ pub(crate) struct InflightBatch {
     pub(crate) value: Value,
     pub(crate) lane: Lane,
     pub(crate) proposed_at: Time,
+    /// The bytes that its lane had in flight when it was proposed, including its own.
+    pub(crate) bytes_in_flight: usize,
+    /// When it was last submitted or forwarded.
+    pub(crate) sent_at: Time,
     /// The client that waits for each command.
     pub(crate) waiting_clients: Vec<Option<(RequestId, Time)>>,
     /// The replica to which it was last forwarded, if any.
@@ -56,6 +60,8 @@ impl InflightBatch {
             value,
             lane,
             proposed_at,
+            bytes_in_flight: 0,
+            sent_at: proposed_at,
             waiting_clients,
             forwarded_to: None,
             retry_at,
@@ -110,7 +116,7 @@ impl InflightBatches {
     /// Schedules all batches for immediate resubmission, and returns whether there are any.
     pub(crate) fn resubmit_all(&mut self, now: Time) -> bool {
         for batch in self.by_number.values_mut() {
-            (batch.retry_at, batch.retry_count) = (now, 0);
+            (batch.retry_at, batch.retry_count, batch.sent_at) = (now, 0, now);
         }
         !self.by_number.is_empty()
     }
@@ -130,6 +136,23 @@ impl InflightBatches {
             .iter()
             .filter(move |(_, batch)| batch.lane == lane && !batch.value.is_reconfig())
             .map(|(&number, batch)| (number, batch))
+    }
+
+    /// The size of a lane's in-flight batches.
+    pub(crate) fn bytes(&self, lane: Lane) -> usize {
+        self.batches(lane).map(|(_, batch)| batch.value.size_bytes()).sum()
+    }
+
+    /// Postpones the resubmission of batches that have timed out but may still be waiting on a saturated link.
+    pub(crate) fn postpone_timeouts(&mut self, cx: &Context) {
+        for batch in self.by_number.values_mut().filter(|batch| batch.retry_at <= cx.now && !batch.is_rejected) {
+            let link_allowance = batch.forwarded_to.map_or(Duration::ZERO, |to| cx.link_delays.allowance_for(to));
+            let has_timed_out = batch.retry_at >= batch.sent_at + retry_timeout(0, cx);
+            let allowance = link_allowance + cx.link_delays.group_allowance();
+            if has_timed_out && cx.now < batch.sent_at + retry_timeout(0, cx) + allowance {
+                batch.retry_at = cx.now + cx.settings.config.heartbeat.max(RETRY_DELAY_MIN);
+            }
+        }
     }
 
     /// Whether a batch of this lane was rejected, lost or committed out of order, and is not applied yet.

@@ -4,9 +4,11 @@
 //! however slow the disk or the network is. The shedder measures how fast a backlog drains, and so predicts each new command's wait.
 //!
 //! As in CoDel (Nichols and Jacobson 2012), a burst may exceed the target delay, but a standing queue may not. Unlike CoDel, the shedder
-//! rejects at the entrance: accepted commands keep their order, and a rejected client learns of it immediately.
+//! rejects at the entrance: accepted commands keep their order, and a rejected client learns of it immediately. Clients that use more than
+//! their share are rejected at a shorter delay than the others ([`ClientUsage`]).
 
-use super::command_queue::CommandQueue;
+use super::client_usage::ClientUsage;
+use super::command_queue::{CommandQueue, QueuedCommand};
 use concur_core::Time;
 use std::time::Duration;
 
@@ -37,6 +39,7 @@ pub(super) struct LoadShedder {
     above_target_since: Option<Time>,
     /// Until when the target is enforced.
     sheds_until: Time,
+    client_usage: ClientUsage,
 }
 
 impl LoadShedder {
@@ -57,20 +60,34 @@ impl LoadShedder {
     }
 
     /// Decides whether to reject a command that arrives behind `queued_bytes`, with `time_left` for waiting.
-    pub(super) fn check(&mut self, queued_bytes: usize, time_left: Duration, target: Duration, now: Time) -> Option<Overload> {
-        let wait = self.predicted_wait(queued_bytes, now)?;
+    pub(super) fn check(
+        &mut self,
+        command: &QueuedCommand,
+        queued_bytes: usize,
+        time_left: Duration,
+        target: Duration,
+        now: Time,
+    ) -> Option<Overload> {
+        if self.full_batch.is_none() && now >= self.sheds_until {
+            return None;
+        }
+        let wait = self.predicted_wait(queued_bytes);
         let has_standing_queue = self.above_target_since.is_some_and(|since| now.since(since) >= BURST_INTERVAL);
-        if wait > target && (has_standing_queue || now < self.sheds_until) {
+        if wait > self.client_usage.delay_limit(command.client, target) && (has_standing_queue || now < self.sheds_until) {
             self.sheds_until = now + BURST_INTERVAL;
             return Some(Overload::Delay);
         }
-        (wait > time_left).then_some(Overload::Deadline)
+        if wait > time_left {
+            return Some(Overload::Deadline);
+        }
+        self.client_usage.charge(command.client, command.item.size_bytes(), now);
+        None
     }
 
-    /// How long the backlog takes to drain. `None` if the command may still fit into the next batch, or there is no recent measurement.
-    fn predicted_wait(&self, queued_bytes: usize, now: Time) -> Option<Duration> {
-        let is_measured = self.drained_bytes > 0 && (self.full_batch.is_some() || now < self.sheds_until);
-        let wait_ns = || queued_bytes as u128 * self.drain_time.as_nanos() / self.drained_bytes;
-        (is_measured && queued_bytes > self.batch_bytes).then(|| Duration::from_nanos(u64::try_from(wait_ns()).unwrap_or(u64::MAX)))
+    /// How long the backlog takes to drain. Zero if the command may still fit into the next batch, or there is no measurement.
+    fn predicted_wait(&self, queued_bytes: usize) -> Duration {
+        let wait_ns = (queued_bytes as u128 * self.drain_time.as_nanos()).checked_div(self.drained_bytes);
+        let wait_ns = wait_ns.filter(|_| queued_bytes > self.batch_bytes).unwrap_or(0);
+        Duration::from_nanos(u64::try_from(wait_ns).unwrap_or(u64::MAX))
     }
 }

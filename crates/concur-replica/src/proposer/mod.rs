@@ -6,13 +6,16 @@
 //! flight at a time, because smaller batches would cost more and gain nothing. A busy leader proposes its own batch together with batches
 //! that are about to be forwarded ([`BatchBundler`]).
 //!
-//! Under overload, [`LoadShedder`] keeps the queue short. Time ticks and lease renewals have a [`Lane`] of their own. Otherwise the leader's
+//! Under overload, [`CongestionWindow`] limits the bytes in flight, and [`LoadShedder`] keeps the queue short.
+//! Time ticks and lease renewals have a [`Lane`] of their own. Otherwise the leader's
 //! ticks would advance while an overloaded follower queues renewals, and a lease would expire although its holder is alive.
 
 mod batch_builder;
 mod batch_order;
 mod bundler;
+mod client_usage;
 pub(crate) mod command_queue;
+mod congestion_window;
 mod forwarding;
 mod inflight;
 mod lane;
@@ -30,6 +33,7 @@ use command_queue::{CommandQueue, QueuedCommand};
 use concur_core::{AnyInput, BatchId, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer};
 use concur_peers::{ChangeError, Configuration, Outcome};
+use congestion_window::{CommitSample, CongestionWindow};
 use inflight::{InflightBatch, InflightBatches, retry_timeout};
 use lane::Lane;
 use load_shedder::{LoadShedder, Overload};
@@ -49,6 +53,11 @@ pub(crate) struct Proposer {
     /// When a batch was last applied.
     last_completion_at: Time,
     inflight: InflightBatches,
+    window: CongestionWindow,
+    /// The driver's limit for the normal commands in flight, while groups compete for its thread.
+    commands_in_flight_max: Option<usize>,
+    /// The lowest commit latency since it was last taken.
+    unreported_latency: Option<Duration>,
     pacer: PipelinePacer,
     bundler: BatchBundler,
 }
@@ -79,7 +88,7 @@ impl Proposer {
         }
         let target = cx.settings.queue_delay_target.filter(|_| command.priority == Priority::Normal)?;
         let time_left = command.deadline.since(cx.now).saturating_sub(self.pacer.min_latency());
-        match self.load_shedder.check(queue.bytes(), time_left, target, cx.now)? {
+        match self.load_shedder.check(command, queue.bytes(), time_left, target, cx.now)? {
             Overload::Delay => self.load_status.rejected_by_delay += 1,
             Overload::Deadline => self.load_status.rejected_by_deadline += 1,
         }
@@ -135,6 +144,7 @@ impl Proposer {
                 self.propose_batch(lane, machine, replication, cx, out);
             }
         }
+        self.inflight.postpone_timeouts(cx);
         let overdue_numbers: Vec<u64> =
             self.inflight.by_number.iter().filter(|(_, batch)| batch.retry_at <= cx.now).map(|(&n, _)| n).collect();
         for number in overdue_numbers {
@@ -157,7 +167,32 @@ impl Proposer {
         if configuration.level < BATCH_ORDER_LEVEL || in_flight_count >= *limit || self.inflight.has_retrying_batch(lane) {
             return None;
         }
-        self.pacer.next_batch_at(lane, cx.settings.batch_spacing, *limit)
+        let has_room = || self.spare_capacity(lane).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
+        self.pacer.next_batch_at(lane, cx.settings.batch_spacing, *limit).filter(|_| has_room())
+    }
+
+    /// The further commands and bytes that a lane may have in flight; `None` if there is no limit.
+    fn spare_capacity(&self, lane: Lane) -> Option<(usize, usize)> {
+        let (commands_max, bytes_max) = (self.commands_in_flight_max.unwrap_or(usize::MAX), self.window.bytes_max());
+        if lane == Lane::High || commands_max.min(bytes_max) == usize::MAX {
+            return None;
+        }
+        let command_count: usize = self.inflight.batches(lane).map(|(_, batch)| batch.waiting_clients.len()).sum();
+        Some((commands_max.saturating_sub(command_count), bytes_max.saturating_sub(self.inflight.bytes(lane))))
+    }
+
+    pub(crate) fn limit_commands_in_flight(&mut self, commands_max: Option<usize>) {
+        self.commands_in_flight_max = commands_max;
+    }
+
+    /// Records when a link or a disk of any member was last saturated.
+    pub(crate) fn record_saturation(&mut self, saturated_at: Option<Time>) {
+        self.window.record_saturation(saturated_at);
+    }
+
+    /// The lowest commit latency since the last call.
+    pub(crate) fn take_commit_latency(&mut self) -> Option<Duration> {
+        self.unreported_latency.take()
     }
 
     /// When [`propose`](Self::propose) has work to do.
@@ -190,9 +225,16 @@ impl Proposer {
     }
 
     /// Removes a local batch that is being applied, and returns the client that waits for each of its commands.
-    pub(crate) fn complete_batch(&mut self, number: u64, now: Time) -> Vec<Option<(RequestId, Time)>> {
+    pub(crate) fn complete_batch(&mut self, number: u64, cx: &Context) -> Vec<Option<(RequestId, Time)>> {
         let Some(batch) = self.inflight.remove(number) else { return Vec::new() };
-        self.pacer.record_latency(now.since(batch.proposed_at), now);
+        let (proposed_at, bytes_in_flight, now) = (batch.proposed_at, batch.bytes_in_flight, cx.now);
+        let latency = now.since(proposed_at);
+        self.pacer.record_latency(latency, now);
+        self.unreported_latency = Some(self.unreported_latency.map_or(latency, |lowest| lowest.min(latency)));
+        if batch.lane == Lane::Normal {
+            let sample = CommitSample { proposed_at, bytes_in_flight, min_latency: self.pacer.min_latency() };
+            self.window.record_commit(sample, cx.settings.share, now);
+        }
         self.last_completion_at = now;
         batch.waiting_clients
     }

@@ -1,4 +1,4 @@
-//! Requests read barriers from the protocol, or from a voter if this replica does not vote, and handles the responses.
+//! Requests read barriers from the protocol, or from a voter if this replica does not vote or needs a relay, and handles the responses.
 
 use super::{BarrierRound, GrantedReads, PendingRead, QUORUM_TIMEOUT_ELECTIONS, Reads, Timestamp};
 use crate::api::Output;
@@ -39,6 +39,9 @@ impl Reads {
         let requested = (footprint == Footprint::Everything).then(|| Timestamp::now(cx));
         self.rounds
             .insert(id, BarrierRound { reads, requested_at: requested, retry_at: now + cx.settings.config.election, was_rejected: false });
+        if let Some(route) = cx.relay {
+            return cx.send_body(ReplicaSet::one(route.via), false, Body::BarrierRequest { id, footprint }, out);
+        }
         if cx.lifecycle.is_voter() {
             return replication.push_input(AnyInput::Read { id, footprint });
         }

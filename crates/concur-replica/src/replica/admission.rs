@@ -1,11 +1,12 @@
 //! Admission: the replica dispatches each offered event to the component that handles it.
 
 use super::Replica;
-use crate::api::{Event, Output, Priority, Refused, Request, RequestId};
+use crate::api::{CommandOptions, Event, Output, Refused, Request, RequestId};
 use crate::batch_item::Item;
 use crate::peers::progress::ReportOutcome;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::reads::{PendingRead, reject_read};
+use crate::relay::handle_leader_query;
 use crate::snapshot::sender::ChunkRequest;
 use bytes::Bytes;
 use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine};
@@ -19,11 +20,12 @@ impl<M: StateMachine> Replica<M> {
         while let Some(event) = self.inbox.pop() {
             match event {
                 Event::Request { request: Request::Read { .. }, .. } if self.is_applying() => self.inbox.defer(event, &self.cx, out),
-                Event::Request { request_id, request } => self.handle_request(request_id, request, Priority::Normal, out),
-                Event::PriorityRequest { request_id, request, priority } => self.handle_request(request_id, request, priority, out),
-                Event::RequestEverywhere { request_id, request } => {
-                    self.confirmations.waiter.register(request_id, request.timeout(), &self.cx);
-                    self.handle_request(request_id, request, Priority::Normal, out)
+                Event::Request { request_id, request } => self.handle_request(request_id, request, CommandOptions::default(), out),
+                Event::Command { request_id, request, options } => {
+                    if options.executes_everywhere {
+                        self.confirmations.waiter.register(request_id, request.timeout(), &self.cx);
+                    }
+                    self.handle_request(request_id, request, options, out)
                 }
                 Event::Message { from, bytes } => self.handle_message(from, &bytes, out),
                 Event::RecordsDurable(ticket) => self.replication.handle_durable(ticket, &self.cx, out),
@@ -31,6 +33,11 @@ impl<M: StateMachine> Replica<M> {
                 Event::PeerHealth(id, health) => self.handle_peer_health(id, health, out),
                 Event::PeerFeatureLevel(id, level) => self.peers.record_level(id, level),
                 Event::ViewChunkRead(view, chunk) => self.snapshots.sender.handle_view_chunk(view, chunk, &self.cx, out),
+                Event::Resources(load) => {
+                    self.slow_members.record_sync_latency(load.sync_latency);
+                    self.congestion.handle_resources(&load, &self.cx, out);
+                    self.publish_congestion();
+                }
                 Event::Shutdown => {
                     self.cx.is_stopping = true;
                     self.reads.reject_held_reads(out);
@@ -41,18 +48,19 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn handle_request(&mut self, request_id: RequestId, request: Request, priority: Priority, out: &mut Output) {
+    fn handle_request(&mut self, request_id: RequestId, request: Request, options: CommandOptions, out: &mut Output) {
+        let CommandOptions { priority, client, .. } = options;
         if self.cx.is_stopping {
             return out.replies.push((request_id, Err(Refused::Stopping)));
         }
         match request {
             Request::Command { session, body, timeout } => {
                 let command = QueuedCommand::new(Some(request_id), Item::Command { session, body }, self.cx.now + timeout);
-                self.proposer.enqueue_command(QueuedCommand { priority, ..command }, &self.cx, out);
+                self.proposer.enqueue_command(QueuedCommand { priority, client, ..command }, &self.cx, out);
             }
             Request::CommandAfter { required_frontier, session, body, timeout } => {
                 let command = QueuedCommand::new(Some(request_id), Item::Command { session, body }, self.cx.now + timeout);
-                self.proposer.enqueue_command_after(required_frontier, QueuedCommand { priority, ..command }, &self.cx, out);
+                self.proposer.enqueue_command_after(required_frontier, QueuedCommand { priority, client, ..command }, &self.cx, out);
             }
             Request::OpenSession { session, timeout } => {
                 let deadline = self.cx.now + timeout;
@@ -121,7 +129,7 @@ impl<M: StateMachine> Replica<M> {
             Body::Term { term } => self.membership.terms.handle_term(term),
             Body::NoDurableState { incarnation } => self.peers.handle_no_durable_state(from, incarnation, &self.cx),
             Body::SnapshotRequest { transfer_id, chunk_index } => {
-                let request = ChunkRequest { from, transfer_id, chunk_index };
+                let request = ChunkRequest { from, transfer_id, chunk_index, is_link_busy: self.congestion.is_sending_snapshot_to(from) };
                 self.snapshots.sender.handle_request(request, &self.state.sequencer, &self.feeds.sender, &mut self.cx, out)
             }
             Body::SnapshotChunk(chunk) => self.receive_snapshot_chunk(from, chunk.into(), out),
@@ -133,6 +141,13 @@ impl<M: StateMachine> Replica<M> {
             Body::SnapshotRequired {} => self.handle_feed_gone(from, out),
             Body::ConfirmationRequest { id, frontier } => self.confirmations.responder.handle_request(from, id, frontier),
             Body::Confirmation { id } => self.confirmations.waiter.handle_confirmation(from, id, &self.cx),
+            Body::Congestion { receiver_delay_ms, quorum_delay_ms } => {
+                self.congestion.handle_report(from, receiver_delay_ms, quorum_delay_ms, &self.cx);
+                self.publish_congestion();
+            }
+            Body::SpeedProbe { id, .. } => self.slow_members.handle_probe(from, id, &self.congestion, &self.cx, out),
+            Body::SpeedProbeAck { id } => self.slow_members.handle_probe_ack(from, id, &self.congestion, &self.cx, out),
+            Body::Speed(speed) => self.slow_members.handle_speed(from, speed, &self.cx),
             // A barrier's frontier carries its own epoch.
             Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),
             body if epoch == self.cx.epoch() && !self.cx.lifecycle.is_changing_epoch() => {
@@ -157,6 +172,16 @@ impl<M: StateMachine> Replica<M> {
             }
             Body::Forward(value) => {
                 self.proposer.handle_forward(from, value, &self.state.applied_table, &mut self.replication, &self.cx, out)
+            }
+            Body::Relay { value, is_urgent } => {
+                self.proposer.handle_relay(from, (value, is_urgent), &self.state.applied_table, &mut self.replication, &self.cx, out)
+            }
+            Body::LeaderQuery {} => handle_leader_query(from, &self.cx, out),
+            Body::LeaderReport { leader } => {
+                if self.relay.handle_leader_report(from, leader, &mut self.cx) {
+                    out.trace_notes.push(("relay to the leader chosen", None));
+                    self.feeds.receiver.follow_relay(&self.cx);
+                }
             }
             Body::ForwardRejected { id, leader, is_busy } => {
                 let reason = if is_busy { Refusal::Busy } else { Refusal::Redirect(leader) };
@@ -211,6 +236,8 @@ impl<M: StateMachine> Replica<M> {
             self.replication.push_input(AnyInput::Peer(id, health));
         }
         self.peers.record_health(id, health);
+        let others = self.cx.disconnected_members.without(id);
+        self.cx.disconnected_members = if health == Health::Down { others.with(id) } else { others };
         if health == Health::Down {
             self.proposer.handle_peer_down(id, &self.cx);
         }

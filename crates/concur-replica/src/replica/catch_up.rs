@@ -1,7 +1,7 @@
 //! Catching up: the replica applies the entries of a feed, or replaces its state with a snapshot.
 
 use super::Replica;
-use crate::api::{InstalledSnapshot, Output};
+use crate::api::{Decision, InstalledSnapshot, Output};
 use crate::snapshot::receiver::ReceivedSnapshot;
 use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
 use concur_execution::{NextDecision, Sequencer};
@@ -40,10 +40,24 @@ impl<M: StateMachine> Replica<M> {
             if is_catching_up {
                 self.broadcast_progress(self.cx.other_members(), out);
             }
+        } else if self.feeds.receiver.is_relayed() {
+            self.commit_relayed_entries(entries, out);
         } else if self.feeds.receiver.buffer_entries(entries, &self.cx) {
             self.apply_feed_through_reconfig(from, out);
         } else if self.feeds.receiver.is_buffer_full() {
             self.fall_back_to_snapshot(from, out);
+        }
+    }
+
+    /// Passes the entries from a voter's relay to its sequencer, beside the decisions of its own protocol.
+    fn commit_relayed_entries(&mut self, entries: Vec<FeedEntry>, out: &mut Output) {
+        for entry in entries {
+            if self.relay.accept_entry(&entry, &self.state.sequencer, &self.cx) {
+                let FeedEntry { epoch, instances, value, order } = entry;
+                let decision = Decision { epoch, instances, value, order, dependencies: None };
+                self.applier.commit(decision, &mut self.state.sequencer, &self.cx, out);
+                self.feeds.receiver.record_progress(self.cx.now);
+            }
         }
     }
 

@@ -25,6 +25,8 @@ impl<M: StateMachine> Replica<M> {
             configuration: self.cx.settings.configuration.clone(),
             role: self.cx.member_state(),
             feed_source: self.feeds.receiver.source(),
+            relay: self.cx.relay,
+            slow_members: self.slow_members.flagged().collect(),
             pending_change: self.proposer.pending_change(),
             pending_leader_transfer: self
                 .membership
@@ -61,6 +63,11 @@ impl<M: StateMachine> Replica<M> {
     /// The number of uncommitted batches from this replica's clients.
     pub fn batches_in_flight(&self) -> usize {
         self.proposer.batches_in_flight()
+    }
+
+    /// Limits the number of uncommitted normal commands, so that other groups get their share of the driver's thread.
+    pub fn limit_commands_in_flight(&mut self, commands_max: Option<usize>) {
+        self.proposer.limit_commands_in_flight(commands_max);
     }
 
     /// Whether serializable reads are held, because the replica has just started and is probing for a quorum or catching up.

@@ -83,6 +83,8 @@ impl<M: StateMachine> Replica<M> {
         };
         self.storage.reset_for_epoch(self.cx.epoch());
         self.peers.reset_for_epoch(&self.cx);
+        self.cx.disconnected_members = self.cx.disconnected_members.intersection(self.cx.other_members());
+        self.cx.relay = None;
         self.confirmations.waiter.forget_removed_members(&self.cx);
         let sources = if self.cx.settings.may_vote() { ReplicaSet::EMPTY } else { self.cx.other_members() };
         self.feeds.receiver.reset_for_epoch(sources, self.cx.now);
@@ -99,6 +101,7 @@ impl<M: StateMachine> Replica<M> {
         self.replication.leave_epoch(&self.cx);
         self.applier.leave_epoch();
         self.proposer.leave_epoch();
+        self.relay.leave_epoch();
         self.snapshots.receiver.reset_for_epoch();
         self.cx.lifecycle.leave_epoch(mark, is_fresh_start, self.cx.now);
     }

@@ -13,6 +13,10 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.housekeeping_at = self.cx.now + self.cx.settings.config.heartbeat;
+        self.publish_congestion();
+        self.relay.maintain_route(&mut self.cx, out);
+        self.feeds.receiver.follow_relay(&self.cx);
+        self.relay.notify_protocol(self.storage.durable_frontier(), &self.state.sequencer, &mut self.replication);
         self.proposer.expire_inflight(self.cx.now, out);
         self.reads.expire(self.cx.now, out);
         self.confirmations.waiter.send_latest_round(&self.cx, out);
@@ -26,8 +30,11 @@ impl<M: StateMachine> Replica<M> {
         self.advance_floor();
         self.group_time.expire_sessions(&self.state, &mut self.proposer, &self.cx, out);
         self.peers.sample_progress(&self.state.sequencer, &self.cx);
+        let (commit_latency, applied_count) = (self.proposer.take_commit_latency(), self.state.sequencer.applied_count());
+        self.slow_members.start_round_if_due(commit_latency, applied_count, &self.congestion, &self.cx, out);
         let (membership, mut components) = self.split_membership();
         membership.propose_automatic_change(&mut components, out);
+        membership.transfer_from_slow_leader(&mut components, out);
         membership.transfer_to_preferred_leader(&mut components, out);
         let leader = self.cx.inspect().leader;
         self.group_time.update_tick_delay(leader, &self.peers, &self.cx);
@@ -42,8 +49,14 @@ impl<M: StateMachine> Replica<M> {
         self.peers.broadcast_progress(to, &self.state.sequencer, &self.storage, &self.cx, out);
     }
 
+    /// Passes the links' delays to the components that adapt to them.
+    pub(super) fn publish_congestion(&mut self) {
+        self.congestion.publish_delays(&mut self.cx);
+        self.proposer.record_saturation(self.congestion.saturated_at());
+    }
+
     /// Recomputes the truncation point.
     pub(super) fn advance_floor(&mut self) {
-        self.storage.advance_floor(&self.peers, &self.snapshots.sender, &mut self.replication, &self.cx);
+        self.storage.advance_floor(&self.peers, &self.snapshots.sender, &self.relay, &mut self.replication, &self.cx);
     }
 }

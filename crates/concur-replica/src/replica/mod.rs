@@ -13,6 +13,7 @@ use crate::api::{Event, Output};
 use crate::applied_state::AppliedState;
 use crate::applier::{Applier, ApplyComponents};
 use crate::confirmations::Confirmations;
+use crate::congestion::Congestion;
 use crate::context::Context;
 use crate::feed::Feeds;
 use crate::group_time::GroupTime;
@@ -21,7 +22,9 @@ use crate::membership::{ChangeComponents, Membership};
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::reads::Reads;
+use crate::relay::Relay;
 use crate::replication::Replication;
+use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
 use concur_core::{StateMachine, Time};
@@ -42,6 +45,9 @@ pub struct Replica<M> {
     confirmations: Confirmations,
     storage: Storage,
     peers: Peers,
+    congestion: Congestion,
+    slow_members: SlowMembers,
+    relay: Relay,
     membership: Membership,
     group_time: GroupTime,
     feeds: Feeds,
@@ -147,8 +153,13 @@ impl<M: StateMachine> Replica<M> {
     /// The membership, with the other components that it borrows to propose a change.
     fn split_membership(&mut self) -> (&mut Membership, ChangeComponents<'_>) {
         let group = self.peers.view(&self.state.sequencer, &self.cx);
-        let components =
-            ChangeComponents { group, storage: &self.storage, proposer: &mut self.proposer, replication: &mut self.replication };
+        let components = ChangeComponents {
+            group,
+            storage: &self.storage,
+            slow_members: &self.slow_members,
+            proposer: &mut self.proposer,
+            replication: &mut self.replication,
+        };
         (&mut self.membership, components)
     }
 }

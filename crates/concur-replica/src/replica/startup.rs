@@ -5,6 +5,7 @@ use crate::api::{Output, RecoveredState, Settings};
 use crate::applied_state::AppliedState;
 use crate::applier::Applier;
 use crate::confirmations::Confirmations;
+use crate::congestion::Congestion;
 use crate::context::Context;
 use crate::feed::Feeds;
 use crate::group_time::{GroupTime, enable_group_time};
@@ -14,12 +15,14 @@ use crate::membership::Membership;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::reads::Reads;
+use crate::relay::Relay;
 use crate::replication::Replication;
+use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
 use crate::stored_state::{MachineStoredState, ReplicaMetadata};
 use bytes::Bytes;
-use concur_core::{AnyBoot, Corrupt, Epoch, Mark, Reader, ReplicaSet, Rng, StateMachine, StoredState, Time, Wire};
+use concur_core::{AnyBoot, Corrupt, Epoch, LinkDelays, Mark, Reader, ReplicaSet, Rng, StateMachine, StoredState, Time, Wire};
 use concur_execution::Sequencer;
 use std::sync::Arc;
 
@@ -88,7 +91,17 @@ impl<M: StateMachine> Replica<M> {
         }
         let lifecycle =
             if is_empty { Lifecycle::Empty } else { Lifecycle::non_voter(settings.configuration.member(settings.config.me).is_some()) };
-        let mut cx = Context { settings, lifecycle, now, wall_ms, is_stopping: false, rng: Rng::new(rng.clone().next_u64()) };
+        let mut cx = Context {
+            settings,
+            lifecycle,
+            now,
+            wall_ms,
+            is_stopping: false,
+            rng: Rng::new(rng.clone().next_u64()),
+            link_delays: LinkDelays::default(),
+            disconnected_members: ReplicaSet::EMPTY,
+            relay: None,
+        };
         let mut replication = Replication::default();
         if !is_empty && cx.settings.may_vote() {
             let (first, is_fresh_start) = (cx.settings.configuration.first, cx.settings.is_bootstrap);
@@ -117,6 +130,9 @@ impl<M: StateMachine> Replica<M> {
             confirmations: Confirmations::default(),
             storage,
             peers: Peers::new(&cx),
+            congestion: Congestion::default(),
+            slow_members: SlowMembers::default(),
+            relay: Relay::default(),
             membership: Membership::new(now),
             group_time: GroupTime::new(now),
             feeds: Feeds::new(mark.frontier),

@@ -35,6 +35,8 @@ pub(crate) struct ChunkRequest {
     /// The transfer id; 0 if the peer knows none yet.
     pub(crate) transfer_id: u64,
     pub(crate) chunk_index: u64,
+    /// Whether chunks for the peer are still queued on its link.
+    pub(crate) is_link_busy: bool,
 }
 
 /// A snapshot that is being sent to a peer from an engine view.
@@ -75,9 +77,13 @@ impl SnapshotSender {
         cx: &mut Context,
         out: &mut Output,
     ) {
-        let ChunkRequest { from, transfer_id, chunk_index } = request;
+        let ChunkRequest { from, transfer_id, chunk_index, is_link_busy } = request;
         if cx.lifecycle.is_empty() {
             return;
+        }
+        let repeated_view = self.outgoing_snapshots.get_mut(&from).filter(|view| view.requested_chunk == chunk_index);
+        if let Some(view) = repeated_view.filter(|_| is_link_busy) {
+            return view.used_at = cx.now; // The chunk is still on its way.
         }
         if transfer_id == 0 && chunk_index == 0 {
             self.open_view(from, sequencer, feed_sender, cx, out);

@@ -6,13 +6,21 @@
 use super::Storage;
 use crate::context::Context;
 use crate::peers::{LAG_INSTANCES_MAX, Peer, Peers, liveness_timeout};
+use crate::relay::Relay;
 use crate::replication::Replication;
 use crate::snapshot::sender::SnapshotSender;
 use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
 
 impl Storage {
     /// Recomputes the truncation point, and passes it to the protocol if it has advanced.
-    pub(crate) fn advance_floor(&mut self, peers: &Peers, snapshot_sender: &SnapshotSender, replication: &mut Replication, cx: &Context) {
+    pub(crate) fn advance_floor(
+        &mut self,
+        peers: &Peers,
+        snapshot_sender: &SnapshotSender,
+        relay: &Relay,
+        replication: &mut Replication,
+        cx: &Context,
+    ) {
         if !cx.lifecycle.is_voter() || self.durable_frontier.epoch != cx.epoch() {
             return;
         }
@@ -26,6 +34,7 @@ impl Storage {
         };
         let Some(mut floor) = floor else { return };
         snapshot_sender.limit_floor(&mut floor);
+        relay.floor_limit(cx).iter().for_each(|limit| floor.intersect_prefix(limit));
         floor.join(&self.floor);
         if floor != self.floor {
             self.floor.clone_from(&floor);

@@ -354,7 +354,8 @@ impl TestCluster {
     pub(crate) fn submit_with_high_priority(&mut self, index: usize, body: &[u8]) -> RequestId {
         self.request_count += 1;
         let request = Request::Command { session: None, body: Bytes::copy_from_slice(body), timeout: Duration::from_secs(30) };
-        self.offer(index, Event::PriorityRequest { request_id: RequestId(self.request_count), request, priority: Priority::High });
+        let options = CommandOptions { priority: Priority::High, ..CommandOptions::default() };
+        self.offer(index, Event::Command { request_id: RequestId(self.request_count), request, options });
         RequestId(self.request_count)
     }
 
@@ -368,7 +369,8 @@ impl TestCluster {
     ) -> RequestId {
         self.request_count += 1;
         let (request_id, body) = (RequestId(self.request_count), Bytes::copy_from_slice(body));
-        self.offer(index, Event::RequestEverywhere { request_id, request: Request::Command { session, body, timeout } });
+        let options = CommandOptions { executes_everywhere: true, ..CommandOptions::default() };
+        self.offer(index, Event::Command { request_id, request: Request::Command { session, body, timeout }, options });
         request_id
     }
 

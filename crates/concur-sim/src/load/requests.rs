@@ -91,7 +91,8 @@ impl Simulation<'_> {
         self.count_bytes(self.load.clients[self.client_pool.group_of_client[client]].place, self.nodes[to].place, bytes);
         let request_id = RequestId(operation as u64);
         let event = if self.load.executes_everywhere && !self.client_pool.operations[operation].is_read {
-            ReplicaEvent::RequestEverywhere { request_id, request }
+            let options = concur_replica::CommandOptions { executes_everywhere: true, ..Default::default() };
+            ReplicaEvent::Command { request_id, request, options }
         } else {
             ReplicaEvent::Request { request_id, request }
         };

@@ -44,7 +44,8 @@ impl World<'_> {
             let process_id = (ReplicaId(node_index as u8), self.nodes[node_index].boot_count);
             self.groups[group].ledger.record_acceptance(body, process_id, (!may_be_overtaken).then_some(request_id));
             if self.schedule.executes_everywhere() {
-                return self.offer(group, node_index, ReplicaEvent::RequestEverywhere { request_id, request });
+                let options = concur_replica::CommandOptions { executes_everywhere: true, ..Default::default() };
+                return self.offer(group, node_index, ReplicaEvent::Command { request_id, request, options });
             }
         }
         self.offer(group, node_index, ReplicaEvent::Request { request_id, request })
