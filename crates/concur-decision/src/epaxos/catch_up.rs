@@ -66,6 +66,9 @@ impl EPaxos {
     /// Sends as many of the requested decisions as fit in one message. They may include a fast commit that is not yet durable, so the
     /// response waits for pending records.
     pub(super) fn handle_catch_up_request(&mut self, to: ReplicaId, ranges: &[InstanceRange], cx: &mut Context<Self>) {
+        if cx.link_delays.backlogged_peers.contains(to) {
+            return; // The queued data may hold the decisions. If not, the peer asks again.
+        }
         let (mut decisions, mut remaining_range, mut bytes) = (Vec::new(), None, 0);
         let mut examined_count = 0;
         for range in ranges {

@@ -165,6 +165,10 @@ impl Protocol for EPaxos {
         ProposalRouting { phase: FAST_PHASE, decision_has_value: true, ..ProposalRouting::default() }
     }
 
+    fn waits_for_links(_timer: Timer) -> bool {
+        true
+    }
+
     fn inspect(&self) -> Inspection {
         let votes = || self.lanes.iter().flat_map(|lane| lane.votes.values());
         let rounds = votes().map(|vote| vote.promised_ballot.round);

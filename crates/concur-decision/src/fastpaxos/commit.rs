@@ -64,8 +64,7 @@ impl FastPaxos {
         {
             return;
         }
-        let CatchUpOutcome { new_decisions, response, fetch_below } =
-            self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
+        let CatchUpOutcome { new_decisions, response, fetch_below } = self.peers.handle_catch_up(from, message, &mut self.slots, cx);
         for (slot, value) in new_decisions {
             cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(slot)));
             self.deliver_decision(slot, &value, cx);

@@ -33,7 +33,8 @@ impl FastPaxos {
         let wait_start = if is_down { wait_start } else { wait_start.max(self.last_contact) };
         // If the connection has since gone down, wait at most one election timeout.
         let timeout = if is_down { timeout.min(cx.config.election) } else { timeout };
-        if cx.now.since(wait_start) >= timeout {
+        // The coordinator's heartbeats wait for saturated links, as every tick does.
+        if cx.now.since(wait_start) >= timeout + cx.link_delays.group_allowance() {
             self.start_pre_vote(cx);
         }
     }

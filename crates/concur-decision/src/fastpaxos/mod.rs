@@ -164,6 +164,10 @@ impl Protocol for FastPaxos {
         ProposalRouting { phase, extra_receivers: only_replica(self.promised_ballot.owner), decision_has_value: true }
     }
 
+    fn waits_for_links(_timer: Timer) -> bool {
+        true
+    }
+
     fn inspect(&self) -> Inspection {
         let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
         let is_classic = matches!(&self.role, Role::CoordinatorState(coordinator) if coordinator.first_fast_slot.is_none());

@@ -40,7 +40,7 @@ impl FastPaxos {
     /// time is unbounded: large values in many slots need many messages, and starting over would request all of them again.
     pub(super) fn retransmit_prepare(&mut self, cx: &mut Context<Self>) {
         let Role::PrepareState(prepare_state) = &self.role else { return };
-        if cx.now.since(prepare_state.last_progress) >= cx.config.election * 2 {
+        if cx.now.since(prepare_state.last_progress) >= cx.config.election * 2 + cx.link_delays.group_allowance() {
             return self.step_down(cx);
         }
         let ballot = self.promised_ballot;

@@ -18,7 +18,10 @@ impl Mencius {
         if span.end <= self.window_end() {
             self.observe_used_below(span.end, cx);
         }
-        self.send_decisions(from, owner, span, cx);
+        // Queued data may hold the decisions. If not, the peer asks again.
+        if !cx.link_delays.backlogged_peers.contains(from) {
+            self.send_decisions(from, owner, span, cx);
+        }
     }
 
     /// Handles a catch-up message. Slots in the peer's decided prefix need no skip from this replica.
@@ -43,7 +46,7 @@ impl Mencius {
         self.peer_floors.entry(from).and_modify(|known_below| *known_below = floor.max(*known_below));
         self.advance_past_decided(decided_below.min(self.window_end()));
         self.observe_used_below(known_below, cx);
-        let outcome = self.peers.handle_catch_up(from, catch_up, &mut self.slots, cx.config.message_bytes_max);
+        let outcome = self.peers.handle_catch_up(from, catch_up, &mut self.slots, cx);
         for (slot, value) in &outcome.new_decisions {
             cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(*slot)));
             self.deliver_decision(*slot, value, cx);

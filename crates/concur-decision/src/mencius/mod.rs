@@ -227,6 +227,10 @@ impl Protocol for Mencius {
         self.checkpoint_records()
     }
 
+    fn waits_for_links(timer: Timer) -> bool {
+        timer != Timer::FlushSkips
+    }
+
     fn inspect(&self) -> Inspection {
         let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
         let rounds = self.slots.iter_from(self.slots.decided_below()).map(|(_, slot)| match slot {

@@ -12,7 +12,7 @@ impl MultiPaxos {
         if matches!(self.role, Role::Leader(_)) && !matches!(message, CatchUp::Request { .. }) {
             return;
         }
-        let outcome = self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
+        let outcome = self.peers.handle_catch_up(from, message, &mut self.slots, cx);
         for (slot, value) in &outcome.new_decisions {
             cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(*slot)));
             self.deliver_decision(*slot, value, cx);

@@ -158,7 +158,7 @@ impl MultiPaxos {
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let timeout = (cx.config.election / 4).max(cx.config.heartbeat * 2);
-        for peer in leader.peers.iter_mut().filter(|peer| peer.is_overdue(cx.now, timeout)) {
+        for peer in leader.peers.iter_mut().filter(|peer| peer.is_overdue(cx.now, timeout + cx.link_delays.allowance_for(peer.id))) {
             peer.become_probe();
         }
         self.replicate(cx);

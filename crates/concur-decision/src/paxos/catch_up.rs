@@ -19,8 +19,7 @@ impl Paxos {
             CatchUp::Decisions { decided_below: below, .. } | CatchUp::Compacted { below } => self.slot_picker.record_peer_decided(*below),
             CatchUp::Request { .. } => {}
         }
-        let CatchUpOutcome { new_decisions, response, fetch_below } =
-            self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
+        let CatchUpOutcome { new_decisions, response, fetch_below } = self.peers.handle_catch_up(from, message, &mut self.slots, cx);
         for (slot, value) in new_decisions {
             cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(slot)));
             // No message waits for this record; it only avoids a catch-up request after a restart.

@@ -219,6 +219,10 @@ impl Protocol for Paxos {
         self.checkpoint_records()
     }
 
+    fn waits_for_links(_timer: Timer) -> bool {
+        true
+    }
+
     fn inspect(&self) -> Inspection {
         let (retained, retained_bytes) = self.slots.retained_count_and_bytes();
         let open_rounds = self.slots.iter_from(self.slots.decided_below()).map(|(slot, _)| self.slots.promised_ballot(slot).round);

@@ -18,6 +18,7 @@
 //! the length of its log.
 
 use super::messages::{Entry, LogPosition, Message, Record, Term, Timer};
+use super::progress::Progress;
 use super::state::{Leader, Raft, Role};
 use super::{APPEND_REJECTED, SUFFIX_TRUNCATED};
 use crate::slots::ReadIndex;
@@ -187,8 +188,9 @@ impl Raft {
 
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (now, timeout) = (cx.now, append_timeout(cx));
-        for peer in leader.peers.iter_mut().filter(|peer| peer.has_in_flight() && now.since(peer.last_progress) >= timeout) {
+        let now = cx.now;
+        let is_overdue = |peer: &&mut Progress| peer.has_in_flight() && now.since(peer.last_progress) >= append_timeout(peer.id, cx);
+        for peer in leader.peers.iter_mut().filter(is_overdue) {
             peer.become_probe(now);
         }
         let base = self.log.base();
@@ -239,6 +241,6 @@ fn has_valid_terms(term: Term, prev: LogPosition, entries: &[Entry]) -> bool {
 }
 
 /// How long the leader waits for the response to an `Append`.
-fn append_timeout(cx: &Context<Raft>) -> Duration {
-    (cx.config.election / 4).max(cx.config.heartbeat * 2)
+fn append_timeout(peer: ReplicaId, cx: &Context<Raft>) -> Duration {
+    (cx.config.election / 4).max(cx.config.heartbeat * 2) + cx.link_delays.allowance_for(peer)
 }

@@ -2,7 +2,7 @@
 //! has compacted them.
 
 use super::log::Slots;
-use concur_core::{ReplicaId, ReplicaSet, Value, wire_enum};
+use concur_core::{Context, Protocol, ReplicaId, ReplicaSet, Value, wire_enum};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -131,7 +131,14 @@ impl PeerTracker {
     }
 
     /// Handles a catch-up message from a peer.
-    pub(crate) fn handle_catch_up(&mut self, from: ReplicaId, message: CatchUp, slots: &mut Slots, bytes_max: usize) -> CatchUpOutcome {
+    pub(crate) fn handle_catch_up<P: Protocol>(
+        &mut self,
+        from: ReplicaId,
+        message: CatchUp,
+        slots: &mut Slots,
+        cx: &Context<P>,
+    ) -> CatchUpOutcome {
+        let (bytes_max, is_backlogged) = (cx.config.message_bytes_max, cx.link_delays.backlogged_peers.contains(from));
         let mut outcome = CatchUpOutcome::default();
         let peer_decided_below = match &message {
             CatchUp::Summary { decided_below, .. } | CatchUp::Decisions { decided_below, .. } => *decided_below,
@@ -149,6 +156,8 @@ impl PeerTracker {
                 }
             }
             CatchUp::Request { from } if from < slots.base() => outcome.response = Some(CatchUp::Compacted { below: slots.base() }),
+            // The queued data may hold the decisions. If not, the peer asks again.
+            CatchUp::Request { .. } if is_backlogged => {}
             CatchUp::Request { from } => {
                 let values = slots.decisions_from(from, bytes_max);
                 if !values.is_empty() {

@@ -52,9 +52,10 @@ impl Zab {
 
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (now, timeout) = (cx.now, acknowledgement_timeout(cx));
-        for peer in leader.peers.iter_mut().filter(|peer| peer.has_in_flight() && now.since(peer.last_progress) >= timeout) {
-            peer.become_probe(now);
+        for peer in leader.peers.iter_mut() {
+            if peer.has_in_flight() && cx.now.since(peer.last_progress) >= acknowledgement_timeout(peer.id, cx) {
+                peer.become_probe(cx.now);
+            }
         }
         self.send_trunc_or_snap(cx.config.others(), cx);
         self.replicate(cx);
@@ -128,6 +129,6 @@ impl Zab {
 }
 
 /// How long the leader waits for the response to a `Diff`, `NewLeader` or `Proposal`.
-fn acknowledgement_timeout(cx: &Context<Zab>) -> Duration {
-    (cx.config.election / 4).max(cx.config.heartbeat * 2)
+fn acknowledgement_timeout(peer: ReplicaId, cx: &Context<Zab>) -> Duration {
+    (cx.config.election / 4).max(cx.config.heartbeat * 2) + cx.link_delays.allowance_for(peer)
 }
