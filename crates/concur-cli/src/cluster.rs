@@ -9,6 +9,7 @@ use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply, StatusReq
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// List the members with their roles, lag and addresses
@@ -361,6 +362,7 @@ fn group_json(group: &GroupStatus) -> Value {
         "revision": group.revision,
         "feature_level": group.feature_level,
         "alarms": group.alarms,
+        "warnings": group.warnings,
     })
 }
 
@@ -387,6 +389,11 @@ fn status_text(reports: &[MemberReport], is_wide: bool) -> String {
     let mut text = table.render();
     for (report, change) in reports.iter().filter_map(|report| Some((report, report.pending_change()?))) {
         text += &format!("in progress at {}: {change}\n", report.member.name);
+    }
+    let groups = reports.iter().flat_map(|report| &report.native_status).flat_map(|native| &native.groups);
+    let warnings: BTreeSet<_> = groups.flat_map(|group| group.warnings.iter().map(|warning| (&group.namespace, warning))).collect();
+    for (namespace, warning) in warnings {
+        text += &format!("warning in namespace {namespace}: {warning}\n");
     }
     for (report, blocker) in reports.iter().filter_map(|report| Some((report, report.leader_transfer_blocker()?))) {
         text += &format!("{} remains the leader: {blocker}", report.member.name);

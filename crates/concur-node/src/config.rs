@@ -50,6 +50,8 @@ pub struct GroupOptions {
     pub volume: Fanout,
     /// Whether the reply to a command waits until every connected member has applied it.
     pub executes_everywhere: bool,
+    /// The group's weight among the groups that saturate a thread, a disk or a link together. At least 1.
+    pub share: u32,
     /// The log growth after which this group's records are replaced by a checkpoint.
     pub checkpoint_bytes: u64,
 }
@@ -271,6 +273,7 @@ impl NodeConfig {
                 quorums: configuration.quorums(&strategy),
                 volume: template.map_or(Fanout::Broadcast, |group| group.volume),
                 executes_everywhere: template.is_some_and(|group| group.executes_everywhere),
+                share: configured_group.map_or(1, |group| group.share),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
             memberships.push(Membership { me, configuration, group, has_joined, is_derived: true });
@@ -339,7 +342,8 @@ impl NodeConfig {
             ack_before_apply: true,
             queue_delay_target: Some(QUEUE_DELAY_TARGET),
             bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
-
+            share: group.share.max(1),
+            detects_slow_members: true,
             ..Settings::new(Arc::new(config), group.strategy, boot)
         }
     }

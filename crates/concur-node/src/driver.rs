@@ -13,6 +13,7 @@
 
 mod clock;
 mod event_loop;
+mod fair_shares;
 mod group;
 mod group_status;
 mod group_tasks;

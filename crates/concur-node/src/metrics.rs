@@ -77,7 +77,7 @@ impl NodeMetrics {
 
     /// Builds the metrics of the running groups, so that a stopped group leaves no series behind.
     fn group_registry(&self, groups: &[GroupStatus], region: &str) -> Registry {
-        let (build_info, has_leader) = (GaugeFamily::default(), GaugeFamily::default());
+        let (build_info, has_leader, slow_member) = (GaugeFamily::default(), GaugeFamily::default(), GaugeFamily::default());
         let (committed_total, applied_total) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
         let (sent_messages, sent_bytes) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
         let (acknowledged, rejected) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
@@ -99,6 +99,10 @@ impl NodeMetrics {
             for (&cause, &count) in &group.rejected_commands {
                 rejected.get_or_create(&[&labels[..], &[("cause", cause.into())]].concat()).inc_by(count);
             }
+            for (member, cause) in group.members.iter().flat_map(|member| ["disk", "link"].map(|cause| (member.name().to_owned(), cause))) {
+                let is_slow = group.slow_members.contains(&(member.clone(), cause));
+                slow_member.get_or_create(&[&labels[..], &[("member", member), ("cause", cause.into())]].concat()).set(u64::from(is_slow));
+            }
             for (&name, &value) in &group.gauges {
                 gauges.entry(name).or_default().get_or_create(&labels).set(value);
             }
@@ -113,6 +117,7 @@ impl NodeMetrics {
         registry.register("queue_delay_seconds", "Time that the oldest queued command has waited for a batch", queue_delay);
         registry.register("acknowledged_commands", "Total number of commands whose clients got a successful reply", acknowledged);
         registry.register("rejected_commands", "Total number of commands rejected under overload", rejected);
+        registry.register("slow_member", "Whether a voter's disk or link is much slower than the others'", slow_member);
         gauges.into_iter().for_each(|(name, family)| registry.register(name, format!("The state machine's current {name}"), family));
         registry
     }

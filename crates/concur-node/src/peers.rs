@@ -14,6 +14,7 @@ mod streams;
 
 use bytes::Bytes;
 use concur_core::Health;
+use concur_network::LinkLoad;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
@@ -78,6 +79,11 @@ pub(crate) trait Links: Debug {
 
     /// Sends the queued envelopes without blocking. Returns true if envelopes remain for the writer task, which runs only when the caller yields.
     fn flush(&mut self) -> bool;
+
+    /// Measures how long data has waited on each link since the last call. A transport without queues returns nothing.
+    fn sample_loads(&mut self) -> Vec<(u64, LinkLoad)> {
+        Vec::new()
+    }
 
     /// Reports the durable log position to the peers.
     fn report_durable(&mut self, durable_position: u64);
@@ -174,6 +180,11 @@ impl Peers {
     /// See [`Links::flush`].
     pub(crate) fn flush(&mut self) -> bool {
         self.links.flush()
+    }
+
+    /// See [`Links::sample_loads`].
+    pub(crate) fn sample_loads(&mut self) -> Vec<(u64, LinkLoad)> {
+        self.links.sample_loads()
     }
 
     /// Closes all links once a peer has reported that this node's disk is a stale copy. Returns true only on the call that closes them.

@@ -232,7 +232,8 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C042",
         "zero limit or timeout",
-        "With a limit or timeout of zero, no request could be served. Remove the key to use the default.",
+        "With a limit or timeout of zero, no request could be served. Remove the key to use the default. A namespace's `share` must be \
+         between 1 and 100.",
     ),
     entry(
         "C043",

@@ -13,6 +13,7 @@ pub(crate) struct GroupSpec {
     pub(crate) volume: Fanout,
     pub(crate) execution: Execution,
     pub(crate) quorums: Quorums,
+    pub(crate) share: u32,
     /// The voters, as indexes into [`System::numbered_members`].
     pub(crate) voters: ReplicaSet,
 }
@@ -56,6 +57,7 @@ impl System {
             },
             execution: self.execution,
             quorums: self.quorums,
+            share: self.share,
             voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)),
         }
     }
@@ -72,6 +74,7 @@ impl System {
             volume: namespace.volume.unwrap_or(default.volume),
             execution: namespace.execution.unwrap_or(default.execution),
             quorums: namespace.quorums.unwrap_or(if inherits_quorums { default.quorums } else { Quorums::Majority }),
+            share: namespace.share,
             voters: default.voters.iter().filter(is_voter).collect(),
         }
     }

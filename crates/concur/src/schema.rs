@@ -41,6 +41,7 @@ const SYSTEM: &[Key<System>] = &[
     key!("execution", EXECUTIONS, System.execution, "When a client gets the reply to a command"),
     key!("peer_management", PEER_MANAGEMENTS, System.peer_management, "Whether the membership can change online"),
     key!("order", ORDERS, System.order, "The order of commands in the default namespace"),
+    key!("share", Count, System.share, "The default namespace's weight under overload"),
     key!("data_dir", Text, System.data_dir, "The parent of the members' data directories"),
     key!("cluster_token", Text, System.cluster_token, "A token that distinguishes clusters with the same members"),
 ];
@@ -144,6 +145,7 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("execution", EXECUTIONS, Namespace.execution, "When a client gets the reply to a command"),
     key!("members", Texts, Namespace.members, "The names of the voters"),
     key!("reads", ReadLevel, Namespace::read_level, set_namespace_read_level, "The default read level"),
+    key!("share", Count, Namespace.share, "The namespace's weight under overload"),
     key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
 ];
 

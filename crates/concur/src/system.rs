@@ -25,6 +25,8 @@ pub struct System {
     pub lead: Vec<String>,
     /// When a client gets the reply to a command.
     pub execution: Execution,
+    /// The default namespace's [`share`](Namespace::share).
+    pub share: u32,
     /// Whether the default namespace is ordered totally or per key.
     pub order: Order,
     /// Which sets of voters form a quorum.
@@ -180,6 +182,8 @@ pub struct Namespace {
     /// Which sets of voters form a quorum. If `None`, a namespace with the system's strategy and all of its members has the system's
     /// quorums, and any other has [`Quorums::Majority`].
     pub quorums: Option<Quorums>,
+    /// The namespace's weight under overload: namespaces that saturate a node together get its capacity in the ratio of their shares.
+    pub share: u32,
 }
 
 /// The timeouts of a system.
@@ -235,6 +239,7 @@ impl Default for System {
             decision_making: concur_decision::registry()[0].into(),
             lead: Vec::new(),
             execution: Execution::OnCommit,
+            share: 1,
             order: Order::Total,
             quorums: Quorums::Majority,
             members: Vec::new(),
@@ -306,6 +311,7 @@ impl Namespace {
             jurisdiction: String::new(),
             volume: None,
             execution: None,
+            share: 1,
             quorums: None,
         }
     }

@@ -49,6 +49,8 @@ pub const REQUEST_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum lengths of namespace and member names. Members are often named by their fully qualified host names.
 const NAMESPACE_CHARS_MAX: usize = 64;
+/// The highest share of a namespace.
+const SHARE_MAX: u32 = 100;
 const MEMBER_CHARS_MAX: usize = 253;
 
 /// Whether `name` has only letters, digits, `-`, `_` and `.`, which are safe in directory names, URLs and metric labels.
@@ -488,6 +490,14 @@ fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
 
 fn check_limits(system: &System, findings: &mut Vec<Finding>) {
     let limits = &system.limits;
+    let namespace_shares = system.namespaces.iter().enumerate().map(|(i, namespace)| (format!("namespace[{i}].share"), namespace.share));
+    for (field, share) in [("system.share".to_owned(), system.share)].into_iter().chain(namespace_shares) {
+        if !(1..=SHARE_MAX).contains(&share) {
+            let (what, why) =
+                (format!("`share` is {share}"), "a share is a weight relative to the other namespaces, and none may be starved");
+            findings.push(Finding::error("C042", field, what, why, format!("use a share from 1 to {SHARE_MAX}")));
+        }
+    }
     for name in schema::LIMITS.iter().filter(|key| key.is_invalid_zero(system)).map(|key| key.name) {
         let why = "no request could be served";
         findings.push(Finding::error(

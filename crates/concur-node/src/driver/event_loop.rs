@@ -1,6 +1,7 @@
 //! The driver's event loop.
 
 use super::clock::{Clock, ConnectedNodes};
+use super::fair_shares::{Demand, FairShares};
 use super::group::{Group, GroupIo, GroupLaunch, GroupNotice, TICK_INTERVAL, next_tick};
 use super::host_link::HostLink;
 use super::notices::Notice;
@@ -23,6 +24,7 @@ const STEPS_MAX: usize = 64;
 /// The driver of the groups of one thread.
 pub(crate) struct Driver {
     groups: Scheduler,
+    fair_shares: FairShares,
     resources: Resources,
     clock: Clock,
     timer: Pin<Box<Sleep>>,
@@ -56,7 +58,15 @@ impl Driver {
         let mut groups = Scheduler::default();
         started_groups.into_iter().for_each(|(id, group)| groups.insert(id, group));
         let resources = Resources { views: Views::default(), write_behind, host, connected_nodes: ConnectedNodes::default() };
-        Self { groups, resources, clock, timer: Box::pin(tokio::time::sleep(Duration::ZERO)), next_tick_at: Time(0), is_stopped: false }
+        Self {
+            groups,
+            fair_shares: FairShares::default(),
+            resources,
+            clock,
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            next_tick_at: Time(0),
+            is_stopped: false,
+        }
     }
 
     /// Runs until the host stops the driver or a fatal error occurs.
@@ -166,6 +176,10 @@ impl Driver {
         let flush_result = self.resources.write_behind.lock().flush();
         if let Err(error) = flush_result {
             self.resources.host.report(Report::EngineFailed(error));
+        }
+        let demands = self.groups.iter().map(|(id, group)| Demand { group: id, request_count: group.waiter_count(), share: group.share() });
+        for (id, commands_max) in self.fair_shares.update(demands, Instant::now()) {
+            self.groups.activate(id).into_iter().for_each(|group| group.limit_commands_in_flight(commands_max));
         }
         self.resources.views.retain(|id, view| self.groups.get(id).is_some_and(|group| group.needs_view(view)));
     }

@@ -9,8 +9,9 @@ use crate::peers::{Attributes, PeerInfo};
 use bytes::Bytes;
 use concur_core::{Frontier, GroupId, Health, Records, Ticket, Time};
 use concur_peers::Configuration;
-use concur_replica::ViewChunk;
+use concur_replica::{LinkLoad, ViewChunk};
 use concur_store::engine::RedbStoredState;
+use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,10 @@ pub(crate) trait Group {
     fn next_wake_at(&self) -> Time;
     /// The number of requests that await a response.
     fn waiter_count(&self) -> usize;
+    /// The group's weight among the groups of its thread.
+    fn share(&self) -> u32;
+    /// Limits the number of its clients' commands in flight, or lifts the limit.
+    fn limit_commands_in_flight(&mut self, commands_max: Option<usize>);
     /// Whether a long command is partly applied.
     fn is_applying(&self) -> bool;
     fn needs_view(&self, view: u64) -> bool;
@@ -102,12 +107,21 @@ pub(crate) enum GroupNotice {
     Attributes(u64, Box<Attributes>),
     /// The node's storage status changed.
     StorageStatus(Box<StorageStatus>),
+    /// The load on the node's disk and links.
+    NodeLoad(Arc<NodeLoad>),
     /// A peer detected that this node's disk is a stale copy.
     StaleDisk,
     /// The group is stopping: transfer leadership and any other exclusive duties.
     BeginShutdown,
     /// Close the client streams.
     CloseStreams,
+}
+
+/// A [`ResourceLoad`](concur_replica::ResourceLoad) whose links are identified by node.
+pub(crate) struct NodeLoad {
+    pub(super) links: Vec<(u64, LinkLoad)>,
+    pub(super) sync_latency: Duration,
+    pub(super) is_disk_saturated: bool,
 }
 
 /// Whether the node rejects writes, and why.

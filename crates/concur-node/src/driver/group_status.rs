@@ -28,6 +28,12 @@ impl<M: StateMachine> LocalReplica<M> {
                 ("disk", self.cached_status.rejected_by_disk),
             ]),
             write_stall: is_stalled.then(|| format!("this member's writes have not been committed for {} s", load.stalled_for.as_secs())),
+            slow_members: replica_status
+                .slow_members
+                .iter()
+                .map(|&(id, resource)| (self.member_name(id).into(), resource.as_str()))
+                .collect(),
+            warnings: self.cached_status.warnings.clone(),
             group: self.id,
             configuration: replica_status.configuration.clone(),
             state: replica_status.role,
@@ -84,6 +90,22 @@ impl<M: StateMachine> LocalReplica<M> {
         Some(&attributes.name).filter(|name| !name.is_empty() && self.replica.settings().configuration.member_by_name(name).is_none())
     }
 
+    fn member_name(&self, id: ReplicaId) -> &str {
+        self.replica.settings().configuration.member(id).map_or("?", |member| self.started_as(member).unwrap_or(&member.name))
+    }
+
+    /// Describes the slow members, and this member's relay.
+    fn warnings(&self, status: &concur_replica::Status) -> Vec<String> {
+        let slow_members = status.slow_members.iter().map(|&(id, resource)| {
+            format!("the {} of {} is much slower than those of the other voters", resource.as_str(), self.member_name(id))
+        });
+        let relay = status.relay.map(|route| {
+            let [me, leader, via] = [self.me(), route.leader, route.via].map(|id| self.member_name(id));
+            format!("{me} cannot reach the leader {leader}, and forwards through {via}")
+        });
+        slow_members.chain(relay).collect()
+    }
+
     /// The state of the group that the host uses for node-wide decisions.
     pub(super) fn condition(&self) -> GroupCondition {
         GroupCondition {
@@ -107,7 +129,16 @@ impl<M: StateMachine> LocalReplica<M> {
         let settings = self.replica.settings();
         // If the protocol is leaderless, or this replica does not track the leader, a voter acts as the leader.
         let knows_leader = settings.strategy.traits.has_leader && status.role == MemberState::Voter;
-        let leader = if knows_leader { status.protocol.leader } else { acting_leader(self, nodes, status.role) };
+        let elected_leader = status.relay.map(|route| route.leader).or(status.protocol.leader);
+        let leader = if knows_leader { elected_leader } else { acting_leader(self, nodes, status.role) };
+        let warnings = self.warnings(&status);
+        for warning in warnings.iter().filter(|warning| !self.cached_status.warnings.contains(warning)) {
+            tracing::warn!(namespace = self.name, "{warning}");
+        }
+        for warning in self.cached_status.warnings.iter().filter(|warning| !warnings.contains(warning)) {
+            tracing::info!(namespace = self.name, "resolved: {warning}");
+        }
+        self.cached_status.warnings = warnings;
         self.cached_status.role = status.protocol.role;
         self.cached_status.leader = leader;
         self.cached_status.term = self.replica.term();

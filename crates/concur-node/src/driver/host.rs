@@ -1,6 +1,7 @@
 //! The host owns the node-wide resources, regardless of how many threads run the groups.
 //!
-//! It writes the `log`, routes envelopes between the links and the drivers, and handles the engine's events (`engine_requests`). It also
+//! It writes the `log`, routes envelopes between the links and the drivers, handles the engine's events (`engine_requests`), and
+//! measures the disk and the links (`resource_load`). It also
 //! makes the node-wide decisions: which groups run (`lifecycle`), which peers to connect to (`membership`), whether to reject writes
 //! (`disk_space`), whether the node is ready, and how it stops (`shutdown`).
 //!
@@ -16,6 +17,7 @@ mod engine_requests;
 mod lifecycle;
 mod log;
 mod membership;
+mod resource_load;
 mod shutdown;
 mod state;
 
@@ -34,6 +36,7 @@ use bytes::Bytes;
 use concur_core::GroupId;
 use concur_network::Envelope;
 use concur_store::log::LogError;
+use resource_load::SyncHistory;
 use state::{DiskSpace, HostedGroup, NodeMembership, PendingEngineRequests, ShutdownPhase};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Poll};
@@ -74,6 +77,7 @@ impl Host {
             membership,
             engine_requests: PendingEngineRequests::default(),
             next_sync_at: next_sync_at(now),
+            sync_history: SyncHistory::default(),
             disk_space: DiskSpace::new(now),
             published_status: StorageStatus::default(),
 
@@ -138,6 +142,7 @@ impl Host {
             }
             self.check_peer_verdicts();
             self.publish_storage_status();
+            self.publish_resource_load();
         }
         if now >= self.next_sync_at {
             self.next_sync_at = next_sync_at(now);

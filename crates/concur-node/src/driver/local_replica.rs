@@ -89,6 +89,7 @@ pub(crate) struct CachedStatus {
     pub(crate) sent_message_count: u64,
     pub(crate) sent_bytes: u64,
     pub(crate) errors: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The leader that was last logged.
     pub(super) logged_leader: Option<ReplicaId>,
     /// The last logged reason for delaying a transfer to the preferred leader.

@@ -2,7 +2,7 @@
 //! performs its effects.
 
 use super::clock::{Clock, ConnectedNodes};
-use super::group::{Group, GroupIo, GroupNotice, StorageStatus, TICK_INTERVAL, next_tick};
+use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
 use super::group_tasks::{GroupTasks, Urgency};
 use super::local_replica::{LocalReplica, Waiter};
 use super::reports::{EngineRequest, GroupCondition, Report};
@@ -13,7 +13,7 @@ use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
-use concur_replica::{Event, Output, Refused, Reply, Request, ViewChunk, ViewRequest};
+use concur_replica::{Event, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -25,6 +25,9 @@ const REQUESTS_PER_POLL_MAX: usize = 4096;
 const STATUS_AGE_MAX: Duration = Duration::from_millis(50);
 /// The tick interval of a group that has not stepped since its last tick and has no background work.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// A group uses the disk and the links for this long after it has logged a record or sent a message of this size.
+const RESOURCE_USE_TIME: Duration = Duration::from_secs(5);
+const DATA_MESSAGE_BYTES_MIN: usize = 512;
 
 pub(crate) struct ReplicaGroup<M: StateMachine> {
     local: LocalReplica<M>,
@@ -43,6 +46,8 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     needs_tick: bool,
     /// The engine cannot make changes durable.
     is_engine_stalled: bool,
+    /// When the group last logged a record or sent data.
+    used_resources_at: Option<Instant>,
     /// All client streams must close.
     is_closing: bool,
 }
@@ -74,6 +79,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::PeerInfo(node, peer_info) => self.handle_peer_info(node, &peer_info),
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
+            GroupNotice::NodeLoad(load) => self.handle_node_load(&load),
             GroupNotice::StaleDisk => local.has_stale_disk = true,
             GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,
@@ -99,6 +105,9 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn send_messages(&mut self, io: &mut GroupIo<'_>) {
+        if !self.output.records.is_empty() || self.output.sends.iter().any(|send| send.bytes.len() >= DATA_MESSAGE_BYTES_MIN) {
+            self.used_resources_at = Some(self.local.now);
+        }
         let mut deferrable_indexes = self.output.deferrable_sends.drain(..).peekable();
         for (index, send) in self.output.sends.drain(..).enumerate() {
             let (to, bytes) = (self.local.member_ids.node_id(send.to), send.bytes);
@@ -181,6 +190,14 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         self.local.waiter_count()
     }
 
+    fn share(&self) -> u32 {
+        self.local.replica.settings().share
+    }
+
+    fn limit_commands_in_flight(&mut self, commands_max: Option<usize>) {
+        self.local.replica.limit_commands_in_flight(commands_max);
+    }
+
     fn is_applying(&self) -> bool {
         self.local.replica.is_applying()
     }
@@ -225,6 +242,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             next_tick_at: Time(0),
             needs_tick: true,
             is_engine_stalled: false,
+            used_resources_at: None,
             is_closing: false,
         }
     }
@@ -301,6 +319,18 @@ impl<M: StateMachine> ReplicaGroup<M> {
         if own_cluster_id != 0 && peer_info.cluster_id != 0 && peer_info.cluster_id != own_cluster_id {
             self.local.replica.confirm_configuration();
         }
+    }
+
+    /// Passes the load to the replica. An idle group gets only the sync latency, so that it sends no reports of congestion.
+    fn handle_node_load(&mut self, load: &NodeLoad) {
+        let link_delay = load.links.iter().map(|(_, link)| link.peak_delay.max(link.snapshot_delay)).max().unwrap_or_default();
+        let is_active = self.used_resources_at.is_some_and(|used_at| used_at.elapsed() < RESOURCE_USE_TIME + link_delay);
+        let mut report = ResourceLoad { sync_latency: load.sync_latency, ..ResourceLoad::default() };
+        if is_active {
+            report.links = load.links.iter().filter_map(|&(node, link)| Some((self.local.member_ids.replica_id(node)?, link))).collect();
+            report.is_disk_saturated = load.is_disk_saturated;
+        }
+        self.local.enqueue_event(Event::Resources(report));
     }
 
     /// Records whether writes are rejected, and why, so that clients and operators can see it.

@@ -56,6 +56,10 @@ impl<G: ?Sized> Scheduler<G> {
         self.slots.get(&id).map(|slot| &*slot.group)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (GroupId, &G)> {
+        self.slots.iter().map(|(&id, slot)| (id, &*slot.group))
+    }
+
     /// Includes a group in the current iteration, and returns it.
     pub(super) fn activate(&mut self, id: GroupId) -> Option<&mut G> {
         let slot = self.slots.get_mut(&id)?;

@@ -107,6 +107,12 @@ pub struct GroupStatus {
     /// If this node's proposals have not been committed for several election timeouts: a description of that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_stall: Option<String>,
+    /// The voters whose `disk` or `link` is much slower than the others', by name.
+    #[serde(skip)]
+    pub slow_members: Vec<(String, &'static str)>,
+    /// Descriptions of conditions that slow the group down without stopping it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.

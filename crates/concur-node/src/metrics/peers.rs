@@ -6,6 +6,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use super::buckets::DurationBuckets;
 
@@ -39,6 +41,7 @@ pub(crate) struct PeerMetrics {
     failures: Family<ReceiverLabel, Counter>,
     received_bytes: Family<SenderLabel, Counter>,
     connected: Family<TransportLabels, Gauge>,
+    link_delay_seconds: Family<ReceiverLabel, Gauge<f64, AtomicU64>>,
 }
 
 /// Metrics of the stream to one member.
@@ -71,6 +74,7 @@ impl Default for PeerMetrics {
             failures: Family::default(),
             received_bytes: Family::default(),
             connected: Family::default(),
+            link_delay_seconds: Family::default(),
         }
     }
 }
@@ -86,6 +90,11 @@ impl PeerMetrics {
         registry.register("etcd_network_peer_sent_failures", "Total number of failed connections to peers", self.failures.clone());
         registry.register("etcd_network_peer_received_bytes", "Bytes received from peers", self.received_bytes.clone());
         registry.register("concur_peer_connected", "Whether the stream to a peer is open, by transport", self.connected.clone());
+        registry.register("concur_peer_link_delay_seconds", "Time that data waits to be sent to a peer", self.link_delay_seconds.clone());
+    }
+
+    pub(crate) fn set_link_delay(&self, node: u64, delay: Duration) {
+        self.link_delay_seconds.get_or_create(&ReceiverLabel { To: format!("{node:x}") }).set(delay.as_secs_f64());
     }
 
     /// The metrics of the stream to a member.

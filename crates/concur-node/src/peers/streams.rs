@@ -14,9 +14,8 @@
 //! the other side rejects the frames' preface, as a release without framing or an HTTP proxy does, the node warns and falls back to gRPC.
 //! Both protocols detect failures in the same way (`liveness`).
 //!
-//! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest bulk message when the bulk queue is full.
-//! Urgent messages (elections, heartbeats) have their own queue, which is sent first. When the socket becomes writable, the queued
-//! envelopes are sent as one message.
+//! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest message when a queue is full. Urgent
+//! messages (elections, heartbeats, lease renewals) overtake data, even a partly sent envelope (`fragments`), and snapshots come last.
 //!
 //! A peer whose address starts with `https://` is dialled over TLS; its listener decides whether to request client certificates. The hello
 //! is checked in the same way with or without TLS.
@@ -31,6 +30,7 @@ mod decision_rules;
 mod dial_task;
 mod disk_history;
 mod emulated_latency;
+mod fragments;
 mod framing;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
@@ -51,6 +51,7 @@ use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
 use attributes::AttributeStore;
 use bytes::Bytes;
+use concur_network::LinkLoad;
 use concur_tls::Dialer;
 use dial_task::DialTask;
 use disk_history::DiskHistory;
@@ -160,6 +161,12 @@ impl Links for Streams {
 
     fn flush(&mut self) -> bool {
         self.outboxes.values().fold(false, |has_unsent, (_, outbox)| outbox.flush() | has_unsent)
+    }
+
+    fn sample_loads(&mut self) -> Vec<(u64, LinkLoad)> {
+        let loads: Vec<_> = self.outboxes.iter().map(|(&node, (_, outbox))| (node, outbox.sample_load())).collect();
+        loads.iter().for_each(|(node, load)| self.shared.metrics.set_link_delay(*node, load.peak_delay));
+        loads
     }
 
     fn report_durable(&mut self, durable_position: u64) {

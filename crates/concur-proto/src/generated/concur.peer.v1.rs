@@ -57,6 +57,9 @@ pub struct Hello {
     /// The rules by which each of the sender's groups decides. Members that disagree on them must not vote together.
     #[prost(message, repeated, tag = "19")]
     pub rules: ::prost::alloc::vec::Vec<DecisionRules>,
+    /// Whether the sender reassembles envelopes from fragments.
+    #[prost(bool, tag = "20")]
+    pub accepts_fragments: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DecisionRules {
@@ -106,6 +109,19 @@ pub struct Frames {
     pub ping: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub pong: ::core::option::Option<u64>,
+    /// A part of a large envelope. It follows `frames`.
+    #[prost(message, optional, tag = "6")]
+    pub fragment: ::core::option::Option<Fragment>,
+}
+/// Data and snapshot chunks each have at most one incomplete envelope on a stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fragment {
+    #[prost(bool, tag = "1")]
+    pub is_snapshot: bool,
+    #[prost(bool, tag = "2")]
+    pub is_last: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterRequest {

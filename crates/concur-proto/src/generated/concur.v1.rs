@@ -341,6 +341,9 @@ pub struct GroupStatus {
     /// Whether a quorum is a majority of the regions, with a majority of the voters in each.
     #[prost(bool, tag = "22")]
     pub quorums_by_region: bool,
+    /// Conditions that slow the namespace down without stopping it, such as a member with a slow disk.
+    #[prost(string, repeated, tag = "23")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {

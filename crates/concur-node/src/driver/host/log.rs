@@ -42,7 +42,8 @@ impl Host {
     /// Makes the appended records durable and notifies the replicas. If the disk is full, the records stay in the log's buffer.
     pub(super) fn persist_log(&mut self) -> Result<(), NodeError> {
         let resources = &mut self.resources;
-        let padding_bytes = (BLOCK_BYTES - resources.log.pending_bytes() % BLOCK_BYTES) as u64;
+        let (frame_bytes, write_start) = (resources.log.pending_bytes(), Instant::now());
+        let padding_bytes = (BLOCK_BYTES - frame_bytes % BLOCK_BYTES) as u64;
         match resources.log.write() {
             Ok(_) => {}
             Err(LogError::Full { .. }) => {
@@ -55,6 +56,7 @@ impl Host {
         resources.log.sync()?;
         let elapsed = start.elapsed();
         (resources.sync_observer)(SyncTarget::Log, elapsed);
+        self.sync_history.record(frame_bytes, write_start.elapsed());
         let mut synced_tickets = std::mem::take(&mut self.unsynced_tickets);
         if let Some(first_group) = synced_tickets.first().and_then(|(id, _)| self.groups.get_mut(id)) {
             // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints

@@ -88,7 +88,7 @@ pub(crate) struct Host {
     pub(super) membership: NodeMembership,
     pub(super) engine_requests: PendingEngineRequests,
     pub(super) next_sync_at: Instant,
-
+    pub(super) sync_history: super::resource_load::SyncHistory,
     pub(super) disk_space: DiskSpace,
     /// The storage status, as last published to the drivers.
     pub(super) published_status: StorageStatus,

@@ -1,16 +1,17 @@
 //! The acceptor admits the peers that dial this node, and reads their framed connections and gRPC streams.
 
 use super::emulated_latency::DeliveryPath;
+use super::fragments::Reassembler;
 use super::framing::{self, Reader, Tag, Writer};
 use super::handshake::{GRPC_VERSION, HelloRejection, MESSAGE_BYTES_MAX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::liveness::{IdleMonitor, ReadProgress};
-use super::reverse_connections::{IncomingGuard, ReverseConnection};
+use super::reverse_connections::{IncomingGuard, ReverseStream};
 use crate::peers::peer_info::{GroupListing, PeerEvent, PeerInfo, lock};
 use bytes::{Buf, Bytes};
 use concur_core::Wire;
 use concur_http::{ConnectionInterceptor, ResponseFuture};
 use concur_proto::concur::peer::v1::peer_server::{Peer as PeerService, PeerServer};
-use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Frames, Group, Hello, PingReply, PingRequest};
+use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Fragment, Frames, Group, Hello, PingReply, PingRequest};
 use concur_tls::Stream;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::Request;
@@ -124,7 +125,7 @@ impl InboundHandler {
         match inbound_stream {
             Some(inbound_stream) => self.read_framed(&inbound_stream, reader, writer).await,
             None => {
-                self.shared.reverse_connections.offer(hello.node, ReverseConnection::Framed(reader, writer));
+                self.shared.reverse_connections.offer(&hello, ReverseStream::Framed(reader, writer));
                 Ok(())
             }
         }
@@ -232,7 +233,7 @@ impl InboundHandler {
     async fn read_framed(&self, inbound_stream: &InboundStream, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
         reader.body_bytes_max = MESSAGE_BYTES_MAX;
         let progress = ReadProgress::default();
-        let mut idle_monitor = IdleMonitor::new(progress.clone());
+        let (mut idle_monitor, mut reassembler) = (IdleMonitor::new(progress.clone()), Reassembler::default());
         loop {
             let (mut envelopes, mut log_durable) = (Vec::new(), 0);
             while let Some((tag, mut body)) = reader.take_frame()? {
@@ -240,7 +241,11 @@ impl InboundHandler {
                     Tag::ENVELOPE => envelopes.push(body),
                     Tag::DURABLE_POSITION => log_durable = body.try_get_u64_le()?,
                     Tag::PING => send_frame(&mut writer, Tag::PONG, body).await?,
-                    _ => {}
+                    _ => {
+                        if let Some((is_snapshot, is_last)) = tag.fragment_flags() {
+                            envelopes.extend(reassembler.add(is_snapshot, is_last, &body)?);
+                        }
+                    }
                 }
             }
             let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
@@ -274,7 +279,7 @@ impl InboundHandler {
         replies: mpsc::Sender<Frames>,
     ) -> io::Result<()> {
         let expects_pings = progress.is_some();
-        let mut idle_monitor = IdleMonitor::new(progress.unwrap_or_default());
+        let (mut idle_monitor, mut reassembler) = (IdleMonitor::new(progress.unwrap_or_default()), Reassembler::default());
         loop {
             let message = tokio::select! {
                 biased;
@@ -285,15 +290,18 @@ impl InboundHandler {
                 }
                 message = messages.message() => message.map_err(io::Error::other)?,
             };
-            let Some(Frames { frames: mut envelopes, log_durable, ping, .. }) = message else { return Ok(()) };
+            let Some(Frames { frames: mut envelopes, log_durable, ping, fragment, .. }) = message else { return Ok(()) };
             if ping.is_some() {
                 let _ = replies.try_send(Frames { pong: ping, ..Frames::default() });
             }
-            let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
             // A replica retains slices of envelopes, which would pin the decoder's whole buffer.
             for envelope in envelopes.iter_mut().filter(|envelope| envelope.len() < LARGE_ENVELOPE_BYTES) {
                 *envelope = Bytes::copy_from_slice(envelope);
             }
+            if let Some(Fragment { is_snapshot, is_last, data }) = fragment {
+                envelopes.extend(reassembler.add(is_snapshot, is_last, &data)?);
+            }
+            let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
             if !self.deliver(inbound_stream, envelopes, log_durable).await {
                 return Ok(());
             }
@@ -347,7 +355,7 @@ impl PeerService for InboundHandler {
         let greeting = stream::iter([Frames { hello: Some(self.shared.build_hello(hello.node)), ..Frames::default() }]);
         if hello.reverse {
             let (response_body, outgoing_stream) = oneshot::channel();
-            self.shared.reverse_connections.offer(hello.node, ReverseConnection::Grpc { replies: Box::new(messages), response_body });
+            self.shared.reverse_connections.offer(&hello, ReverseStream::Grpc { replies: Box::new(messages), response_body });
             // The response ends after the hello if no dial task takes the connection.
             let envelopes = stream::once(outgoing_stream).flat_map(stream::iter).flatten();
             return Ok(Response::new(greeting.chain(envelopes).map(Ok).boxed()));

@@ -5,7 +5,7 @@ use super::framing::{self, Reader, Tag, Writer};
 use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status};
 use super::handshake::{GRPC_VERSION, MESSAGE_BYTES_MAX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::outbox::Outbox;
-use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection};
+use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection, ReverseStream};
 use super::sending::{drive_framed, drive_grpc, drive_legacy_grpc};
 use crate::metrics::{ConnectedGuard, OutboundMetrics};
 use crate::peers::StreamProtocol;
@@ -184,7 +184,7 @@ impl DialTask {
     /// Sends on a framed connection. Returns why it closed.
     async fn send_framed(&self, peer: &Peer, connection: FramedConnection, retry: &mut RetryState) -> String {
         let FramedConnection { reader, writer, peer_hello } = connection;
-        self.outbox.connect_framed(writer, self.metrics.sent_bytes.clone());
+        self.outbox.connect_framed(writer, peer_hello.accepts_fragments, self.metrics.sent_bytes.clone());
         let _connected = self.report_connected(peer, StreamProtocol::Tcp, false, retry).await;
         let accepts_reverse = peer_hello.level >= REVERSE_CONNECTION_FEATURE_LEVEL;
         tokio::select! {
@@ -196,7 +196,7 @@ impl DialTask {
     /// Sends on a gRPC stream. Returns why it closed.
     async fn send_grpc(&self, peer: &Peer, connection: GrpcConnection, retry: &mut RetryState) -> String {
         let GrpcConnection { channel, responses, peer_hello } = connection;
-        self.outbox.connect_grpc();
+        self.outbox.connect_grpc(peer_hello.accepts_fragments);
         let _connected = self.report_connected(peer, StreamProtocol::Grpc, false, retry).await;
         if peer_hello.grpc_version < GRPC_VERSION {
             return drive_legacy_grpc(responses, channel, &self.metrics.round_trip_seconds).await;
@@ -210,17 +210,17 @@ impl DialTask {
     /// Sends on a reverse connection that the peer has opened. Returns why it closed.
     async fn send_on_reverse_connection(&self, peer: &Peer, connection: ReverseConnection, retry: &mut RetryState) -> String {
         let Self { outbox, metrics, .. } = self;
-        match connection {
-            ReverseConnection::Framed(reader, writer) => {
-                outbox.connect_framed(writer, metrics.sent_bytes.clone());
+        match connection.stream {
+            ReverseStream::Framed(reader, writer) => {
+                outbox.connect_framed(writer, connection.accepts_fragments, metrics.sent_bytes.clone());
                 let _connected = self.report_connected(peer, StreamProtocol::Tcp, true, retry).await;
                 drive_framed(reader, outbox, &metrics.round_trip_seconds).await
             }
-            ReverseConnection::Grpc { replies, response_body } => {
+            ReverseStream::Grpc { replies, response_body } => {
                 if response_body.send(outbox.create_grpc_stream(metrics.sent_bytes.clone())).is_err() {
                     return "the peer closed the stream".into();
                 }
-                outbox.connect_grpc();
+                outbox.connect_grpc(connection.accepts_fragments);
                 let _connected = self.report_connected(peer, StreamProtocol::Grpc, true, retry).await;
                 drive_grpc(*replies, outbox, &metrics.round_trip_seconds).await
             }

@@ -10,6 +10,7 @@
 //!
 //! There is no flow control and no checksum beyond those of TCP and TLS.
 
+use super::fragments::limit_unsent_bytes;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use concur_tls::Stream;
 use std::collections::VecDeque;
@@ -46,6 +47,16 @@ impl Tag {
     /// A keepalive: the accepting side is still receiving bytes. On a slow link, a ping can be stuck behind a large envelope for a long
     /// time.
     pub(super) const KEEPALIVE: Self = Self(7);
+
+    /// A part of an envelope: tags 8 to 11. It is sent only to a peer whose hello accepts fragments.
+    pub(super) fn fragment(is_snapshot: bool, is_last: bool) -> Self {
+        Self(8 | u8::from(is_snapshot) << 1 | u8::from(is_last))
+    }
+
+    /// For a fragment: whether it belongs to a snapshot chunk, and whether it ends its envelope.
+    pub(super) fn fragment_flags(self) -> Option<(bool, bool)> {
+        (self.0 & !3 == 8).then_some((self.0 & 2 != 0, self.0 & 1 != 0))
+    }
 }
 
 /// Whether the connection begins with the preface's first byte. Consumes nothing.
@@ -59,6 +70,7 @@ pub(super) async fn starts_with_preface(stream: &mut Stream) -> io::Result<bool>
 
 /// Sends the preface, and the hello if one is given. Fails at the first received byte that does not match the preface.
 pub(super) async fn open(mut stream: Stream, hello: Option<&[u8]>) -> io::Result<(Reader, Writer)> {
+    limit_unsent_bytes(&stream);
     let initial_bytes = hello.map_or(PREFACE.to_vec(), |hello| [PREFACE.as_slice(), &header(Tag::HELLO, hello), hello].concat());
     stream.write_all(&initial_bytes).await?;
     stream.flush().await?;

@@ -205,6 +205,7 @@ impl SharedPeerState {
             memberships: directory.groups.iter().filter(|group| !group.is_bootstrapping).filter_map(membership).collect(),
             reverse: false,
             grpc_version: GRPC_VERSION,
+            accepts_fragments: true,
             rules: directory.groups.iter().map(decision_rules::to_message).collect(),
             members: other_members.map(attributes::to_message).collect(),
         }

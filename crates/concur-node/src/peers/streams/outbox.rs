@@ -1,4 +1,4 @@
-//! The outbound envelope queues of one peer.
+//! The outbound envelopes of one peer. Its [`SendQueue`] decides their order.
 //!
 //! On a framed connection the driver writes to the socket when it flushes, and the dial task writes only what the socket did not accept
 //! immediately. A gRPC stream drains the queues in its own task.
@@ -8,23 +8,20 @@
 
 use super::framing::{Tag, Writer};
 use bytes::Bytes;
-use concur_proto::concur::peer::v1::Frames;
+use concur_core::Time;
+use concur_network::{FRAGMENT_BYTES, Fragment, LinkLoad, MessageClass, SendQueue};
+use concur_proto::concur::peer::v1::{self as pb, Frames};
 use prometheus_client::metrics::counter::Counter;
-use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 use tokio_stream::Stream;
 
-/// The maximum number of envelopes in each queue.
-const FRAMES_MAX: usize = 8192;
-/// The maximum size of the bulk envelopes queued behind the oldest one, which may itself be larger.
-const BULK_BYTES_MAX: usize = 32 << 20;
-/// The approximate size of one outgoing message.
-const MESSAGE_BYTES: usize = 1 << 20;
+/// The approximate number of bytes that one flush writes.
+const FLUSH_BYTES_MAX: usize = 1 << 20;
 /// A link is busy if this many consecutive deferred envelopes were each followed by another within this gap. One is not enough, because the
 /// decision of an isolated write soon follows its proposal.
 const BUSY_GAPS_MIN: u8 = 2;
@@ -44,9 +41,9 @@ pub(super) struct Outbox {
 
 #[derive(Debug, Default)]
 struct Queues {
-    urgent: VecDeque<Bytes>,
-    bulk: VecDeque<Bytes>,
-    bulk_bytes: usize,
+    envelopes: SendQueue,
+    /// Whether the connected peer reassembles fragments.
+    accepts_fragments: bool,
     /// The stream that drains these queues, or 0 if there is none. Older streams end.
     active_stream: u64,
     latest_stream: u64,
@@ -99,18 +96,12 @@ impl Outbox {
             queues.is_followed = true;
             queues.short_gap_count = if deferred_at.elapsed() < BUSY_GAP_MAX { queues.short_gap_count.saturating_add(1) } else { 0 };
         }
-        if is_urgent {
-            if queues.urgent.len() >= FRAMES_MAX {
-                queues.urgent.pop_front();
-            }
-            return queues.urgent.push_back(bytes);
-        }
-        queues.bulk_bytes += bytes.len();
-        queues.bulk.push_back(bytes);
-        while queues.bulk.len() > FRAMES_MAX || queues.bulk_bytes - queues.bulk[0].len() > BULK_BYTES_MAX {
-            let dropped_bytes = queues.bulk.pop_front().map_or(0, |bytes| bytes.len());
-            queues.bulk_bytes -= dropped_bytes;
-        }
+        queues.envelopes.push(is_urgent, bytes, now());
+    }
+
+    /// Measures how long data has waited since the last call.
+    pub(super) fn sample_load(&self) -> LinkLoad {
+        self.queues().envelopes.sample_load(now())
     }
 
     /// Queues a message that may be delayed and coalesced with the next.
@@ -122,10 +113,10 @@ impl Outbox {
         if queues.last_deferred_at.replace(now).is_some_and(|previous_at| now - previous_at > BUSY_TIMEOUT) {
             queues.short_gap_count = 0;
         }
-        let should_linger = !had_pending_flush && queues.short_gap_count >= BUSY_GAPS_MIN && queues.bulk_bytes < LINGER_BYTES_MAX;
+        let should_linger = !had_pending_flush && queues.short_gap_count >= BUSY_GAPS_MIN && queues.envelopes.bytes() < LINGER_BYTES_MAX;
         if let (true, Some(sender), Some(waker)) = (should_linger, &mut queues.framed_sender, &queues.waker) {
             // Only the first envelope starts the timer, so later ones do not extend its delay.
-            if queues.bulk.len() == 1 {
+            if queues.envelopes.len() == 1 {
                 sender.linger_timer.as_mut().reset(now + LINGER_TIME);
             }
             queues.needs_flush = sender.linger_timer.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
@@ -173,8 +164,9 @@ impl Outbox {
     }
 
     /// Sends the envelopes to a framed connection.
-    pub(super) fn connect_framed(&self, writer: Writer, sent_bytes: Counter) {
+    pub(super) fn connect_framed(&self, writer: Writer, accepts_fragments: bool, sent_bytes: Counter) {
         let mut queues = self.queues();
+        queues.accepts_fragments = accepts_fragments;
         queues.latest_stream += 1;
         queues.active_stream = queues.latest_stream;
         queues.framed_sender = Some(FramedSender {
@@ -212,8 +204,9 @@ impl Outbox {
     }
 
     /// Marks the newest stream as connected, so that it receives the envelopes.
-    pub(super) fn connect_grpc(&self) {
+    pub(super) fn connect_grpc(&self, accepts_fragments: bool) {
         let mut queues = self.queues();
+        queues.accepts_fragments = accepts_fragments;
         queues.active_stream = queues.latest_stream;
         if let Some(waker) = queues.waker.take() {
             waker.wake();
@@ -228,9 +221,7 @@ impl Outbox {
         queues.pending_ping = None;
         queues.framed_sender = None;
         queues.flush_error = None;
-        queues.urgent.clear();
-        queues.bulk.clear();
-        queues.bulk_bytes = 0;
+        queues.envelopes = SendQueue::default();
         if let Some(waker) = queues.waker.take() {
             waker.wake();
         }
@@ -268,73 +259,81 @@ impl Stream for OutgoingStream {
             return Poll::Ready(None);
         }
         let is_connected = queues.active_stream == *sequence_number;
-        let frames = if is_connected { queues.take_envelopes() } else { Vec::new() };
+        let mut frames = Vec::new();
+        let (bytes, fragment) = if is_connected { queues.take_message(|envelope| frames.push(envelope)) } else { (0, None) };
         let log_durable = if is_connected && queues.durable_position != *reported_durable_position { queues.durable_position } else { 0 };
         let ping = queues.pending_ping.take();
-        if frames.is_empty() && log_durable == 0 && ping.is_none() {
+        if frames.is_empty() && fragment.is_none() && log_durable == 0 && ping.is_none() {
             queues.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         *reported_durable_position = queues.durable_position;
-        sent_bytes.inc_by(frames.iter().map(|frame| frame.len() as u64).sum());
-        Poll::Ready(Some(Frames { frames, log_durable, ping, ..Frames::default() }))
+        sent_bytes.inc_by(bytes as u64);
+        Poll::Ready(Some(Frames { frames, log_durable, ping, fragment, ..Frames::default() }))
     }
 }
 
 impl Queues {
-    /// Writes about [`MESSAGE_BYTES`] to the framed connection. Ready when nothing is left.
+    /// Writes about [`FLUSH_BYTES_MAX`] to the framed connection. Ready when nothing is left.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(mut sender) = self.framed_sender.take().filter(|_| !self.is_closed) else {
-            return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
-        };
-        // While the socket is full, envelopes stay in the queues, where they are bounded and urgent ones can overtake.
-        if sender.writer.is_empty() {
-            let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
-            if let Some(ping) = self.pending_ping.take() {
-                sender.writer.push(Tag::PING, number(ping));
+        let mut flushed_bytes = 0;
+        while flushed_bytes < FLUSH_BYTES_MAX {
+            let Some(mut sender) = self.framed_sender.take().filter(|_| !self.is_closed) else {
+                return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+            };
+            // While the socket is full, envelopes stay in the queue, where they are bounded and urgent ones can overtake.
+            if sender.writer.is_empty() {
+                flushed_bytes += self.fill_writer(&mut sender);
             }
-            if sender.reported_durable_position != self.durable_position {
-                sender.reported_durable_position = self.durable_position;
-                sender.writer.push(Tag::DURABLE_POSITION, number(sender.reported_durable_position));
+            let sender = self.framed_sender.insert(sender);
+            ready!(sender.writer.poll_write(cx))?;
+            if self.envelopes.is_empty() && self.pending_ping.is_none() && sender.reported_durable_position == self.durable_position {
+                return Poll::Ready(Ok(()));
             }
-            let bytes = self.take_each(|envelope| sender.writer.push(Tag::ENVELOPE, envelope));
-            sender.sent_bytes.inc_by(bytes as u64);
-        }
-        let sender = self.framed_sender.insert(sender);
-        ready!(sender.writer.poll_write(cx))?;
-        if self.urgent.is_empty()
-            && self.bulk.is_empty()
-            && self.pending_ping.is_none()
-            && sender.reported_durable_position == self.durable_position
-        {
-            return Poll::Ready(Ok(()));
         }
         // Leave the rest to the task, so that a snapshot does not block the thread.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    fn take_envelopes(&mut self) -> Vec<Bytes> {
-        let mut frames = Vec::with_capacity(self.urgent.len() + self.bulk.len().min(16));
-        self.take_each(|frame| frames.push(frame));
-        frames
-    }
-
-    /// Dequeues the envelopes of one message, urgent ones first. Returns their total size.
-    fn take_each(&mut self, mut visit: impl FnMut(Bytes)) -> usize {
-        let mut bytes = 0;
-        while bytes < MESSAGE_BYTES {
-            let next = self.urgent.pop_front().or_else(|| {
-                let bulk = self.bulk.pop_front()?;
-                self.bulk_bytes -= bulk.len();
-                Some(bulk)
-            });
-            let Some(frame) = next else { break };
-            bytes += frame.len();
-            visit(frame);
+    /// Moves the frames of one write to the connection. Returns the size of the envelopes.
+    fn fill_writer(&mut self, sender: &mut FramedSender) -> usize {
+        let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
+        if let Some(ping) = self.pending_ping.take() {
+            sender.writer.push(Tag::PING, number(ping));
         }
+        if sender.reported_durable_position != self.durable_position {
+            sender.reported_durable_position = self.durable_position;
+            sender.writer.push(Tag::DURABLE_POSITION, number(sender.reported_durable_position));
+        }
+        let (bytes, fragment) = self.take_message(|envelope| sender.writer.push(Tag::ENVELOPE, envelope));
+        if let Some(pb::Fragment { is_snapshot, is_last, data }) = fragment {
+            sender.writer.push(Tag::fragment(is_snapshot, is_last), data);
+        }
+        sender.sent_bytes.inc_by(bytes as u64);
         bytes
     }
+
+    /// Dequeues about [`FRAGMENT_BYTES`]: whole envelopes, followed by at most one fragment. Returns their total size, and the fragment.
+    fn take_message(&mut self, mut visit_envelope: impl FnMut(Bytes)) -> (usize, Option<pb::Fragment>) {
+        let (fragment_bytes, now, mut total_bytes) = (if self.accepts_fragments { FRAGMENT_BYTES } else { usize::MAX }, now(), 0);
+        while total_bytes < FRAGMENT_BYTES
+            && let Some(Fragment { class, is_first, is_last, bytes }) = self.envelopes.pop(fragment_bytes, now)
+        {
+            total_bytes += bytes.len();
+            if !(is_first && is_last) {
+                return (total_bytes, Some(pb::Fragment { is_snapshot: class == MessageClass::Snapshot, is_last, data: bytes }));
+            }
+            visit_envelope(bytes);
+        }
+        (total_bytes, None)
+    }
+}
+
+/// The time since the first use of an outbox.
+fn now() -> Time {
+    static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+    Time(0) + ORIGIN.elapsed()
 }
 
 #[cfg(test)]
@@ -354,7 +353,7 @@ mod tests {
             [dialled_stream, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
         let ((_, writer), (reader, _)) = tokio::try_join!(dialler_side, acceptor_side).unwrap();
         let outbox = Arc::new(Outbox::default());
-        outbox.connect_framed(writer, Counter::default());
+        outbox.connect_framed(writer, true, Counter::default());
         let task_outbox = outbox.clone();
         tokio::spawn(std::future::poll_fn(move |cx| task_outbox.poll_closed(cx)));
         tokio::task::yield_now().await;
@@ -368,7 +367,7 @@ mod tests {
         tokio::task::yield_now().await;
         outbox.push_deferred(frame(1));
         outbox.flush();
-        outbox.queues().bulk.len()
+        outbox.queues().envelopes.len()
     }
 
     #[tokio::test]
@@ -401,7 +400,7 @@ mod tests {
         }
         outbox.push(false, frame(2));
         outbox.flush();
-        assert!(outbox.queues().bulk.is_empty());
+        assert!(outbox.queues().envelopes.is_empty());
         assert_eq!(queue_length_after(2 * BUSY_TIMEOUT, &outbox).await, 0, "the link is no longer busy");
     }
 
@@ -410,7 +409,7 @@ mod tests {
         let outbox = Arc::new(Outbox::default());
         let mut stream = outbox.create_grpc_stream(Counter::default());
         let mut poll = || Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop()));
-        outbox.connect_grpc();
+        outbox.connect_grpc(true);
         outbox.ping(0);
         assert_eq!(poll(), Poll::Ready(Some(Frames { ping: Some(0), ..Frames::default() })));
         assert_eq!(poll(), Poll::Pending);
@@ -419,24 +418,22 @@ mod tests {
     }
 
     #[test]
-    fn urgent_is_sent_first_and_oldest_bulk_is_dropped() {
-        let outbox = Arc::new(Outbox::default());
-        outbox.disconnect();
-        outbox.push(false, frame(1));
-        outbox.begin_dial();
-        outbox.push(false, frame(2));
-        let _stream = outbox.create_grpc_stream(Counter::default());
-        outbox.connect_grpc();
-        assert_eq!(outbox.queues().take_envelopes(), [frame(2)], "envelopes pushed between two attempts are dropped");
-        for n in 2..=4 {
-            outbox.push(false, frame(n));
+    fn urgent_envelope_overtakes_a_large_one_only_if_the_peer_accepts_fragments() {
+        for (accepts_fragments, expected_sizes) in [(true, [(2, FRAGMENT_BYTES), (9, 5)]), (false, [(2 + FRAGMENT_BYTES + 5, 0), (9, 0)])] {
+            let outbox = Arc::new(Outbox::default());
+            outbox.disconnect();
+            outbox.push(false, frame(1)); // An envelope between two attempts is dropped.
+            outbox.begin_dial();
+            outbox.push(false, frame(2));
+            outbox.push(false, frame(FRAGMENT_BYTES + 5));
+            let mut stream = outbox.create_grpc_stream(Counter::default());
+            outbox.connect_grpc(accepts_fragments);
+            let sizes = [(); 2].map(|()| {
+                let Poll::Ready(Some(message)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else { panic!() };
+                outbox.push(true, frame(9));
+                (message.frames.iter().map(Bytes::len).sum(), message.fragment.map_or(0, |fragment| fragment.data.len()))
+            });
+            assert_eq!(sizes, expected_sizes);
         }
-        outbox.push(true, frame(9));
-        let lengths: Vec<usize> = outbox.queues().take_envelopes().iter().map(Bytes::len).collect();
-        assert_eq!(lengths, [9, 2, 3, 4]);
-        for _ in 0..5 {
-            outbox.push(false, frame(BULK_BYTES_MAX / 4 + 1));
-        }
-        assert_eq!(outbox.queues().bulk.len(), 4, "the oldest envelope, plus those that fit behind it");
     }
 }
