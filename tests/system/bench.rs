@@ -1,7 +1,7 @@
 //! Smoke tests of the benchmark suites, at tiny sizes and with this binary as the baseline. Performance is not asserted.
 
 use crate::{BINARY, concur};
-use concur_testkit::CommandExt;
+use concur_testkit::{CommandExt, TempDir, text};
 use serde_json::Value;
 
 fn run_bench(arguments: &str) -> Value {
@@ -44,4 +44,25 @@ fn join_is_timed_until_the_new_member_serves() {
     assert_eq!(join["given_up"], false);
     assert!(join["promoted_seconds"].as_f64().unwrap() < join["took_seconds"].as_f64().unwrap());
     assert!((1.0..=join["latency"]["max_us"].as_f64().unwrap()).contains(&join["unstalled_max_us"].as_f64().unwrap()));
+}
+
+#[test]
+fn flood_suite_follows_its_schedule_and_draws_both_systems() {
+    let dir = TempDir::new("flood");
+    let svg_file = dir.join("goodput.svg");
+    let report = run_bench(&format!("flood --capacity 100 --phase 200ms --recovery-max 0s --timeout 1m --svg-file {}", svg_file.display()));
+    let phases = report["ours"]["phases"].as_array().unwrap();
+    assert_eq!(phases.iter().map(|phase| phase["target_rate"].as_f64().unwrap()).collect::<Vec<_>>(), [10.0, 50.0, 500.0, 10.0]);
+    assert_eq!(report["ours"]["leases"]["held"], 12);
+    let svg = std::fs::read_to_string(svg_file).unwrap();
+    assert!(svg.contains("Concur (baseline)") && svg.contains("50 times the plan"), "{svg}");
+}
+
+#[test]
+fn flood_suite_reports_a_limit_that_it_cannot_set_up() {
+    let mut command = concur();
+    command.args(["bench", "flood", "--alone", "--limit", "link", "--dir", env!("CARGO_TARGET_TMPDIR")]).env("PATH", "/nonexistent");
+    let output = command.output().unwrap();
+    assert!(!output.status.success());
+    assert!(text(&output.stderr).contains("cannot limit each member to 20 Mbit/s of peer traffic: cannot start unshare"), "{output:?}");
 }

@@ -1,6 +1,6 @@
 //! Command-line arguments of `concur bench` and their value parsers.
 
-use crate::{Endpoint, Workload};
+use crate::{Endpoint, ResourceLimit, Workload};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub enum BenchCommand {
     Regions(RegionsArgs),
     /// Load ten million keys into Concur and etcd, restart, read, watch and compact, and print the duration and peak memory of each step.
     Large(LargeArgs),
+    /// Raise the load on Concur and etcd clusters to 5 and 50 times a tenth of their capacity, and print goodput, latency and recovery time.
+    Flood(FloodArgs),
 }
 
 /// The output format of a report.
@@ -274,6 +276,60 @@ pub struct LargeArgs {
     pub output: OutputFormat,
 }
 
+/// Flags of `concur bench flood`.
+#[derive(Debug, Clone, Args)]
+pub struct FloodArgs {
+    /// Parent directory of the clusters' data; must be on a disk [default: the system's temporary directory].
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_DIR", value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// The binaries to compare.
+    #[command(flatten)]
+    pub binaries: BinaryArgs,
+    /// Measure only Concur, even if etcd is installed.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_ALONE", conflicts_with = "etcd")]
+    pub alone: bool,
+    /// Slow each member down, so that the generator can overload it: cpu[=PERCENT] of a core (5), disk[=MB_PER_SECOND] of writes (8), or
+    /// link[=MBIT_PER_SECOND] to its peers (20). Needs Linux and root.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_LIMIT", value_name = "RESOURCE[=AMOUNT]")]
+    pub limit: Option<ResourceLimit>,
+    /// Value size in bytes [default: 4096 with a disk or link limit, otherwise 256].
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_VALUE_BYTES", value_parser = parse_value_bytes, value_name = "BYTES")]
+    pub value_bytes: Option<usize>,
+    /// Number of HTTP/2 connections that carry the load, distributed across the members.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_CONNECTIONS", value_parser = parse_count, default_value = "30", value_name = "N")]
+    pub connections: usize,
+    /// Length of each phase; the phase at 50 times the planned load lasts twice as long.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_PHASE", value_parser = parse_positive_duration, default_value = "10s", value_name = "DURATION")]
+    pub phase: Duration,
+    /// How long to wait for normal latency after the flood.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_RECOVERY_MAX", value_parser = parse_duration, default_value = "60s", value_name = "DURATION")]
+    pub recovery_max: Duration,
+    /// Assume this capacity in puts per second instead of measuring it.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_CAPACITY", value_parser = parse_rate, value_name = "PER_SECOND")]
+    pub capacity: Option<f64>,
+    /// The deadline of each attempt; a later reply is not goodput.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_TIMEOUT", value_parser = parse_positive_duration, default_value = "1s", value_name = "DURATION")]
+    pub timeout: Duration,
+    /// Number of times that a client retries a failed put.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_RETRIES", default_value = "2", value_name = "N")]
+    pub retries: u8,
+    /// Wait for the time in grpc-retry-pushback-ms before a retry, instead of 25 ms.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_OBEY_PUSHBACK")]
+    pub obey_pushback: bool,
+    /// Keep the clusters' data and logs.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_KEEP")]
+    pub keep: bool,
+    /// Also draw goodput over time in this SVG file.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_SVG_FILE", value_name = "FILE")]
+    pub svg_file: Option<PathBuf>,
+    /// Also write the JSON report to this file.
+    #[arg(long, env = "CONCUR_BENCH_FLOOD_JSON_FILE", value_name = "FILE")]
+    pub json_file: Option<PathBuf>,
+    /// Output format.
+    #[arg(long, short = 'o', env = "CONCUR_BENCH_FLOOD_OUTPUT", value_enum, default_value = "table")]
+    pub output: OutputFormat,
+}
+
 /// Flags of `concur bench compare`.
 #[derive(Debug, Clone, Args)]
 pub struct CompareArgs {
@@ -350,6 +406,10 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         .ok()
         .filter(|duration| *duration <= DURATION_MAX)
         .ok_or_else(|| "the maximum duration is 24h".into())
+}
+
+fn parse_positive_duration(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?).filter(|duration| duration.as_millis() > 0).ok_or_else(|| "the minimum duration is 1ms".into())
 }
 
 /// The longest accepted duration.

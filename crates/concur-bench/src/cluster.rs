@@ -10,7 +10,7 @@ mod membership;
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -87,6 +87,7 @@ struct Node {
 /// The settings with which a node bootstraps or joins its cluster.
 #[derive(Debug, Clone)]
 struct BootstrapConfig {
+    host: Host,
     /// The client port and the peer port.
     ports: (u16, u16),
     /// The value of `--initial-cluster`.
@@ -97,8 +98,25 @@ struct BootstrapConfig {
     member_id: Option<u64>,
 }
 
-fn peer_url(port: u16) -> String {
-    format!("http://127.0.0.1:{port}")
+/// Where a node runs. The default is this machine's loopback interface.
+#[derive(Debug, Clone)]
+pub(crate) struct Host {
+    /// The command prefix that executes a program on the host, without forking.
+    pub(crate) launcher: Vec<String>,
+    pub(crate) client_address: Ipv4Addr,
+    pub(crate) peer_address: Ipv4Addr,
+}
+
+impl Default for Host {
+    fn default() -> Self {
+        Self { launcher: Vec::new(), client_address: Ipv4Addr::LOCALHOST, peer_address: Ipv4Addr::LOCALHOST }
+    }
+}
+
+impl Host {
+    fn peer_url(&self, port: u16) -> String {
+        format!("http://{}:{port}", self.peer_address)
+    }
 }
 
 /// Options for starting a cluster.
@@ -118,16 +136,21 @@ pub(crate) struct ClusterOptions<'a> {
 impl Cluster {
     /// Starts the nodes and waits until each acknowledges a put.
     pub(crate) fn start(options: ClusterOptions) -> Result<Cluster, BenchError> {
+        Cluster::start_on_hosts(options, &[])
+    }
+
+    /// Like [`start`](Self::start), with a host for each node. Nodes without one use the loopback interface.
+    pub(crate) fn start_on_hosts(options: ClusterOptions, hosts: &[Host]) -> Result<Cluster, BenchError> {
         let mut attempt = 1;
         loop {
-            match Cluster::start_once(options) {
+            match Cluster::start_once(options, hosts) {
                 Err(BenchError::NodeExited { .. }) if attempt < START_ATTEMPTS_MAX => attempt += 1,
                 outcome => return outcome,
             }
         }
     }
 
-    fn start_once(options: ClusterOptions) -> Result<Cluster, BenchError> {
+    fn start_once(options: ClusterOptions, hosts: &[Host]) -> Result<Cluster, BenchError> {
         fs::create_dir_all(options.dir).map_err(|error| path_error(options.dir, error))?;
         // Construct the cluster first, so that on any failure its `Drop` kills the nodes already started.
         let mut cluster = Cluster {
@@ -140,9 +163,11 @@ impl Cluster {
         let node_count = if options.node_args.is_empty() { DEFAULT_NODE_COUNT } else { options.node_args.len() };
         let ports = free_ports(2 * node_count)?;
         let (client_ports, peer_ports) = ports.split_at(node_count);
-        let members: Vec<String> = (0..node_count).map(|node| format!("n{}={}", node + 1, peer_url(peer_ports[node]))).collect();
+        let host = |node: usize| hosts.get(node).cloned().unwrap_or_default();
+        let members: Vec<String> = (0..node_count).map(|node| format!("n{}={}", node + 1, host(node).peer_url(peer_ports[node]))).collect();
         for node in 0..node_count {
             let bootstrap = BootstrapConfig {
+                host: host(node),
                 ports: (client_ports[node], peer_ports[node]),
                 initial_cluster: members.join(","),
                 initial_cluster_state: "new",
@@ -159,12 +184,13 @@ impl Cluster {
     /// Adds a member and measures the time from its start until it acknowledges a put after its promotion.
     pub(crate) fn add_member(&mut self, options: ClusterOptions) -> Result<EventTiming, BenchError> {
         let (runtime, index, ports) = (load::build_runtime()?, self.nodes.len(), free_ports(2)?);
-        let url = peer_url(ports[1]);
+        let host = Host::default();
+        let url = host.peer_url(ports[1]);
         let (server, timeout) = (&self.nodes[0].client_endpoint, MEMBER_CHANGE_TIMEOUT);
         let id = runtime.block_on(async { MembershipClient::connect(server)?.add_learner(&url, timeout).await })?;
         let initial_cluster = format!("{},n{}={url}", self.nodes[0].bootstrap.initial_cluster, index + 1);
         let bootstrap =
-            BootstrapConfig { ports: (ports[0], ports[1]), initial_cluster, initial_cluster_state: "existing", member_id: Some(id) };
+            BootstrapConfig { host, ports: (ports[0], ports[1]), initial_cluster, initial_cluster_state: "existing", member_id: Some(id) };
         let started_at = Instant::now();
         self.nodes.push(Node::start(options, index, bootstrap)?);
         self.restart_watchdog()?;
@@ -369,12 +395,14 @@ impl Node {
     fn start(options: ClusterOptions, node_index: usize, bootstrap: BootstrapConfig) -> Result<Node, BenchError> {
         let name = format!("n{}", node_index + 1);
         let (client_port, peer_port) = bootstrap.ports;
-        let (client_url, peer_url) = (format!("http://127.0.0.1:{client_port}"), peer_url(peer_port));
+        let client_endpoint = Endpoint::new(bootstrap.host.client_address, client_port);
+        let (client_url, peer_url) = (format!("http://{client_endpoint}"), bootstrap.host.peer_url(peer_port));
         let data_dir = options.dir.join(&name);
         let log_file = log_path(options.dir, &name);
         let log = File::options().create(true).append(true).open(&log_file).map_err(|error| path_error(&log_file, error))?;
         let stderr_log = log.try_clone().map_err(|error| path_error(&log_file, error))?;
         let mut command_line = if options.trace_syncs { sync_trace::strace_command(&trace_path(options.dir, &name)) } else { Vec::new() };
+        command_line.extend(bootstrap.host.launcher.iter().cloned());
         command_line.push(options.system.binary.display().to_string());
         command_line.extend(options.system.leading_args.iter().cloned());
         let mut command = Command::new(&command_line[0]);
@@ -395,7 +423,7 @@ impl Node {
         set_own_process_group(&mut command);
         let process =
             command.spawn().map_err(|error| BenchError::MeasurementFailed(format!("cannot start {}: {error}", command_line[0])))?;
-        Ok(Node { name, client_endpoint: Endpoint::loopback(client_port), bootstrap, process })
+        Ok(Node { name, client_endpoint, bootstrap, process })
     }
 }
 
@@ -419,13 +447,13 @@ fn read_log_tail(path: &Path) -> String {
 }
 
 /// Kills and reaps a child. It is not an error if the child has already exited.
-fn kill_and_wait(child: &mut Child) {
+pub(crate) fn kill_and_wait(child: &mut Child) {
     drop(child.kill());
     drop(child.wait());
 }
 
 /// With separate process groups, a terminal signal reaches only this process, which then stops its nodes in order.
-fn set_own_process_group(command: &mut Command) {
+pub(crate) fn set_own_process_group(command: &mut Command) {
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(command, 0);
 }

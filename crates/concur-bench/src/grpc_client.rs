@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,7 +40,11 @@ pub struct Endpoint {
 impl Endpoint {
     /// Returns the endpoint of a loopback port.
     pub fn loopback(port: u16) -> Endpoint {
-        let authority = Authority::from_str(&format!("127.0.0.1:{port}")).expect("a loopback address with a port is a valid authority");
+        Endpoint::new(Ipv4Addr::LOCALHOST, port)
+    }
+
+    pub(crate) fn new(address: Ipv4Addr, port: u16) -> Endpoint {
+        let authority = Authority::from_str(&format!("{address}:{port}")).expect("an IP address with a port is a valid authority");
         Endpoint { authority, port }
     }
 }
@@ -79,6 +84,10 @@ pub(crate) enum RpcMethod {
     Range,
     /// Reads a node's status.
     Status,
+    /// Creates a lease.
+    LeaseGrant,
+    /// Renews a lease, on a stream that carries one message.
+    LeaseKeepAlive,
 }
 
 impl RpcMethod {
@@ -87,6 +96,8 @@ impl RpcMethod {
             RpcMethod::Put => "/etcdserverpb.KV/Put",
             RpcMethod::Range => "/etcdserverpb.KV/Range",
             RpcMethod::Status => "/etcdserverpb.Maintenance/Status",
+            RpcMethod::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
+            RpcMethod::LeaseKeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
         })
     }
 }
@@ -204,6 +215,8 @@ async fn dial(endpoint: &Endpoint) -> Result<SendRequest<Bytes>, CallError> {
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .enable_push(false)
+        // Each late response to a timed-out call counts towards this limit, which would close the connection.
+        .max_local_error_reset_streams(None)
         .handshake(socket)
         .await
         .map_err(|_| CallError::ConnectFailed)?;
@@ -218,11 +231,25 @@ pub(crate) struct UnaryClient {
     cached_sender: Option<(u64, SendRequest<Bytes>)>,
     timeout: Duration,
     buffer: BytesMut,
+    /// The `grpc-timeout` header, if the server is told the timeout.
+    timeout_header: Option<HeaderValue>,
+    retry_pushback: Option<Duration>,
 }
 
 impl UnaryClient {
     pub(crate) fn new(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
-        UnaryClient { connection, cached_sender: None, timeout, buffer: BytesMut::new() }
+        UnaryClient { connection, cached_sender: None, timeout, buffer: BytesMut::new(), timeout_header: None, retry_pushback: None }
+    }
+
+    /// Creates a client that sends its timeout with each request, as etcd's clients do.
+    pub(crate) fn with_deadline(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
+        let timeout_header = HeaderValue::try_from(format!("{}m", timeout.as_millis())).ok();
+        UnaryClient { timeout_header, ..UnaryClient::new(connection, timeout) }
+    }
+
+    /// Returns the delay that the last response requested in `grpc-retry-pushback-ms`.
+    pub(crate) fn retry_pushback(&self) -> Option<Duration> {
+        self.retry_pushback
     }
 
     /// Connects if there is no connection.
@@ -236,6 +263,7 @@ impl UnaryClient {
     /// Sends one request and reads its response.
     pub(crate) async fn call<A: Message + Default>(&mut self, method: RpcMethod, request: &impl Message) -> Result<A, CallError> {
         let frame = self.encode_frame(request);
+        self.retry_pushback = None;
         let response = match tokio::time::timeout(self.timeout, self.exchange(method, frame)).await {
             Ok(response) => response,
             Err(_) => Err(CallError::Timeout),
@@ -268,14 +296,17 @@ impl UnaryClient {
         let authority = self.connection.endpoint.authority.clone();
         let (_, sender) = self.cached_sender.as_mut().ok_or(CallError::ConnectFailed)?;
         poll_fn(|context| sender.poll_ready(context)).await.map_err(|_| CallError::ConnectionBroken)?;
-        let (response, mut stream) =
-            sender.send_request(request_head(authority, method), false).map_err(|_| CallError::ConnectionBroken)?;
+        let mut head = request_head(authority, method);
+        if let Some(timeout) = &self.timeout_header {
+            head.headers_mut().insert("grpc-timeout", timeout.clone());
+        }
+        let (response, mut stream) = sender.send_request(head, false).map_err(|_| CallError::ConnectionBroken)?;
         stream.send_data(frame, true).map_err(|_| CallError::ConnectionBroken)?;
         let response = response.await.map_err(|error| classify_h2_error(&error))?;
         if !response.status().is_success() {
             return Err(CallError::MalformedResponse);
         }
-        check_status(response.headers())?;
+        check_status(response.headers()).inspect_err(|_| self.retry_pushback = parse_pushback(response.headers()))?;
         let mut body = response.into_body();
         let mut received_bytes = Bytes::new();
         while let Some(chunk) = body.data().await {
@@ -284,7 +315,7 @@ impl UnaryClient {
             received_bytes = append_chunk(received_bytes, chunk)?;
         }
         if let Some(trailers) = body.trailers().await.map_err(|error| classify_h2_error(&error))? {
-            check_status(&trailers)?;
+            check_status(&trailers).inspect_err(|_| self.retry_pushback = parse_pushback(&trailers))?;
         }
         decode_frame(received_bytes)
     }
@@ -321,6 +352,10 @@ fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
         Some(code) => Err(CallError::Status(code)),
         None => Err(CallError::MalformedResponse),
     }
+}
+
+fn parse_pushback(headers: &HeaderMap) -> Option<Duration> {
+    headers.get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
 fn append_chunk(received_bytes: Bytes, chunk: Bytes) -> Result<Bytes, CallError> {
@@ -375,6 +410,15 @@ mod tests {
             Bytes::from_static(&[0, 0, 0, 0, 1, 8, 1]),
         ] {
             assert_eq!(decode_frame(invalid), Err(CallError::MalformedResponse));
+        }
+    }
+
+    #[test]
+    fn pushback_is_a_nonnegative_number_of_milliseconds() {
+        for (text, expected) in [("250", Some(Duration::from_millis(250))), ("-1", None), ("soon", None)] {
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-retry-pushback-ms", HeaderValue::from_static(text));
+            assert_eq!(parse_pushback(&headers), expected);
         }
     }
 

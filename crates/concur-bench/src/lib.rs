@@ -5,8 +5,8 @@
 //! The generator uses etcd's v3 API, so it can drive Concur, etcd or any other compatible server. A run is either a closed loop (a fixed
 //! number of clients, each with one operation in flight) or an open loop (a fixed rate, with latency measured from each operation's
 //! scheduled time). It reports throughput, latency percentiles and failures by kind. Given the servers' process IDs, it also reports their
-//! CPU time per operation and their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`] and [`PausesArgs`] configure the suites, which
-//! start clusters of both systems and print the tables of `docs/benchmarks.md`.
+//! CPU time per operation and their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`], [`PausesArgs`] and [`FloodArgs`] configure the
+//! suites, which start clusters of both systems and print the tables of `docs/benchmarks.md`.
 //!
 //! Responses are not checked for correctness. That is the job of the simulator and the checkers.
 
@@ -16,6 +16,7 @@ mod cluster;
 mod comparison;
 mod disk_probe;
 mod error;
+mod flood;
 mod grpc_client;
 mod large_store;
 mod load;
@@ -27,6 +28,7 @@ mod precise_timer;
 mod ratios;
 mod regions;
 mod report_format;
+mod resource_limit;
 mod resource_usage;
 mod scale;
 mod sync_trace;
@@ -35,14 +37,18 @@ mod workload;
 use std::io::Write;
 use std::path::Path;
 
-pub use args::{BenchArgs, BenchCommand, BinaryArgs, CompareArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs};
+pub use args::{
+    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs,
+};
 pub use comparison::{Case, CaseResult, Comparison, ErrorCount, MachineInfo, Placement, SyncComparison, SystemInfo};
 pub use error::BenchError;
+pub use flood::{FloodPhase, FloodReport, LeaseOutcome, PhaseResult, SystemFlood};
 pub use grpc_client::Endpoint;
 pub use measurement::{Latency, LoadReport};
 pub use pauses::{PauseEvent, PausesReport, SystemPauses};
 pub use ratios::PairedMetric;
 pub use regions::{RegionLatencies, RegionsReport};
+pub use resource_limit::ResourceLimit;
 pub use resource_usage::ServerUsage;
 pub use scale::{ScaleReport, ScaleStep, SystemScaling};
 pub use sync_trace::SyncCount;
@@ -55,12 +61,21 @@ const CONNECTIONS_PER_ENDPOINT: usize = 3;
 ///
 /// Returns the process exit code: 0 on success, 1 if the measurement failed, 2 if a server was unreachable, and 3 for invalid arguments.
 pub fn run(args: BenchArgs) -> i32 {
+    run_with_chart(args, None)
+}
+
+/// Renders the goodput of a flood as an SVG document. The caller supplies it, because this crate does not draw.
+pub type FloodChart = fn(&FloodReport) -> String;
+
+/// Like [`run`], with the renderer that `concur bench flood --svg-file` needs.
+pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
     let result = match &args.command {
         Some(BenchCommand::Compare(compare)) => run_compare(compare),
         Some(BenchCommand::Scale(scale)) => run_scale(scale),
         Some(BenchCommand::Pauses(pauses)) => run_pauses(pauses),
         Some(BenchCommand::Regions(regions)) => run_regions(regions),
         Some(BenchCommand::Large(large)) => run_large(large),
+        Some(BenchCommand::Flood(flood)) => run_flood(flood, chart),
         None => run_load(&args.load),
     };
     match result {
@@ -106,6 +121,16 @@ fn run_regions(args: &RegionsArgs) -> Result<(), BenchError> {
 
 fn run_large(args: &LargeArgs) -> Result<(), BenchError> {
     write_report(&large_store::run(args, print_progress)?, report_format::format_large_store, args.json_file.as_deref(), args.output)
+}
+
+fn run_flood(args: &FloodArgs, chart: Option<FloodChart>) -> Result<(), BenchError> {
+    if args.svg_file.is_some() && chart.is_none() {
+        return Err(BenchError::InvalidArgument("this program draws no charts; use `concur bench flood` for --svg-file".into()));
+    }
+    let report = flood::run(args, print_progress)?;
+    write_report(&report, FloodReport::to_markdown, args.json_file.as_deref(), args.output)?;
+    let Some((file, chart)) = args.svg_file.as_ref().zip(chart) else { return Ok(()) };
+    std::fs::write(file, chart(&report)).map_err(|error| BenchError::MeasurementFailed(format!("{}: {error}", file.display())))
 }
 
 /// Writes a suite's report to stdout and, if requested, to a JSON file.
@@ -247,6 +272,9 @@ mod tests {
             "pauses --alone --etcd /bin/etcd",
             "pauses --rate 0",
             "large --nodes 2",
+            "flood --limit memory",
+            "flood --phase 0s",
+            "flood --timeout 0s",
         ];
         for line in invalid_command_lines {
             assert!(parse(line).is_err(), "{line}");

@@ -13,7 +13,7 @@ use std::fmt::Write;
 
 /// The minimum number of rounds for a publishable result.
 const PUBLISHABLE_ROUNDS_MIN: usize = 5;
-const THREE_NODES: &str = "three durable nodes";
+pub(crate) const THREE_NODES: &str = "three durable nodes";
 
 /// Formats a load run as a few lines of text.
 pub(crate) fn format_load(report: &LoadReport) -> String {
@@ -83,7 +83,7 @@ fn format_latency(latency: &Latency) -> String {
 }
 
 /// Formats a time in microseconds with a suitable unit.
-fn format_micros(us: f64) -> String {
+pub(crate) fn format_micros(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} µs"),
         us if us < 100_000.0 => format!("{:.2} ms", us / 1e3),
@@ -267,7 +267,7 @@ pub(crate) fn format_regions(regions: &RegionsReport) -> String {
 }
 
 /// Describes the benchmarked systems and the machine.
-fn format_setup(machine: &MachineInfo, nodes: &str, ours: &SystemInfo, theirs: Option<&SystemInfo>) -> String {
+pub(crate) fn format_setup(machine: &MachineInfo, nodes: &str, ours: &SystemInfo, theirs: Option<&SystemInfo>) -> String {
     let baseline_suffix = theirs.map_or(String::new(), |theirs| format!(" against {} {}", theirs.name, theirs.version));
     let (processor, cores, kernel, filesystem) =
         (&machine.processor, pluralise(machine.cores, "core"), &machine.kernel, &machine.filesystem);

@@ -74,6 +74,12 @@ pub(crate) fn max_status_field_mib(pids: &[u32], field_name: &str) -> Result<f64
     })
 }
 
+/// Returns the bytes that the processes have written to storage.
+pub(crate) fn written_bytes(pids: &[u32]) -> Result<u64, BenchError> {
+    let parse = |text: &str| text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
+    pids.iter().map(|pid| read_proc_file(*pid, "io", parse)).sum()
+}
+
 /// Returns the IDs of the processes with this executable name.
 pub(crate) fn find_pids_by_name(name: &str) -> Result<Vec<u32>, BenchError> {
     let entries = fs::read_dir("/proc").map_err(|error| BenchError::MeasurementFailed(format!("cannot read /proc: {error}")))?;

@@ -8,6 +8,7 @@
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
+mod bench;
 mod check;
 mod cluster;
 mod config;
@@ -127,7 +128,7 @@ impl Command {
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
             Self::Config(command) => command.run(&Cli::command()),
-            Self::Bench(args) => exit::from_exit_code(concur_bench::run(*args)),
+            Self::Bench(args) => exit::from_exit_code(bench::run(*args)),
             Self::Lab(command) => command.run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),

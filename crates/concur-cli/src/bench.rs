@@ -1,0 +1,57 @@
+//! `concur bench`: runs a benchmark, and draws the chart of `concur bench flood`.
+
+use concur_bench::{BenchArgs, FloodPhase, FloodReport, PhaseResult, SystemFlood};
+use concur_viz::{FaultTimeline, Line, Palette, Picture, Span, Unit};
+
+/// Runs the benchmark and returns the exit code.
+pub(crate) fn run(args: BenchArgs) -> i32 {
+    concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report))))
+}
+
+/// The goodput of each system over time, with the flood shaded.
+struct GoodputChart<'a>(&'a FloodReport);
+
+impl Picture for GoodputChart<'_> {
+    fn question(&self) -> String {
+        "How many writes succeed in time when the load rises 5-fold, then 50-fold?".into()
+    }
+
+    fn answer(&self) -> String {
+        let limit = self.0.limit.map(|limit| format!("Each member is limited to {limit}."));
+        self.0.systems().filter_map(describe_flood).chain(limit).collect::<Vec<_>>().join(" ")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.systems().map(|system| system.system.name.clone()).collect()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        let line = |system: &SystemFlood| Line::new(&system.system.name, system.goodput_timeline.iter().copied());
+        let span = |flood: &PhaseResult| Span {
+            name: "the load is 50 times the plan".into(),
+            from_s: flood.start_seconds,
+            to_s: flood.start_seconds + flood.seconds,
+        };
+        FaultTimeline { lines: self.0.systems().map(line).collect(), spans: flood_phase(&self.0.ours).map(span).into_iter().collect() }
+            .draw(width, palette)
+    }
+}
+
+fn flood_phase(system: &SystemFlood) -> Option<&PhaseResult> {
+    system.phases.iter().find(|result| result.phase == FloodPhase::Flood)
+}
+
+fn describe_flood(system: &SystemFlood) -> Option<String> {
+    let flood = flood_phase(system)?;
+    let recovery = match system.recovery_seconds {
+        Some(seconds) => format!("has normal latency {seconds:.1} s after the flood"),
+        None => format!("has not recovered {:.0} s after the flood", system.phases.last()?.seconds),
+    };
+    Some(format!(
+        "Offered {}, {} delivers {} of its capacity of {}, and {recovery}.",
+        Unit::PerSecond.text(flood.offered_rate),
+        system.system.name,
+        Unit::Share.text(flood.goodput / system.capacity),
+        Unit::PerSecond.text(system.capacity),
+    ))
+}
