@@ -29,6 +29,8 @@ mod membership;
 mod memory_limits;
 mod monitoring;
 mod namespaces;
+#[cfg(target_os = "linux")]
+mod overload;
 mod partitions;
 mod peer_connections;
 mod peer_transports;

@@ -3,7 +3,7 @@
 use crate::gate::{fuzzer_command, system_tests};
 use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, api, defects, parser_fuzz, released, targets, tools};
+use crate::{UsageError, api, defects, overload, parser_fuzz, released, targets, tools};
 use anyhow::{Context, Result, ensure};
 
 struct Part {
@@ -14,7 +14,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 15] = [
+const PARTS: [Part; 16] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
@@ -22,6 +22,7 @@ const PARTS: [Part; 15] = [
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
+    Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
     Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: run_upgrade_tests },
     Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: run_etcd_compatibility_tests },
     Part { name: "fuzz", count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
@@ -37,7 +38,7 @@ struct Options {
     count: u64,
     is_quick: bool,
     resume: bool,
-    defect_filter: Option<String>,
+    filter: Option<String>,
 }
 
 pub(crate) fn describe_parts() -> String {
@@ -61,9 +62,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 fn repeat_command(part: &Part, options: &Options) -> String {
     let seed = std::env::var("CONCUR_SEED").map(|seed| format!("CONCUR_SEED={seed} ")).unwrap_or_default();
     let count = part.count.map(|_| format!("={}", options.count)).unwrap_or_default();
-    let flags = match (part.name, &options.defect_filter) {
+    let flags = match (part.name, &options.filter) {
         ("defects", Some(only)) => format!(" --resume --only {only}"),
         ("defects", None) => " --resume".to_owned(),
+        ("overload", Some(only)) => format!(" --only {only}"),
         _ if options.is_quick => " --quick".to_owned(),
         _ => String::new(),
     };
@@ -76,21 +78,28 @@ fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
         match argument {
             "--quick" => options.is_quick = true,
             "--resume" => options.resume = true,
-            "--only" => options.defect_filter = Some((*arguments.next().ok_or("--only needs a part of a defect's name")?).to_owned()),
-            _ if argument.starts_with("--only=") => options.defect_filter = Some(argument["--only=".len()..].to_owned()),
+            "--only" => options.filter = Some((*arguments.next().ok_or("--only needs a value")?).to_owned()),
+            _ if argument.starts_with("--only=") => options.filter = Some(argument["--only=".len()..].to_owned()),
             _ => selected_parts.push(parse_part(argument)?),
         }
     }
     if selected_parts.is_empty() {
         selected_parts = PARTS.iter().map(|part| (part, None)).collect();
     }
-    if (options.resume || options.defect_filter.is_some()) && selected_parts.iter().all(|(part, _)| part.name != "defects") {
-        return Err("--resume and --only apply only to the part `defects`".into());
+    let is_selected = |name| selected_parts.iter().any(|(part, _)| part.name == name);
+    if options.resume && !is_selected("defects") {
+        return Err("--resume applies only to the part `defects`".into());
     }
+    if options.filter.is_some() && !is_selected("defects") && !is_selected("overload") {
+        return Err("--only applies only to the parts `defects` and `overload`".into());
+    }
+    // If both parts run, the filter is a defect's name.
+    let has_defects = is_selected("defects");
+    let filter = |part: &Part| options.filter.clone().filter(|_| part.name == "defects" || !has_defects);
     let default_count = |part: &Part| part.count.map_or(0, |(_, default, quick)| if options.is_quick { quick } else { default });
     Ok(selected_parts
         .into_iter()
-        .map(|(part, count)| (part, Options { count: count.unwrap_or(default_count(part)), ..options.clone() }))
+        .map(|(part, count)| (part, Options { count: count.unwrap_or(default_count(part)), filter: filter(part), ..options.clone() }))
         .collect())
 }
 
@@ -160,6 +169,12 @@ fn run_power_loss_tests(options: &Options) -> Result<()> {
     system_tests("group_threads:: --ignored").run()
 }
 
+fn run_overload_checks(options: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to create cgroups and network namespaces");
+    tools::require(&["ip", "strace"])?;
+    overload::run(options.filter.as_deref(), options.count, options.is_quick)
+}
+
 fn run_upgrade_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
     let (current_binary, strategies, mut upgrades) = (tools::build_concur()?, tools::strategies()?, Vec::new());
@@ -227,7 +242,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
 
 fn run_seeded_defects(options: &Options) -> Result<()> {
     tools::require(&["timeout"])?;
-    defects::run(options.defect_filter.as_deref(), options.count, options.resume)
+    defects::run(options.filter.as_deref(), options.count, options.resume)
 }
 
 /// Compares speed and size with etcd. No result is asserted.
@@ -278,7 +293,15 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        for arguments in [&["swep"][..], &["sweep=0"], &["sweep=many"], &["api=3"], &["sweep", "--resume"], &["defects", "--only"]] {
+        for arguments in [
+            &["swep"][..],
+            &["sweep=0"],
+            &["sweep=many"],
+            &["api=3"],
+            &["overload", "--resume"],
+            &["sweep", "--only=x"],
+            &["defects", "--only"],
+        ] {
             assert!(counts(arguments).is_err(), "{arguments:?}");
         }
     }

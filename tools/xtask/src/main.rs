@@ -6,6 +6,7 @@ mod full;
 mod gate;
 #[cfg(test)]
 mod layers;
+mod overload;
 mod parser_fuzz;
 mod released;
 mod shared_build;
@@ -25,6 +26,7 @@ usage: cargo xtask COMMAND
       --quick              use reduced counts
       --resume             defects: skip those that the previous run caught
       --only TEXT          defects: run only those whose name contains TEXT
+                           overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
   bless                    rewrite golden files and generated code
   api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";

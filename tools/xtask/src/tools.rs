@@ -8,7 +8,7 @@ const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const RUFF_VERSION: &str = "0.17.8";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 15] = [
+const PACKAGES: [(&str, &str); 16] = [
     ("c++", "g++"),
     ("chromium", "chromium"),
     ("curl", "curl"),
@@ -23,6 +23,7 @@ const PACKAGES: [(&str, &str); 15] = [
     ("protoc", "protobuf-compiler"),
     ("python3", "python3"),
     ("shellcheck", "shellcheck"),
+    ("strace", "strace"),
     ("timeout", "coreutils"),
 ];
 
