@@ -56,6 +56,56 @@ groups:
           summary: "The p99 log sync latency of {{ $labels.instance }} is {{ $value }} s"
           description: Every write waits for a quorum to sync its log.
 
+      - alert: ConcurSlowMember
+        expr: max by (job, namespace, member, cause) (concur_slow_member{job="concur"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.cause }} of {{ $labels.member }} is much slower than its peers' in namespace {{ $labels.namespace }}"
+          description: A slow leader transfers its leadership. Without a leader, a slow member can delay every write.
+
+      - alert: ConcurPeerLinkSaturated
+        expr: avg_over_time(concur_peer_link_delay_seconds{job="concur"}[5m]) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Data waits {{ $value | humanizeDuration }} on the link from {{ $labels.instance }} to {{ $labels.To }}"
+          description: The link limits the write throughput, or the peer falls behind.
+
+      - alert: ConcurQueueDelayHigh
+        expr: avg_over_time(concur_queue_delay_seconds{job="concur"}[5m]) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Writes queue for {{ $value | humanizeDuration }} on {{ $labels.instance }} in namespace {{ $labels.namespace }}"
+          description: The member is near its capacity. It rejects writes once they wait 100 ms.
+
+      - alert: ConcurWritesRejected
+        expr: |
+          rate(concur_rejected_commands_total{job="concur"}[5m])
+            > ignoring (cause) group_left 0.01 * rate(concur_acknowledged_commands_total{job="concur"}[5m])
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} writes per second in namespace {{ $labels.namespace }} ({{ $labels.cause }})"
+          description: The member is overloaded, or its disk is slow or full. docs/overload.md explains each cause.
+
+      - alert: ConcurNoGoodput
+        expr: |
+          sum by (job, namespace) (rate(concur_acknowledged_commands_total{job="concur"}[2m])) == 0
+            and (sum by (job, namespace) (rate(concur_rejected_commands_total{job="concur"}[2m])) > 0
+              or max by (job, namespace) (concur_queue_delay_seconds{job="concur"}) > 1)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No write succeeds in namespace {{ $labels.namespace }}"
+          description: Writes are rejected or queued, and no member acknowledges any.
+
       - alert: ConcurQuotaLow
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="concur"} / etcd_server_quota_backend_bytes{job="concur"} > 0.8
         for: 10m

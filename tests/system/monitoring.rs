@@ -18,7 +18,8 @@ fn monitoring_files_refer_only_to_exported_metrics() {
     // Some metrics exist only for connected peers.
     let mut cluster = cluster("monitoring", 2).start_all();
     cluster.process(0).wait_until_ready();
-    let scrape = || Some(http::get(cluster.client_address(0), "/metrics")).filter(|metrics| metrics.contains("concur_peer_connected{"));
+    let has_peer_metrics = |page: &String| page.contains("concur_peer_connected{") && page.contains("concur_peer_link_delay_seconds{");
+    let scrape = || Some(http::get(cluster.client_address(0), "/metrics")).filter(has_peer_metrics);
     let metrics = cluster.wait_for("a connection to the peer", scrape);
     let samples = metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next());
     let exported_names: BTreeSet<&str> = samples.collect();
