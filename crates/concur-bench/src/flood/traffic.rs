@@ -122,14 +122,25 @@ impl Traffic {
         let (mut requests, mut next_index) = (JoinSet::new(), 0);
         while !is_finished.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            while requests.try_join_next().is_some() {}
+            for skipped_in in std::iter::from_fn(|| requests.try_join_next()).flatten().flatten() {
+                counts.phases[skipped_in as usize].started_requests -= 1;
+                counts.phases[skipped_in as usize].skipped_requests += 1;
+            }
             let now = schedule.elapsed();
             let phase = schedule.phase_at(now);
             let first_timely = schedule.requests_due(now.saturating_sub(GENERATOR_LAG_MAX)).max(next_index);
             let due_count = schedule.requests_due(now).max(first_timely);
             let started_count = (due_count - first_timely).min((pending_max - requests.len()) as u64);
             for index in first_timely..first_timely + started_count {
-                requests.spawn(put_with_retries(self.client(index as usize), self.next_request(), self.policy, attempts_tx.clone()));
+                let put = put_with_retries(self.client(index as usize), self.next_request(), self.policy, attempts_tx.clone());
+                // This loop has priority over the tasks, so it can keep its schedule while they wait for the generator's thread.
+                requests.spawn(async move {
+                    if schedule.elapsed() > now + GENERATOR_LAG_MAX {
+                        return Some(phase);
+                    }
+                    put.await;
+                    None
+                });
             }
             counts.phases[phase as usize].started_requests += started_count;
             counts.phases[phase as usize].skipped_requests += due_count - next_index - started_count;
