@@ -146,6 +146,8 @@ pub enum Body {
         /// Whether it travels ahead of bulk data.
         is_urgent: bool,
     },
+    /// The receiver is not a member of the sender's epoch, so it gets neither a snapshot nor the entries that it lacks.
+    NotAMember {},
 }
 
 /// How fast a voter's disk and links are.
@@ -318,6 +320,7 @@ impl Body {
             | Self::SpeedProbeAck { .. }
             | Self::Speed(_)
             | Self::LeaderQuery {}
+            | Self::NotAMember {}
             | Self::LeaderReport { .. }
             | Self::Term { .. } => 64,
         }
@@ -377,6 +380,7 @@ wire_enum!(Body {
     21 => LeaderQuery {},
     22 => LeaderReport { leader },
     23 => Relay { value, is_urgent },
+    24 => NotAMember {},
 });
 
 #[cfg(test)]

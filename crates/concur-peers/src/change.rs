@@ -1,6 +1,6 @@
 //! Configuration changes, and the errors that reject them.
 
-use crate::configuration::{OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, TEXT_BYTES_MAX};
+use crate::configuration::{DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, TEXT_BYTES_MAX};
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
 use crate::{Configuration, Member, Role};
 use concur_core::{Epoch, Phase, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
@@ -80,6 +80,18 @@ pub enum Change {
         counts: Option<(u64, u64, u64)>,
         /// Whether a quorum is a majority of the regions, with a majority of the voters in each.
         by_region: bool,
+    },
+    /// Turns a voter into an observer, which stays one.
+    Demote {
+        /// The voter.
+        id: ReplicaId,
+    },
+    /// Founds the cluster's directory, with up to five of this group's voters. It happens once.
+    FoundDirectory,
+    /// Records the regions in which the members may be.
+    AllowRegions {
+        /// The regions; `None` allows any.
+        regions: Option<Vec<String>>,
     },
 }
 
@@ -323,6 +335,22 @@ impl Configuration {
                 return Err(ChangeError::Same { what: "the group already has these quorums".into() });
             }
             Change::Quorums { counts, by_region } => (next.counts, next.quorums_by_region) = (*counts, *by_region),
+            Change::Demote { .. } | Change::FoundDirectory | Change::AllowRegions { .. } if self.level < DIRECTORY_LEVEL => {
+                return Err(upgrade_pending("the directory", DIRECTORY_LEVEL));
+            }
+            Change::Demote { id } => {
+                let member = next.require_member_mut(*id)?;
+                (member.role, member.incarnation) = (Role::Observer, 0);
+                next.cancel_replacement(*id);
+            }
+            Change::FoundDirectory if !self.directory_founders.is_empty() => {
+                return Err(ChangeError::Same { what: "the cluster already has a directory".into() });
+            }
+            Change::FoundDirectory => next.directory_founders = self.choose_founders()?,
+            Change::AllowRegions { regions } => {
+                regions.iter().flatten().try_for_each(|region| check_text("a region", region))?;
+                next.allowed_regions.clone_from(regions);
+            }
         }
         next.record_removals(self);
         if self.level < OPERATOR_CHANGE_LEVEL {
@@ -336,6 +364,16 @@ impl Configuration {
             (next.asked, next.chosen) = (Epoch(0), false);
         }
         next.validate(change, strategy)
+    }
+
+    /// The directory's first voters. Each must be bound to its disk, or a replacement disk could found the directory again.
+    fn choose_founders(&self) -> Result<Vec<Member>, ChangeError> {
+        let voters = self.members.iter().filter(|member| member.role.votes());
+        if let Some(member) = voters.clone().find(|member| member.incarnation == 0) {
+            return Err(ChangeError::NotSeen { name: member.name.clone() });
+        }
+        let founder = |(id, member): (u8, &Member)| Member { id: ReplicaId(id), weight: 1, member_id: 0, ..member.clone() };
+        Ok((0..).zip(voters.take(FOUNDERS_MAX)).map(founder).collect())
     }
 
     /// Marks this successor of `previous` as initiated by the members rather than by an operator.
@@ -504,6 +542,9 @@ impl std::fmt::Display for Change {
             Self::Move { id, peer, .. } => write!(f, "move {id} to {peer}"),
             Self::Raise { level } => write!(f, "raise the feature level to {level}"),
             Self::Confirm => f.write_str("confirm the configuration"),
+            Self::Demote { id } => write!(f, "demote {id}"),
+            Self::FoundDirectory => f.write_str("found the directory"),
+            Self::AllowRegions { .. } => f.write_str("record the allowed regions"),
             Self::Quorums { counts: Some((prepare, accept, _)), .. } => write!(f, "set the quorum sizes to {prepare} and {accept}"),
             Self::Quorums { by_region, .. } => write!(f, "count quorums by {}", if *by_region { "region" } else { "majority" }),
         }
@@ -537,6 +578,9 @@ wire_enum!(Change {
     9 => Raise { level },
     10 => Confirm,
     11 => Quorums { counts, by_region },
+    12 => Demote { id },
+    13 => FoundDirectory,
+    14 => AllowRegions { regions },
 });
 wire_enum!(Outcome { 0 => Done(configuration), 1 => Refused(error) });
 wire_enum!(ChangeError {

@@ -13,6 +13,10 @@ const HAS_LEVEL_FLAG: u64 = 1 << 62;
 const HAS_IDS_FLAG: u64 = 1 << 61;
 /// From [`REGION_QUORUM_LEVEL`] on, a flag in the encoded `term_base`: quorums are counted by region.
 const BY_REGION_FLAG: u64 = 1 << 60;
+/// From [`DIRECTORY_LEVEL`] on, a flag in the encoded `term_base`: the directory's founders and the allowed regions follow.
+const HAS_PLACEMENT_FLAG: u64 = 1 << 59;
+/// The maximum number of founders of the directory.
+pub(crate) const FOUNDERS_MAX: usize = 5;
 /// The maximum number of removed members that a configuration records.
 const REMOVED_MAX: usize = 32;
 
@@ -28,13 +32,16 @@ const REMOVED_MAX: usize = 32;
 /// | 1 | group time, which only committed entries advance; leases and sessions expire by it |
 /// | 2 | batches that name their predecessors; configurations that record operator changes and the start of the history |
 /// | 3 | engines that pack their entries into blocks, and stored indexes |
-/// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays |
+/// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions |
 pub const FEATURE_LEVEL: u32 = 4;
 /// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
 pub const IDENTITY_LEVEL: u32 = 4;
 
 /// The first feature level at which quorums may be counted by region, and may be changed.
 pub const REGION_QUORUM_LEVEL: u32 = 4;
+
+/// The first feature level at which a group may found the directory, record its allowed regions, and demote a voter.
+pub const DIRECTORY_LEVEL: u32 = 4;
 
 /// The first feature level at which a member's engine may use the packed format.
 pub const PACKED_FORMAT_LEVEL: u32 = 3;
@@ -78,6 +85,12 @@ pub struct Configuration {
     /// The name and [id](Member::member_id) of the most recently removed members, oldest first. Recorded from [`IDENTITY_LEVEL`] on.
     #[cfg_attr(feature = "serde", serde(rename = "removed"))]
     pub removed_members: Vec<(String, u64)>,
+    /// In the group that has founded the cluster's directory: the directory's first voters. Needs [`DIRECTORY_LEVEL`].
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub directory_founders: Vec<Member>,
+    /// The regions in which its members may be; `None` allows any. Needs [`DIRECTORY_LEVEL`].
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub allowed_regions: Option<Vec<String>>,
 }
 
 /// One member.
@@ -223,6 +236,16 @@ impl Configuration {
         bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)).max(1)
     }
 
+    /// The first configuration of the directory, if this group has founded it.
+    pub fn founded_directory(&self) -> Option<Self> {
+        let is_founded = !self.directory_founders.is_empty();
+        is_founded.then(|| Self {
+            level: DIRECTORY_LEVEL,
+            cluster_id: self.cluster_id,
+            ..Self::initial("raft", self.directory_founders.clone())
+        })
+    }
+
     /// The member with this id.
     pub fn member(&self, id: ReplicaId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
@@ -305,6 +328,8 @@ impl Wire for Configuration {
             history,
             cluster_id,
             removed_members,
+            directory_founders,
+            allowed_regions,
         } = self;
         let has_ids = *level >= IDENTITY_LEVEL
             && (*cluster_id != 0 || !removed_members.is_empty() || members.iter().any(|member| member.member_id != 0));
@@ -314,7 +339,9 @@ impl Wire for Configuration {
         counts.put(out);
         first.put(out);
         let is_by_region = *quorums_by_region && *level >= REGION_QUORUM_LEVEL;
-        let flags = [(*level > 0, HAS_LEVEL_FLAG), (has_ids, HAS_IDS_FLAG), (is_by_region, BY_REGION_FLAG)];
+        let has_placement = *level >= DIRECTORY_LEVEL && (!directory_founders.is_empty() || allowed_regions.is_some());
+        let flags =
+            [(*level > 0, HAS_LEVEL_FLAG), (has_ids, HAS_IDS_FLAG), (is_by_region, BY_REGION_FLAG), (has_placement, HAS_PLACEMENT_FLAG)];
         flags.into_iter().filter(|(is_set, _)| *is_set).fold(*term_base, |field, (_, flag)| field | flag).put(out);
         last_id.put(out);
         if *level > 0 {
@@ -329,6 +356,10 @@ impl Wire for Configuration {
             cluster_id.put(out);
             members.iter().for_each(|member| member.member_id.put(out));
             removed_members.put(out);
+        }
+        if has_placement {
+            directory_founders.put(out);
+            allowed_regions.put(out);
         }
     }
 
@@ -362,12 +393,18 @@ impl Wire for Configuration {
             configuration.quorums_by_region = configuration.term_base & BY_REGION_FLAG != 0;
             configuration.term_base &= !BY_REGION_FLAG;
         }
+        if configuration.level >= DIRECTORY_LEVEL && configuration.term_base & HAS_PLACEMENT_FLAG != 0 {
+            configuration.term_base &= !HAS_PLACEMENT_FLAG;
+            (configuration.directory_founders, configuration.allowed_regions) = Wire::get(r)?;
+        }
         let is_short = |text: &String| text.len() <= TEXT_BYTES_MAX;
         let is_valid_member = |m: &Member| [&m.name, &m.peer, &m.client, &m.region].into_iter().all(is_short);
         let counters_in_range = configuration.epoch.0.max(configuration.term_base) < COUNTER_MAX;
         let is_valid = counters_in_range
             && configuration.members.is_sorted_by(|a, b| a.id < b.id)
-            && configuration.members.iter().all(is_valid_member)
+            && configuration.directory_founders.is_sorted_by(|a, b| a.id < b.id)
+            && configuration.members.iter().chain(&configuration.directory_founders).all(is_valid_member)
+            && configuration.allowed_regions.iter().flatten().all(is_short)
             && is_short(&configuration.strategy);
         if is_valid
             && configuration.removed_members.len() <= REMOVED_MAX

@@ -30,7 +30,8 @@ mod stale_disk;
 
 pub use change::{Change, ChangeError, Newcomer, Outcome};
 pub use configuration::{
-    Configuration, FEATURE_LEVEL, IDENTITY_LEVEL, Member, OPERATOR_CHANGE_LEVEL, PACKED_FORMAT_LEVEL, REGION_QUORUM_LEVEL, Role,
+    Configuration, DIRECTORY_LEVEL, FEATURE_LEVEL, IDENTITY_LEVEL, Member, OPERATOR_CHANGE_LEVEL, PACKED_FORMAT_LEVEL, REGION_QUORUM_LEVEL,
+    Role,
 };
 pub use first_strategies::FIRST_STRATEGIES;
 pub use stale_disk::{DiskRecord, DiskReport, StaleDisk};

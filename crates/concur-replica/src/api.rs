@@ -290,6 +290,15 @@ pub enum Request {
         /// The client's timeout.
         timeout: Duration,
     },
+    /// Like [`Request::Change`], for a change that is valid in one epoch only.
+    ChangeInEpoch {
+        /// The epoch for which the change was computed.
+        epoch: Epoch,
+        /// See [`Request::Change`].
+        change: Reconfiguration,
+        /// See [`Request::Change`].
+        timeout: Duration,
+    },
 }
 
 impl Request {
@@ -299,7 +308,8 @@ impl Request {
         | Self::CommandAfter { timeout, .. }
         | Self::OpenSession { timeout, .. }
         | Self::Read { timeout, .. }
-        | Self::Change { timeout, .. }) = self;
+        | Self::Change { timeout, .. }
+        | Self::ChangeInEpoch { timeout, .. }) = self;
         *timeout
     }
 }

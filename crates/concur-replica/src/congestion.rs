@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// A link is saturated if data waits at least this long.
 const SATURATION_DELAY: Duration = Duration::from_millis(50);
+/// The delay that a member reports while only its congestion window keeps its links from saturating.
+const WINDOW_BOUND_DELAY: Duration = Duration::from_millis(40);
 /// The maximum delay that extends a timeout.
 const DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -67,10 +69,22 @@ impl Congestion {
         }
     }
 
+    /// Tells the protocols of all members that the links are full, although little waits on them. They would otherwise resend data again.
+    pub(crate) fn report_window_bound(&mut self, cx: &Context, out: &mut Output) {
+        self.group_delay.record(WINDOW_BOUND_DELAY, cx);
+        if cx.handles_gray_failures() {
+            let body = Body::Congestion { receiver_delay_ms: 0, quorum_delay_ms: to_millis(WINDOW_BOUND_DELAY) };
+            cx.send_body(cx.other_members(), true, body, out);
+        }
+    }
+
     /// Records a member's report of a saturated link or disk.
     pub(crate) fn handle_report(&mut self, from: ReplicaId, receiver_delay_ms: u32, quorum_delay_ms: u32, cx: &Context) {
         if cx.other_members().contains(from) {
-            self.saturated_at = Some(cx.now);
+            // A window is no evidence of saturation. Two members would otherwise keep each other's windows limited for ever.
+            if quorum_delay_ms != to_millis(WINDOW_BOUND_DELAY) {
+                self.saturated_at = Some(cx.now);
+            }
             self.links.entry(from).or_default().inbound_delay.record(Duration::from_millis(receiver_delay_ms.into()), cx);
             self.group_delay.record(Duration::from_millis(quorum_delay_ms.into()), cx);
         }

@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) link_delays: LinkDelays,
     /// The members to which the driver has no connection.
     pub(crate) disconnected_members: ReplicaSet,
+    /// A member of a later epoch has reported that this replica was removed, and it lags too far to apply that entry.
+    pub(crate) is_evicted: bool,
     /// The route of a voter that cannot reach the leader directly.
     pub(crate) relay: Option<RelayRoute>,
 }
@@ -54,6 +56,17 @@ impl Context {
         self.lifecycle.protocol().map(|protocol| protocol.inspect()).unwrap_or_default()
     }
 
+    /// Whether this replica knows that it is no longer a member.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_evicted || (!self.lifecycle.is_empty() && self.settings.configuration.member(self.me()).is_none())
+    }
+
+    /// Whether a peer is denied this replica's state. Below feature level 4, a removed member that lags can learn of its removal only from
+    /// a snapshot.
+    pub(crate) fn denies_snapshot_to(&self, peer: ReplicaId) -> bool {
+        self.settings.configuration.level >= concur_peers::DIRECTORY_LEVEL && self.settings.configuration.member(peer).is_none()
+    }
+
     /// The leader, if this replica leads or is connected to it.
     pub(crate) fn reachable_leader(&self) -> Option<ReplicaId> {
         self.inspect().leader.filter(|&leader| !self.disconnected_members.contains(leader))
@@ -67,6 +80,7 @@ impl Context {
     /// This replica's state as a member of the group.
     pub(crate) fn member_state(&self) -> MemberState {
         match &self.lifecycle {
+            _ if self.is_evicted => MemberState::Removed,
             Lifecycle::Empty => MemberState::Joining,
             Lifecycle::Voter(_) => MemberState::Voter,
             Lifecycle::ChangingEpoch(_) => MemberState::ChangingEpoch,

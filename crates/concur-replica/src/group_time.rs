@@ -17,7 +17,7 @@
 //! both, and latency beyond it is not counted. The default, [`DEADLINE_TOLERANCE_MS`], covers commit latencies of up to 250 ms. At higher
 //! latencies, ticks raise the tolerance for later deadlines ([`StateMachine::deadline_tolerance_ms`]).
 //!
-//! In a partial order a tick conflicts with every command, which across regions would slow nearly all of them. While only sessions can
+//! Each tick is a decision with a sync at every member, and in a partial order it conflicts with every command. While only sessions can
 //! expire, an infrequent *session tick* therefore replaces the regular ticks. It does not advance lease time, and so needs no tolerance.
 //!
 //! No ticks are proposed while nothing in the state can expire. Dates are handled separately: each command carries its proposer's wall
@@ -31,7 +31,7 @@ use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::storage::Storage;
-use concur_core::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Ordering, ReplicaId, StateMachine, Time};
+use concur_core::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, ReplicaId, StateMachine, Time};
 use concur_execution::{AppliedTable, ReplayEntry};
 use std::time::Duration;
 
@@ -246,7 +246,7 @@ fn session_tick_interval<M: StateMachine>(state: &AppliedState<M>, cx: &Context)
     let is_possible =
         cx.settings.configuration.level >= ADAPTIVE_TICK_LEVEL && !state.applied_table.is_diverged() && !state.machine.awaits_time();
     let interval = cx.settings.session_ttl / SESSION_TICKS_PER_TTL;
-    (cx.settings.order == Ordering::Partial && is_possible && interval > TICK_INTERVAL).then_some(interval)
+    (is_possible && interval > TICK_INTERVAL).then_some(interval)
 }
 
 /// The tolerance currently added to new deadlines.

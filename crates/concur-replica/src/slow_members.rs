@@ -97,9 +97,13 @@ impl SlowMembers {
         let is_saturated = congestion.saturated_at().is_some_and(|at| cx.now.since(at) < PERIOD);
         let is_slow = is_saturated || self.sync_latency.max(period_latency.unwrap_or_default()) >= SLOW_LATENCY;
         let has_worsened = self.last_probe.as_ref().is_none_or(|probe| self.latency() >= probe.latency * 2);
-        let is_changing = |verdict: &Verdict| verdict.strikes != if verdict.slow_resource.is_some() { STRIKES_MAX } else { 0 };
+        // The first report of a round may have had nothing current to be compared with, so each is compared again.
+        let is_changing = |(&id, verdict): (&ReplicaId, &Verdict)| match verdict.slow_resource {
+            Some(_) => verdict.strikes < STRIKES_MAX,
+            None => verdict.strikes > 0 || self.find_slow_resource(id, verdict.speed, cx).is_some(),
+        };
         let interval = match () {
-            () if self.by_voter.values().any(is_changing) || (is_slow && has_worsened) => ROUND_INTERVAL_MIN,
+            () if self.by_voter.iter().any(is_changing) || (is_slow && has_worsened) => ROUND_INTERVAL_MIN,
             () if self.flagged().next().is_some() => ROUND_INTERVAL_STEADY,
             () if is_slow => self.backoff,
             () => return,

@@ -235,9 +235,10 @@ impl FeedReceiver {
     /// Whether this replica consumes a feed.
     fn is_following(&self, cx: &Context) -> bool {
         match cx.lifecycle {
-            Lifecycle::Empty | Lifecycle::Learner | Lifecycle::Removed => true,
+            _ if cx.is_removed() => false,
+            Lifecycle::Empty | Lifecycle::Learner => true,
             Lifecycle::Voter(_) => self.source.is_some(),
-            Lifecycle::ChangingEpoch(_) | Lifecycle::Outdated(_) => false,
+            Lifecycle::Removed | Lifecycle::ChangingEpoch(_) | Lifecycle::Outdated(_) => false,
         }
     }
 

@@ -8,12 +8,13 @@
 //!
 //! Consecutive no-ops share one entry, because a protocol may decide hundreds of them at once.
 //!
-//! The window holds only applied entries, so instances discarded by a reconfiguration are never sent.
+//! The window holds only applied entries, so instances discarded by a reconfiguration are never sent. A removed member gets
+//! nothing beyond the entry that removed it.
 
 use super::window::{CHUNKS_IN_FLIGHT_MAX, FeedWindow};
 use crate::api::Output;
 use crate::context::Context;
-use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
+use concur_core::{Epoch, Frontier, ReplicaId, ReplicaSet, Time};
 use concur_execution::NextDecision;
 use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 4;
 pub(crate) struct FeedSender {
     window: FeedWindow,
     followers: BTreeMap<ReplicaId, Follower>,
+    /// For each former member, the last epoch of which it was a member.
+    last_epochs: BTreeMap<ReplicaId, Epoch>,
 }
 
 /// A follower's position in the feed.
@@ -40,13 +43,18 @@ struct Follower {
 
 impl FeedSender {
     pub(super) fn new(base: Frontier) -> Self {
-        Self { window: FeedWindow::new(base), followers: BTreeMap::new() }
+        Self { window: FeedWindow::new(base), followers: BTreeMap::new(), last_epochs: BTreeMap::new() }
     }
 
     /// Drops the entries and the followers after a snapshot has replaced the state.
     pub(crate) fn restart(&mut self, base: Frontier) {
         self.window.restart(base);
         self.followers.clear();
+    }
+
+    /// Records the members of an epoch that this replica leaves.
+    pub(crate) fn leave_epoch(&mut self, cx: &Context) {
+        self.last_epochs.extend(cx.other_members().iter().map(|id| (id, cx.epoch())));
     }
 
     /// One more than the feed number of the last instance.
@@ -95,7 +103,7 @@ impl FeedSender {
             return self.send_snapshot_required(from, cx, out);
         };
         self.followers.insert(from, Follower { next_number: chunk_end, chunks_in_flight: 1, last_contact: now });
-        send_feed(from, FeedPosition::Frontier(frontier), chunk_end, entries, cx, out);
+        self.send_chunk(from, FeedPosition::Frontier(frontier), chunk_end, entries, cx, out);
     }
 
     /// Sends newly applied entries to the followers.
@@ -116,7 +124,7 @@ impl FeedSender {
                 follower.next_number = chunk_end;
                 follower.chunks_in_flight += 1;
             }
-            send_feed(id, FeedPosition::Number(after), chunk_end, entries, cx, out);
+            self.send_chunk(id, FeedPosition::Number(after), chunk_end, entries, cx, out);
         }
     }
 
@@ -125,11 +133,27 @@ impl FeedSender {
         out.trace_notes.push(("snapshot required", None));
         cx.send_body(ReplicaSet::one(id), false, Body::SnapshotRequired {}, out);
     }
+
+    fn send_chunk(&mut self, to: ReplicaId, after: FeedPosition, end: u64, mut entries: Vec<FeedEntry>, cx: &Context, out: &mut Output) {
+        if cx.settings.configuration.member(to).is_none() {
+            let (last_epoch, entry_count) = (self.last_epochs.get(&to).copied(), entries.len());
+            entries.retain(|entry| Some(entry.epoch) <= last_epoch);
+            if entries.len() < entry_count {
+                self.followers.remove(&to);
+                if entries.is_empty() {
+                    return deny_request(to, cx, out);
+                }
+            }
+        }
+        cx.send_body(ReplicaSet::one(to), false, Body::FeedChunk(FeedChunk { boot: cx.settings.boot_count, after, end, entries }), out);
+    }
 }
 
-fn send_feed(to: ReplicaId, after: FeedPosition, chunk_end: u64, entries: Vec<FeedEntry>, cx: &Context, out: &mut Output) {
-    let chunk = FeedChunk { boot: cx.settings.boot_count, after, end: chunk_end, entries };
-    cx.send_body(ReplicaSet::one(to), false, Body::FeedChunk(chunk), out);
+/// Tells a former member that it gets no further data, if its release understands that.
+pub(crate) fn deny_request(to: ReplicaId, cx: &Context, out: &mut Output) {
+    if cx.denies_snapshot_to(to) {
+        cx.send_body(ReplicaSet::one(to), false, Body::NotAMember {}, out);
+    }
 }
 
 fn feed_chunk_bytes(cx: &Context) -> usize {

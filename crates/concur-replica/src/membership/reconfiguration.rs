@@ -76,7 +76,11 @@ impl Membership {
     fn next_configuration(&self, change: &Change, group: GroupView<'_>) -> Result<Configuration, ChangeError> {
         let cx = group.cx;
         let find_strategy = |name: &str| cx.settings.find_strategy(name);
-        let mut next = cx.settings.configuration.next(change, find_strategy)?;
+        let mut current = (*cx.settings.configuration).clone();
+        if *change == Change::FoundDirectory {
+            bind_voters_to_disks(&mut current, group);
+        }
+        let mut next = current.next(change, find_strategy)?;
         let strategy = find_strategy(&next.strategy).ok_or_else(|| ChangeError::NoStrategy { strategy: next.strategy.clone() })?;
         let caught_up_members = group.caught_up_members();
         if let Some(error) = next.quorum_error(&strategy, caught_up_members) {
@@ -87,10 +91,7 @@ impl Membership {
         {
             return Err(lag_error(*id, group));
         }
-        // Bind each voter to the disk incarnation that it last reported.
-        for member in next.members.iter_mut().filter(|member| member.role.votes() && member.incarnation == 0) {
-            member.incarnation = incarnation_of(member.id, group);
-        }
+        bind_voters_to_disks(&mut next, group);
         if strategy.traits.has_leader && next.first.is_none() {
             next.first = next_leader(caught_up_members.intersection(next.voters()), group);
         }
@@ -141,6 +142,13 @@ fn next_leader(caught_up_members: ReplicaSet, group: GroupView<'_>) -> Option<Re
     let me = Some(cx.me()).filter(|&id| caught_up_members.contains(id));
     let lag = |id: &ReplicaId| group.peers.get(*id).and_then(|peer| group.lag(peer)).unwrap_or(u64::MAX);
     current_leader.or_else(|| most_preferred(caught_up_members, cx)).or(me).or_else(|| caught_up_members.iter().min_by_key(|id| lag(id)))
+}
+
+/// Binds each voter to the disk incarnation that it last reported.
+fn bind_voters_to_disks(configuration: &mut Configuration, group: GroupView<'_>) {
+    for member in configuration.members.iter_mut().filter(|member| member.role.votes() && member.incarnation == 0) {
+        member.incarnation = incarnation_of(member.id, group);
+    }
 }
 
 fn incarnation_of(id: ReplicaId, group: GroupView<'_>) -> u64 {

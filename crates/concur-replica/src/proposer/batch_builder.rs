@@ -24,7 +24,7 @@ impl Proposer {
     ) {
         let (spare_commands, spare_bytes) = self.spare_capacity(lane).unwrap_or((usize::MAX, usize::MAX));
         let commands_max = cx.settings.batch_commands_max.min(spare_commands).max(1);
-        let bytes_max = cx.settings.batch_bytes_max.min(spare_bytes);
+        let bytes_max = cx.settings.batch_bytes_max.min(spare_bytes).min(self.window_batch_bytes(lane).unwrap_or(usize::MAX));
         let queue = &mut self.queues[lane as usize];
         let queued_bytes = queue.bytes();
         let mut commands = Vec::with_capacity(queued_bytes.min(bytes_max));
@@ -63,7 +63,8 @@ impl Proposer {
         let value = Value::Batch(Batch { id, logged_ms: cx.wall_ms, footprint, commands: commands.into() });
         let retry_at = cx.now + retry_timeout(0, cx);
         let bytes_in_flight = self.inflight.bytes(lane) + value.size_bytes();
-        let batch = InflightBatch { bytes_in_flight, ..InflightBatch::new(value.clone(), lane, waiting_clients, cx.now, retry_at) };
+        let mut batch = InflightBatch::new(value.clone(), lane, waiting_clients, cx.now, retry_at);
+        batch.bytes_in_flight = bytes_in_flight;
         self.inflight.by_number.insert(number, batch);
         self.pacer.record_proposal(lane, cx.now);
         replication.push_input(AnyInput::Submit(value));

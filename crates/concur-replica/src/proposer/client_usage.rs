@@ -15,7 +15,7 @@ const HALF_LIFE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct ClientUsage {
-    /// The cost of the recently admitted commands; empty until the first backlog.
+    /// The cost of the recently charged commands; empty until the first backlog.
     counters: Vec<u64>,
     total: u64,
     /// The number of counters above zero.
@@ -26,15 +26,19 @@ pub(super) struct ClientUsage {
 impl ClientUsage {
     /// The queueing delay above which a client's command is rejected: shorter for heavy clients, and longer for light ones.
     pub(super) fn delay_limit(&self, client: ClientId, target: Duration) -> Duration {
-        let usage = self.counters.get(counter_index(client)).copied().unwrap_or(0);
-        match (4 * usage * self.active_count).checked_div(self.total) {
+        match self.quarters_of_mean(client) {
             Some(0..2) => target * 3 / 2,
             Some(5..) => target / 2,
             _ => target,
         }
     }
 
-    /// Charges a client for an admitted command.
+    /// Whether a client uses less than half of the mean.
+    pub(super) fn is_light(&self, client: ClientId) -> bool {
+        matches!(self.quarters_of_mean(client), Some(0..2))
+    }
+
+    /// Charges a client for a command.
     pub(super) fn charge(&mut self, client: ClientId, bytes: usize, now: Time) {
         self.counters.resize(1 << COUNTER_BITS, 0);
         let half_lives = now.since(self.decayed_at).as_nanos() / HALF_LIFE.as_nanos();
@@ -50,9 +54,28 @@ impl ClientUsage {
         *usage += cost;
         self.total += cost;
     }
+
+    fn quarters_of_mean(&self, client: ClientId) -> Option<u64> {
+        let usage = self.counters.get(counter_index(client)).copied().unwrap_or(0);
+        (4 * usage * self.active_count).checked_div(self.total)
+    }
 }
 
 /// Fibonacci hashing, which spreads consecutive ids evenly.
 fn counter_index(client: ClientId) -> usize {
     (client.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS)) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_client_far_below_the_mean_is_light() {
+        let mut usage = ClientUsage::default();
+        for (client, bytes) in [(1, 10), (2, 8_000), (3, 16_000)] {
+            usage.charge(ClientId(client), bytes, Time(0));
+        }
+        assert_eq!([1, 2, 3].map(|client| usage.is_light(ClientId(client))), [true, false, false]);
+    }
 }

@@ -14,8 +14,12 @@ use std::time::Duration;
 const WINDOW_BYTES_MIN: usize = 8 << 10;
 /// The growth per round trip and unit of share.
 const GROWTH_BYTES: usize = 2 << 10;
+/// The number of batches into which a window is divided. A single batch would leave each hop idle while it crosses the others.
+const BATCHES_PER_WINDOW: usize = 4;
 /// A batch is late if it takes longer than an unloaded one by this much, and twice as long.
 const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(50);
+/// No commit takes longer without load. A higher sample spans an outage, and would allow a window of many seconds.
+const BASE_LATENCY_MAX: Duration = Duration::from_millis(400);
 /// The window is lifted once nothing has been saturated for this long.
 const HOLD_TIME: Duration = Duration::from_secs(30);
 /// It is lifted after this shorter time if even the smallest window commits late.
@@ -25,6 +29,8 @@ const FUTILE_TIME: Duration = Duration::from_secs(2);
 pub(super) struct CongestionWindow {
     limit: Option<Limit>,
     saturated_at: Option<Time>,
+    /// The lowest recent commit latency before the saturation. A new leader clears the pacer's, which then measures the queues.
+    unloaded_latency: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -52,18 +58,25 @@ impl CongestionWindow {
         self.limit.as_ref().map_or(usize::MAX, |limit| limit.bytes)
     }
 
+    /// The size of a batch, if the window is limited. A queue that fills one is proposed without waiting for a commit.
+    pub(super) fn batch_bytes(&self) -> Option<usize> {
+        self.limit.as_ref().map(|limit| limit.bytes / BATCHES_PER_WINDOW)
+    }
+
     pub(super) fn record_saturation(&mut self, saturated_at: Option<Time>) {
         self.saturated_at = saturated_at;
     }
 
     pub(super) fn record_commit(&mut self, sample: CommitSample, share: u32, now: Time) {
-        let Some(saturated_at) = self.saturated_at else { return };
-        let (latency, unsaturated_for) = (now.since(sample.proposed_at), now.since(saturated_at));
-        let base_latency = self.limit.as_ref().map_or(sample.min_latency, |limit| limit.base_latency.min(sample.min_latency));
-        let latency_max = base_latency + base_latency.max(EXCESS_LATENCY_MAX);
+        let (latency, unsaturated_for) = (now.since(sample.proposed_at), self.unsaturated_for(now));
+        if self.limit.is_none() && unsaturated_for >= FUTILE_TIME {
+            return self.unloaded_latency = Some(sample.min_latency);
+        }
+        let base_latency = self.base_latency().min(sample.min_latency);
+        let latency_max = latency_max(base_latency);
         let is_late = latency > latency_max;
         let bytes = match &self.limit {
-            None if is_late && unsaturated_for < FUTILE_TIME => shrink(sample.bytes_in_flight, latency_max, latency),
+            None if is_late => shrink(sample.bytes_in_flight, latency_max, latency),
             None => return,
             Some(limit) if sample.proposed_at < limit.changed_at => return,
             Some(_) if unsaturated_for >= HOLD_TIME => return self.limit = None,
@@ -76,6 +89,29 @@ impl CongestionWindow {
         };
         self.limit = Some(Limit { bytes, base_latency, changed_at: now });
     }
+
+    /// Limits the window as soon as the oldest batch in flight is late. Until it commits, many more could join it.
+    pub(super) fn record_uncommitted(&mut self, proposed_at: Time, bytes_in_flight: usize, now: Time) {
+        let base_latency = self.base_latency();
+        let (latency, latency_max) = (now.since(proposed_at), latency_max(base_latency));
+        if self.limit.is_none() && latency > latency_max && self.unsaturated_for(now) < FUTILE_TIME {
+            self.limit = Some(Limit { bytes: shrink(bytes_in_flight, latency_max, latency), base_latency, changed_at: now });
+        }
+    }
+
+    fn base_latency(&self) -> Duration {
+        let known_latency = self.limit.as_ref().map(|limit| limit.base_latency).or(self.unloaded_latency);
+        known_latency.map_or(BASE_LATENCY_MAX, |latency| latency.min(BASE_LATENCY_MAX))
+    }
+
+    fn unsaturated_for(&self, now: Time) -> Duration {
+        self.saturated_at.map_or(Duration::MAX, |saturated_at| now.since(saturated_at))
+    }
+}
+
+/// The latency above which a batch is late.
+fn latency_max(base_latency: Duration) -> Duration {
+    base_latency + base_latency.max(EXCESS_LATENCY_MAX)
 }
 
 /// Scales a window to the size that would have committed in time, and by at least a quarter.
@@ -127,6 +163,17 @@ mod tests {
         let ([low, high], latency) = share_link([1, 3], Duration::ZERO, true);
         assert!((25..=35).contains(&(10 * high / low)), "{low} and {high} bytes");
         assert!(low + high >= 9_000 * BYTES_PER_MS && latency < 2 * EXCESS_LATENCY_MAX, "{low} and {high} bytes at {latency:?}");
+    }
+
+    #[test]
+    fn late_batch_limits_the_window_before_it_commits() {
+        let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
+        window.record_commit(CommitSample { proposed_at: at(0), bytes_in_flight: 100, min_latency: BASE_LATENCY }, 1, at(2));
+        window.record_uncommitted(at(1000), 1 << 20, at(1200));
+        assert_eq!(window.batch_bytes(), None, "nothing is saturated");
+        window.record_saturation(Some(at(1200)));
+        window.record_uncommitted(at(1000), 1 << 20, at(1208));
+        assert_eq!(window.bytes_max(), 1 << 18);
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub(crate) struct InflightBatch {
     pub(crate) is_retrying: bool,
     /// It was rejected and has not been resubmitted since.
     pub(crate) is_rejected: bool,
+    /// It is due for resubmission, but the earlier batches fill the congestion window.
+    is_held: bool,
 }
 
 impl InflightBatch {
@@ -70,6 +72,7 @@ impl InflightBatch {
             awaits_leader,
             is_retrying,
             is_rejected,
+            is_held: false,
         }
     }
 }
@@ -153,6 +156,25 @@ impl InflightBatches {
                 batch.retry_at = cx.now + cx.settings.config.heartbeat.max(RETRY_DELAY_MIN);
             }
         }
+    }
+
+    /// The numbers of the batches to resubmit now. Those beyond the congestion window are held: after a change of leader or epoch, they
+    /// would all saturate the links at once, and be lost again with the next change.
+    pub(crate) fn take_overdue(&mut self, window_bytes: usize, cx: &Context) -> Vec<u64> {
+        let (mut numbers, mut earlier_bytes) = (Vec::new(), 0);
+        for (&number, batch) in &mut self.by_number {
+            let is_limited = batch.lane == Lane::Normal && !batch.value.is_reconfig();
+            if batch.is_held || batch.retry_at <= cx.now {
+                batch.is_held = is_limited && earlier_bytes >= window_bytes;
+                if batch.is_held {
+                    batch.retry_at = cx.now + retry_timeout(0, cx);
+                } else {
+                    numbers.push(number);
+                }
+            }
+            earlier_bytes += if is_limited { batch.value.size_bytes() } else { 0 };
+        }
+        numbers
     }
 
     /// Whether a batch of this lane was rejected, lost or committed out of order, and is not applied yet.

@@ -5,7 +5,8 @@
 //!
 //! As in CoDel (Nichols and Jacobson 2012), a burst may exceed the target delay, but a standing queue may not. Unlike CoDel, the shedder
 //! rejects at the entrance: accepted commands keep their order, and a rejected client learns of it immediately. Clients that use more than
-//! their share are rejected at a shorter delay than the others ([`ClientUsage`]).
+//! their share are rejected at a shorter delay than the others ([`ClientUsage`]). One large command can exceed every limit, so a
+//! part of the drain rate is also reserved for the clients that offer little.
 
 use super::client_usage::ClientUsage;
 use super::command_queue::{CommandQueue, QueuedCommand};
@@ -16,6 +17,8 @@ use std::time::Duration;
 const BURST_INTERVAL: Duration = Duration::from_secs(1);
 /// The time over which the drain rate is averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
+/// One drained byte in this many is reserved for light clients.
+const RESERVE_DIVISOR: usize = 8;
 
 /// Why a command is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +42,11 @@ pub(super) struct LoadShedder {
     above_target_since: Option<Time>,
     /// Until when the target is enforced.
     sheds_until: Time,
-    client_usage: ClientUsage,
+    admitted_usage: ClientUsage,
+    /// Includes rejected commands: a flooding client that is rarely admitted is not light.
+    offered_usage: ClientUsage,
+    /// The bytes that light clients may still add to a queue that is above their limit.
+    reserve_bytes: usize,
 }
 
 impl LoadShedder {
@@ -54,6 +61,8 @@ impl LoadShedder {
                 self.drain_time = RATE_WINDOW;
             }
         }
+        let reserve_bytes_max = usize::try_from(self.drained_bytes).unwrap_or(usize::MAX) / RESERVE_DIVISOR;
+        self.reserve_bytes = (self.reserve_bytes + bytes / RESERVE_DIVISOR).min(reserve_bytes_max);
         let Some(oldest_queued_at) = queue.oldest_queued_at() else { return self.above_target_since = None };
         (self.full_batch, self.batch_bytes) = (Some((now, bytes)), bytes);
         self.above_target_since = (now.since(oldest_queued_at) > target).then(|| self.above_target_since.unwrap_or(now));
@@ -71,16 +80,20 @@ impl LoadShedder {
         if self.full_batch.is_none() && now >= self.sheds_until {
             return None;
         }
-        let wait = self.predicted_wait(queued_bytes);
+        let (wait, size_bytes) = (self.predicted_wait(queued_bytes), command.item.size_bytes());
+        self.offered_usage.charge(command.client, size_bytes, now);
         let has_standing_queue = self.above_target_since.is_some_and(|since| now.since(since) >= BURST_INTERVAL);
-        if wait > self.client_usage.delay_limit(command.client, target) && (has_standing_queue || now < self.sheds_until) {
+        if wait > self.admitted_usage.delay_limit(command.client, target) && (has_standing_queue || now < self.sheds_until) {
             self.sheds_until = now + BURST_INTERVAL;
-            return Some(Overload::Delay);
+            if size_bytes > self.reserve_bytes || !self.offered_usage.is_light(command.client) {
+                return Some(Overload::Delay);
+            }
+            self.reserve_bytes -= size_bytes;
         }
         if wait > time_left {
             return Some(Overload::Deadline);
         }
-        self.client_usage.charge(command.client, command.item.size_bytes(), now);
+        self.admitted_usage.charge(command.client, size_bytes, now);
         None
     }
 

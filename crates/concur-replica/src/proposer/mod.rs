@@ -118,6 +118,16 @@ impl Proposer {
         }
     }
 
+    /// Rejects all commands. Those in flight get this outcome, and are not resubmitted.
+    pub(crate) fn reject_all(&mut self, inflight_outcome: Refused, out: &mut Output) {
+        for queue in &mut self.queues {
+            queue.expire(Time(u64::MAX), |request_id| out.replies.push((request_id, Err(Refused::Stopping))));
+        }
+        self.inflight.expire(Time(u64::MAX), |request_id| out.replies.push((request_id, Err(inflight_outcome))));
+        self.inflight.take_unapplied_reconfigs();
+        self.inflight.by_number.clear();
+    }
+
     /// Rejects the queued commands whose deadline has passed.
     pub(crate) fn expire_queued(&mut self, now: Time, out: &mut Output) {
         for queue in &mut self.queues {
@@ -139,15 +149,16 @@ impl Proposer {
             out.trace_notes.push(("bundle wait timed out", None));
         }
         replication.push_inputs(self.bundler.take_ready(cx.now).into_iter().map(AnyInput::Submit));
+        if let Some((_, oldest)) = self.inflight.batches(Lane::Normal).next() {
+            self.window.record_uncommitted(oldest.proposed_at, oldest.bytes_in_flight, cx.now);
+        }
         for lane in Lane::ALL {
             while self.next_batch_at(lane, cx).is_some_and(|at| at <= cx.now) {
                 self.propose_batch(lane, machine, replication, cx, out);
             }
         }
         self.inflight.postpone_timeouts(cx);
-        let overdue_numbers: Vec<u64> =
-            self.inflight.by_number.iter().filter(|(_, batch)| batch.retry_at <= cx.now).map(|(&n, _)| n).collect();
-        for number in overdue_numbers {
+        for number in self.inflight.take_overdue(self.window.bytes_max(), cx) {
             self.resubmit_batch(number, replication, cx);
         }
     }
@@ -168,7 +179,14 @@ impl Proposer {
             return None;
         }
         let has_room = || self.spare_capacity(lane).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
-        self.pacer.next_batch_at(lane, cx.settings.batch_spacing, *limit).filter(|_| has_room())
+        let is_batch_full = self.window_batch_bytes(lane).is_some_and(|bytes| self.queues[lane as usize].bytes() >= bytes);
+        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, cx.settings.batch_spacing, *limit) };
+        at.filter(|_| has_room())
+    }
+
+    /// The size of a lane's batches, if the congestion window limits it.
+    fn window_batch_bytes(&self, lane: Lane) -> Option<usize> {
+        self.window.batch_bytes().filter(|_| lane == Lane::Normal)
     }
 
     /// The further commands and bytes that a lane may have in flight; `None` if there is no limit.
@@ -179,6 +197,11 @@ impl Proposer {
         }
         let command_count: usize = self.inflight.batches(lane).map(|(_, batch)| batch.waiting_clients.len()).sum();
         Some((commands_max.saturating_sub(command_count), bytes_max.saturating_sub(self.inflight.bytes(lane))))
+    }
+
+    /// Whether commands wait because the congestion window is full.
+    pub(crate) fn is_window_bound(&self) -> bool {
+        self.queues[Lane::Normal as usize].len() > 0 && self.inflight.bytes(Lane::Normal) >= self.window.bytes_max()
     }
 
     pub(crate) fn limit_commands_in_flight(&mut self, commands_max: Option<usize>) {

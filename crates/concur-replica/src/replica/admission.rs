@@ -1,17 +1,19 @@
 //! Admission: the replica dispatches each offered event to the component that handles it.
 
 use super::Replica;
-use crate::api::{CommandOptions, Event, Output, Refused, Request, RequestId};
+use crate::api::{CommandOptions, Event, Output, Refused, Reply, Request, RequestId};
 use crate::batch_item::Item;
+use crate::feed::sender::deny_request;
 use crate::peers::progress::ReportOutcome;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::reads::{PendingRead, reject_read};
 use crate::relay::handle_leader_query;
 use crate::snapshot::sender::ChunkRequest;
 use bytes::Bytes;
-use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine};
+use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine, Wire};
 use concur_execution::Consistency;
 use concur_network::{Body, CoalescedMessages, EncodedChunk, Envelope};
+use concur_peers::{ChangeError, Outcome};
 
 impl<M: StateMachine> Replica<M> {
     /// Handles all offered events.
@@ -50,7 +52,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn handle_request(&mut self, request_id: RequestId, request: Request, options: CommandOptions, out: &mut Output) {
         let CommandOptions { priority, client, .. } = options;
-        if self.cx.is_stopping {
+        if self.cx.is_stopping || self.cx.is_removed() {
             return out.replies.push((request_id, Err(Refused::Stopping)));
         }
         match request {
@@ -75,7 +77,11 @@ impl<M: StateMachine> Replica<M> {
                     Consistency::Strong => self.handle_strong_read(read, out),
                 }
             }
-            Request::Change { change, timeout } => {
+            Request::ChangeInEpoch { epoch, .. } if epoch != self.cx.epoch() => {
+                let body = Outcome::Refused(ChangeError::Superseded { epoch: self.cx.epoch() }).to_bytes();
+                out.replies.push((request_id, Ok(Reply { body, stamp: self.current_stamp() })));
+            }
+            Request::Change { change, timeout } | Request::ChangeInEpoch { change, timeout, .. } => {
                 let (membership, mut components) = self.split_membership();
                 membership.handle_change_request(request_id, change, timeout, &mut components, out);
             }
@@ -128,6 +134,8 @@ impl<M: StateMachine> Replica<M> {
             }
             Body::Term { term } => self.membership.terms.handle_term(term),
             Body::NoDurableState { incarnation } => self.peers.handle_no_durable_state(from, incarnation, &self.cx),
+            Body::NotAMember {} => self.handle_eviction(epoch, out),
+            Body::SnapshotRequest { .. } if self.cx.denies_snapshot_to(from) => deny_request(from, &self.cx, out),
             Body::SnapshotRequest { transfer_id, chunk_index } => {
                 let request = ChunkRequest { from, transfer_id, chunk_index, is_link_busy: self.congestion.is_sending_snapshot_to(from) };
                 self.snapshots.sender.handle_request(request, &self.state.sequencer, &self.feeds.sender, &mut self.cx, out)

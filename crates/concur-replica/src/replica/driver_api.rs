@@ -50,6 +50,11 @@ impl<M: StateMachine> Replica<M> {
         self.cx.member_state()
     }
 
+    /// Whether this replica knows that it is no longer a member. It rejects all requests.
+    pub fn is_removed(&self) -> bool {
+        self.cx.is_removed()
+    }
+
     /// The replica's settings.
     pub fn settings(&self) -> &Settings {
         &self.cx.settings
@@ -63,6 +68,11 @@ impl<M: StateMachine> Replica<M> {
     /// The number of uncommitted batches from this replica's clients.
     pub fn batches_in_flight(&self) -> usize {
         self.proposer.batches_in_flight()
+    }
+
+    /// Replaces [`Settings::preferred_leaders`] and [`Settings::share`].
+    pub fn set_policy(&mut self, preferred_leaders: Vec<String>, share: u32) {
+        (self.cx.settings.preferred_leaders, self.cx.settings.share) = (preferred_leaders, share);
     }
 
     /// Limits the number of uncommitted normal commands, so that other groups get their share of the driver's thread.
@@ -91,7 +101,8 @@ impl<M: StateMachine> Replica<M> {
     pub fn can_exit_after_removal(&self) -> bool {
         let configuration = &self.cx.settings.configuration;
         let members_in_epoch = || self.peers.members_durable_in_epoch(configuration.epoch);
-        configuration.member(self.cx.me()).is_none() && configuration.quorum_error(&self.cx.settings.strategy, members_in_epoch()).is_none()
+        let is_stored = || configuration.quorum_error(&self.cx.settings.strategy, members_in_epoch()).is_none();
+        self.cx.is_evicted || (self.cx.is_removed() && is_stored())
     }
 
     /// Reports that another initial member has derived a different cluster id. The voters then agree on one configuration.

@@ -36,12 +36,12 @@
 //! contradict another. The cost is one engine sync per epoch change.
 
 use super::Replica;
-use crate::api::{Output, Reply};
+use crate::api::{Output, Refused, Reply};
 use crate::applied_state::current_stamp;
 use crate::group_time::enable_group_time;
 use crate::lifecycle::{EpochChange, Lifecycle};
 use bytes::Bytes;
-use concur_core::{AnyBoot, AnyInput, Health, Mark, ReconfigEntry, ReplicaSet, Rng, StateMachine, Wire};
+use concur_core::{AnyBoot, AnyInput, Epoch, Health, Mark, ReconfigEntry, ReplicaSet, Rng, StateMachine, Time, Wire};
 use concur_execution::{Level, Sequencer};
 use concur_peers::{Configuration, Outcome};
 
@@ -71,6 +71,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn switch_epoch(&mut self, next: Configuration, mark: Mark<Bytes>, is_fresh_start: bool, out: &mut Output) {
         let old_members = self.cx.settings.configuration.replica_ids();
         self.replication.thrifty.leave_epoch(&self.cx, out);
+        self.feeds.sender.leave_epoch(&self.cx);
         self.membership.adopt_configuration(next, is_fresh_start, &mut self.cx);
         if enable_group_time(&mut self.state, &self.cx) {
             // Releases below feature level 1 did not always store a state machine's deletions.
@@ -90,10 +91,32 @@ impl<M: StateMachine> Replica<M> {
         self.feeds.receiver.reset_for_epoch(sources, self.cx.now);
         self.reads.leave_epoch(&self.cx, out);
         self.proposer.reject_superseded_changes(is_fresh_start, &self.state.sequencer, &self.cx, out);
+        if self.cx.is_removed() {
+            // An entry that this replica has applied shows that its remaining batches were not. Nobody else proposes them again.
+            self.reject_all_requests(if is_fresh_start { Refused::Stopping } else { Refused::Unknown }, out);
+        }
         out.has_state_changed = true;
         let members = self.cx.settings.configuration.replica_ids();
         // Members that have not applied the entry must get it from those that have.
         self.broadcast_progress(old_members.union(members).without(self.cx.me()), out);
+    }
+
+    /// Handles a report from a later epoch that this replica is not a member there.
+    pub(super) fn handle_eviction(&mut self, epoch: Epoch, out: &mut Output) {
+        if epoch > self.cx.epoch() && !self.cx.is_removed() {
+            out.trace_notes.push(("removal learned without the entry", None));
+            self.cx.is_evicted = true;
+            self.reject_all_requests(Refused::Unknown, out);
+        }
+    }
+
+    /// Rejects the waiting requests of a replica that gets no further decisions. `outcome` is that of the commands in flight.
+    fn reject_all_requests(&mut self, outcome: Refused, out: &mut Output) {
+        self.proposer.reject_all(outcome, out);
+        self.reads.reject_held_reads(out);
+        let first_reply = out.replies.len();
+        self.reads.expire(Time(u64::MAX), out);
+        out.replies[first_reply..].iter_mut().for_each(|(_, result)| *result = Err(Refused::Stopping));
     }
 
     /// Stops voting in the old epoch. Its promises are obsolete, because the reconfiguration entry is committed.

@@ -13,6 +13,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.housekeeping_at = self.cx.now + self.cx.settings.config.heartbeat;
+        if self.proposer.is_window_bound() {
+            self.congestion.report_window_bound(&self.cx, out);
+        }
         self.publish_congestion();
         self.relay.maintain_route(&mut self.cx, out);
         self.feeds.receiver.follow_relay(&self.cx);

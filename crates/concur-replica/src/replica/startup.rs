@@ -100,6 +100,7 @@ impl<M: StateMachine> Replica<M> {
             rng: Rng::new(rng.clone().next_u64()),
             link_delays: LinkDelays::default(),
             disconnected_members: ReplicaSet::EMPTY,
+            is_evicted: false,
             relay: None,
         };
         let mut replication = Replication::default();

@@ -2,6 +2,7 @@
 //! that they depend on are durable.
 
 mod deferred_send;
+mod duplicate_filter;
 mod protocol_retry;
 mod thrifty;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, ReplicaSet, Rng, StartContext, Ticket, Time};
 use concur_network::Body;
 use deferred_send::DeferredSendState;
+use duplicate_filter::DuplicateFilter;
 use protocol_retry::ProtocolRetry;
 use std::collections::{BTreeMap, VecDeque};
 pub(crate) use thrifty::Route;
@@ -30,6 +32,7 @@ pub(crate) struct Replication {
     /// The number of records that earlier epochs' protocols persisted in this run. The current protocol's tickets are offset by it.
     ticket_base: u64,
     retry: ProtocolRetry,
+    duplicate_filter: DuplicateFilter,
     pub(crate) deferred_send: DeferredSendState,
     pub(crate) thrifty: Thrifty,
 }
@@ -56,6 +59,7 @@ impl Replication {
     pub(crate) fn leave_epoch(&mut self, cx: &Context) {
         self.ticket_base = self.last_persisted_ticket(cx).0;
         self.held_messages.clear();
+        self.duplicate_filter = DuplicateFilter::default();
         self.effects.clear();
         self.inputs.clear();
     }
@@ -167,11 +171,12 @@ impl Replication {
         if after == Ticket(0) { after } else { Ticket(self.ticket_base + after.0) }
     }
 
-    fn release_message(&mut self, held_message: HeldMessage, cx: &Context, out: &mut Output) {
+    fn release_message(&mut self, mut held_message: HeldMessage, cx: &Context, out: &mut Output) {
         let me = cx.me();
         if held_message.to.contains(me) {
             self.push_input(AnyInput::Receive { from: me, message: held_message.message.clone() });
         }
+        held_message.to = self.duplicate_filter.filter(held_message.to, &held_message.message, cx);
         if self.thrifty.is_enabled() {
             return self.thrifty.send(held_message, cx, out);
         }

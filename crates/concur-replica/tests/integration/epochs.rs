@@ -151,14 +151,30 @@ fn learner_is_promoted_under_constant_load() {
     }
 }
 
+/// A member that lags beyond the feed would need a snapshot, which has later writes. It is told of its removal instead.
 #[test]
-fn removed_member_forwards_commands() {
-    for setup in protocol_setups(3) {
-        let mut cluster = start_ready_cluster(setup);
-        expect_committed(cluster.request_change(1, Change::Remove { id: ReplicaId(0) }));
-        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == MemberState::Removed);
-        let request_id = cluster.submit_command(0, None, &[5, 1]);
-        cluster.await_ok(request_id);
+fn removed_member_rejects_requests_and_gets_no_later_write() {
+    for (setup, lag) in protocol_setups(3).into_iter().flat_map(|setup| [(setup.clone(), 0), (setup.clone(), 3), (setup, 200)]) {
+        let mut cluster = start_ready_cluster(Setup { retained_bytes_max: 2000, ..setup });
+        cluster.converge();
+        if lag > 0 {
+            cluster.isolate(2);
+        }
+        let write = |cluster: &mut TestCluster, key: u8| {
+            let request_id = cluster.submit_command(0, None, &[key, 1]);
+            cluster.await_ok(request_id);
+        };
+        (0..lag).for_each(|_| write(&mut cluster, 4));
+        expect_committed(cluster.request_change(0, Change::Remove { id: ReplicaId(2) }));
+        write(&mut cluster, 5);
+        cluster.heal_links();
+        cluster.run_until("the member is removed", |cluster| cluster.replica(2).status().role == MemberState::Removed);
+        write(&mut cluster, 5);
+        cluster.run_for(ELECTION_TIMEOUT * 2);
+        assert_eq!(cluster.applied_count(2, 5), 0);
+        for request_id in [cluster.submit_command(2, None, &[6, 1]), cluster.submit_strong_read(2, 5)] {
+            assert_eq!(cluster.await_reply(request_id), Err(Refused::Stopping));
+        }
     }
 }
 
