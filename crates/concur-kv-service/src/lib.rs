@@ -15,6 +15,7 @@ mod handle;
 mod kind;
 mod lease_expiry;
 mod loader;
+mod per_key_maintenance;
 mod serving_state;
 mod status;
 mod tasks;

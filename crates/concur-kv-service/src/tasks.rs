@@ -8,6 +8,7 @@
 
 use crate::handle::{WatchRequests, needs_space};
 use crate::lease_expiry::{ExpiryPacer, LEASES_PER_COMMAND_MAX};
+use crate::per_key_maintenance::PerKeyMaintenance;
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
 use crate::watch::{WatchHub, WatchRequest};
@@ -60,6 +61,7 @@ pub(crate) struct StoreTasks {
     /// Whether this node was the leader at the last check.
     is_leader: bool,
     expiry_pacer: ExpiryPacer,
+    per_key_maintenance: PerKeyMaintenance,
 }
 
 impl StoreTasks {
@@ -78,6 +80,7 @@ impl StoreTasks {
             leader_seen_wall_ms,
             is_leader: false,
             expiry_pacer: ExpiryPacer::default(),
+            per_key_maintenance: PerKeyMaintenance::default(),
         }
     }
 
@@ -106,9 +109,10 @@ impl StoreTasks {
         }
     }
 
-    /// The quota is replicated state, so that all replicas reject the same commands. The leader proposes its own configured value.
+    /// The quota is replicated state, so that all replicas reject the same commands. The leader proposes the namespace's setting,
+    /// or else its own configured value.
     fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
-        let quota_bytes = self.options.quota_bytes;
+        let quota_bytes = local.settings().quota_bytes.unwrap_or(self.options.quota_bytes);
         if self.is_leader && now_ms >= self.next_quota_proposal_at_ms && local.replica().machine().config().quota_bytes != quota_bytes {
             self.next_quota_proposal_at_ms = now_ms + QUOTA_RETRY_MS;
             local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
@@ -164,6 +168,10 @@ impl GroupTasks<Kv> for StoreTasks {
             self.maintain_leases(local, now_ms, wall_ms);
             self.maintain_quota(local, now_ms);
             self.maybe_compact(local, now_ms);
+            if self.is_leader {
+                let commands = self.per_key_maintenance.due_commands(local.replica().machine(), now_ms);
+                commands.into_iter().for_each(|command| local.propose(command.by_node().to_bytes()));
+            }
             if self.is_leader && local.replica().machine().is_compacting() && local.waiter_count() < COMPACTION_COMMANDS_PER_ROUND {
                 continue_compaction(local);
             }

@@ -39,6 +39,11 @@ impl Kv {
         }
     }
 
+    /// The number of deleted keys that the store still tracks.
+    pub fn tombstone_count(&self) -> u64 {
+        (self.store.keys.len() as u64).saturating_sub(self.store.live_key_count)
+    }
+
     /// Purges the tombstones of a store with per-key ordering. This conflicts with every other command. A key created later starts above
     /// every purged revision, so no revision of a key ever repeats.
     pub(crate) fn purge_tombstones(&mut self) -> Result<Revision, KvError> {

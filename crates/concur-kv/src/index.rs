@@ -172,6 +172,11 @@ impl Index {
         }
     }
 
+    /// The number of keys, including deleted ones. It visits every leaf.
+    pub(crate) fn len(&self) -> usize {
+        self.leaves.iter().map(|leaf| leaf.key_ends.len()).sum()
+    }
+
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
         let (leaf, search_result) = self.find(key);
         search_result.ok().map(|position| &leaf.versions[position])

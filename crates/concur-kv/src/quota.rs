@@ -2,7 +2,7 @@
 //!
 //! The quota counts every stored record and every lease rather than disk usage, so all replicas reject the same commands. With total
 //! ordering, the store raises the alarm itself when a command does not fit. With per-key ordering it must not, because which of two
-//! independent writes fits would depend on their order. There, only a command can raise the alarm, and the server proposes none.
+//! independent writes fits would depend on their order. There, only a command can raise the alarm, which the acting leader proposes.
 //!
 //! While the alarm is active, commands that need space are rejected: puts, transactions with puts, and lease grants. Deletes and compaction
 //! free space.
