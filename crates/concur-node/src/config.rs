@@ -1,5 +1,6 @@
 //! A node's configuration, and the group settings derived from it.
 
+use super::directory::{DIRECTORY_KIND, HostedGroups, directory_id};
 use super::error::NodeError;
 use super::ids::{hash_strings, member_id};
 #[cfg(feature = "serve")]
@@ -7,6 +8,7 @@ use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
 use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
+use concur_directory::NamespaceSettings;
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::Settings;
@@ -50,8 +52,8 @@ pub struct GroupOptions {
     pub volume: Fanout,
     /// Whether the reply to a command waits until every connected member has applied it.
     pub executes_everywhere: bool,
-    /// The group's weight among the groups that saturate a thread, a disk or a link together. At least 1.
-    pub share: u32,
+    /// The settings that may change while the group runs.
+    pub settings: NamespaceSettings,
     /// The log growth after which this group's records are replaced by a checkpoint.
     pub checkpoint_bytes: u64,
 }
@@ -89,6 +91,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// The groups. The node skips those in which it does not vote.
     pub groups: Vec<GroupOptions>,
+    /// The jurisdictions of each region, in lower case. The directory adopts them.
+    pub jurisdictions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
     /// The heartbeat interval of an idle leader.
@@ -236,6 +240,7 @@ impl NodeConfig {
                     group: group.clone(),
                     has_joined: false,
                     is_derived: false,
+                    is_hosted: false,
                 };
                 groups.iter().filter(is_initial_voter_of).map(membership).collect()
             }
@@ -273,12 +278,31 @@ impl NodeConfig {
                 quorums: configuration.quorums(&strategy),
                 volume: template.map_or(Fanout::Broadcast, |group| group.volume),
                 executes_everywhere: template.is_some_and(|group| group.executes_everywhere),
-                share: configured_group.map_or(1, |group| group.share),
+                settings: configured_group.map(|group| group.settings.clone()).unwrap_or_default(),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
-            memberships.push(Membership { me, configuration, group, has_joined, is_derived: true });
+            let group = if group.id == directory_id() { directory_options(group) } else { group };
+            memberships.push(Membership { me, configuration, group, has_joined, is_derived: true, is_hosted: false });
         }
         Ok(memberships)
+    }
+
+    /// This node's membership in a group that the directory has told it to host.
+    pub(crate) fn hosted_membership(
+        &self,
+        hosted: &HostedGroups,
+        id: GroupId,
+        identity: &ClusterIdentity,
+    ) -> Result<Option<Membership>, NodeError> {
+        let Some(record) = hosted.groups.get(&id).cloned() else { return Ok(None) };
+        let group = JoinedGroup { id, namespace: record.name, is_per_key: record.is_per_key, configuration: record.configuration };
+        let membership = self.memberships_of_joined_groups(&[group], &self.groups, identity, record.has_joined)?.pop();
+        Ok(membership.map(|membership| Membership { is_hosted: true, ..membership }))
+    }
+
+    /// The settings that this node's configuration has for a group.
+    pub(crate) fn configured_settings(&self, id: GroupId) -> NamespaceSettings {
+        self.groups.iter().find(|group| group.id == id).map(|group| group.settings.clone()).unwrap_or_default()
     }
 
     /// The initial configuration of a group.
@@ -330,7 +354,7 @@ impl NodeConfig {
             incarnation: identity.disk.incarnation,
             has_joined_existing: *has_joined,
             strategy_lookup: self.find_strategy,
-            preferred_leaders: self.preferred_leaders.clone(),
+            preferred_leaders: group.settings.lead.clone().unwrap_or_else(|| self.preferred_leaders.clone()),
             absence_timeout: self.absence_timeout,
             order: group.order,
             fanout: group.volume,
@@ -342,11 +366,17 @@ impl NodeConfig {
             ack_before_apply: true,
             queue_delay_target: Some(QUEUE_DELAY_TARGET),
             bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
-            share: group.share.max(1),
+            share: group.settings.share.unwrap_or(1),
             detects_slow_members: true,
             ..Settings::new(Arc::new(config), group.strategy, boot)
         }
     }
+}
+
+/// The options of the directory's group, which takes no policy from the namespaces.
+fn directory_options(mut options: GroupOptions) -> GroupOptions {
+    options.settings.lead = Some(Vec::new());
+    GroupOptions { kind: DIRECTORY_KIND.into(), volume: Fanout::Broadcast, executes_everywhere: false, ..options }
 }
 
 /// The cluster that a node belongs to, and its name there.
@@ -366,6 +396,8 @@ pub(crate) struct Membership {
     pub(crate) has_joined: bool,
     /// Whether `group` was derived from `configuration`, instead of the other way round.
     pub(crate) is_derived: bool,
+    /// Whether the directory told this node to run the group.
+    pub(crate) is_hosted: bool,
 }
 
 /// The maximum number of undecided proposals per proposer, including those forwarded by peers.

@@ -3,6 +3,10 @@
 use crate::config::GroupOptions;
 use crate::error::NodeError;
 use crate::group_table::GroupEntry;
+use concur_core::GroupId;
+use concur_directory::{GroupReport, NamespaceSettings};
+use concur_peers::Configuration;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -33,7 +37,7 @@ pub enum GroupError {
     #[error("`{0}` is the node's primary group; stop the node instead")]
     IsPrimaryGroup(String),
     /// The disk is full, or the engine has failed.
-    #[error("cannot start a group while the node cannot write to its disk; see the node's status")]
+    #[error("cannot start or erase a group while the node cannot write to its disk; see the node's status")]
     StorageUnavailable,
     /// The node is shutting down, or has stopped.
     #[error("the node is stopping")]
@@ -47,8 +51,50 @@ pub(crate) type StartReply = oneshot::Sender<Result<Arc<GroupEntry>, GroupError>
 pub(crate) type StopReply = oneshot::Sender<Result<(), GroupError>>;
 
 pub(crate) enum ControlRequest {
-    Start(Box<GroupOptions>, StartReply),
+    Start(GroupSource, StartReply),
     Stop(String, StopReply),
+    /// Stop a group if it runs, even the primary one.
+    StopById(GroupId, StopReply),
+    /// Erase the data of a group that does not run.
+    Erase(GroupId, StopReply),
+    Configure(GroupId, Box<NamespaceSettings>, StopReply),
+    Snapshot(oneshot::Sender<Result<NodeSnapshot, GroupError>>),
+}
+
+/// The description from which a group starts.
+pub(crate) enum GroupSource {
+    Options(Box<GroupOptions>),
+    /// The node's [`HostedGroups`](crate::HostedGroups).
+    Hosted(GroupId),
+}
+
+/// What a node runs, and whom it can reach.
+#[derive(Debug)]
+pub(crate) struct NodeSnapshot {
+    pub(crate) groups: BTreeMap<GroupId, LocalGroup>,
+    pub(crate) connected_nodes: BTreeSet<u64>,
+    /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
+    pub(crate) discovered_directory: Option<Configuration>,
+    /// The node's first client address, or empty.
+    pub(crate) client_address: String,
+}
+
+/// A group that runs on this node.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalGroup {
+    pub(crate) entry: Arc<GroupEntry>,
+    pub(crate) configuration: Arc<Configuration>,
+    pub(crate) is_per_key: bool,
+    /// Whether this node is its leader or acting leader.
+    pub(crate) is_leader: bool,
+    pub(crate) is_removed: bool,
+}
+
+impl LocalGroup {
+    pub(crate) fn report(&self) -> GroupReport {
+        let (id, name) = (self.entry.id, self.entry.name.clone());
+        GroupReport { id, name, is_per_key: self.is_per_key, configuration: (*self.configuration).clone() }
+    }
 }
 
 impl NodeControl {
@@ -66,7 +112,7 @@ impl NodeControl {
     /// Fails if the group is already on the node, this node is not a member, the group differs from its first start, or the node cannot
     /// write to its disk.
     pub async fn start_group(&self, group: GroupOptions) -> Result<Arc<GroupEntry>, GroupError> {
-        self.send_request(|reply| ControlRequest::Start(Box::new(group), reply)).await
+        self.send_request(|reply| ControlRequest::Start(GroupSource::Options(Box::new(group)), reply)).await
     }
 
     /// Stops a group on this node: it transfers its leadership, responds to pending requests and ends its streams. It remains a member, and
@@ -77,6 +123,28 @@ impl NodeControl {
     /// Fails if the group is not running, or is the node's primary group.
     pub async fn stop_group(&self, namespace: &str) -> Result<(), GroupError> {
         self.send_request(|reply| ControlRequest::Stop(namespace.to_owned(), reply)).await
+    }
+
+    /// Starts a group that the node's [`HostedGroups`](crate::HostedGroups) list.
+    pub(crate) async fn start_hosted_group(&self, id: GroupId) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::Start(GroupSource::Hosted(id), reply)).await.map(drop)
+    }
+
+    pub(crate) async fn stop_group_by_id(&self, id: GroupId) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::StopById(id, reply)).await
+    }
+
+    /// Durably removes a stopped group's log records and state.
+    pub(crate) async fn erase_group(&self, id: GroupId) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::Erase(id, reply)).await
+    }
+
+    pub(crate) async fn configure_group(&self, id: GroupId, settings: NamespaceSettings) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::Configure(id, Box::new(settings), reply)).await
+    }
+
+    pub(crate) async fn snapshot(&self) -> Result<NodeSnapshot, GroupError> {
+        self.send_request(ControlRequest::Snapshot).await
     }
 
     async fn send_request<T>(

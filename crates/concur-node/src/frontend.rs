@@ -1,6 +1,7 @@
 //! The interface between a node and the frontends that serve its clients.
 
 use crate::config::NodeConfig;
+use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::group_table::Groups;
 use crate::ids::Identity;
@@ -29,6 +30,8 @@ pub struct FrontendContext<'n> {
     pub name: &'n str,
     /// The running groups.
     pub groups: &'n Groups,
+    /// The cluster's directory.
+    pub directory: &'n DirectoryHandle,
     /// The metrics and health of the node.
     #[cfg(feature = "serve")]
     pub monitor: &'n crate::monitor::Monitor,

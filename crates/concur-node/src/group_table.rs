@@ -2,50 +2,103 @@
 
 use crate::handle::{AnyHandle, Handle};
 use concur_core::{GroupId, StateMachine};
+use concur_directory::NamespaceSettings;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock};
+use tokio::sync::watch;
 
 /// A node's running groups, by namespace. Clones share the table, which changes as groups start and stop.
+///
+/// The directory, and a namespace that is still being created, are *hidden*: no lookup finds them.
 #[derive(Debug, Clone, Default)]
-pub struct Groups(Arc<RwLock<BTreeMap<String, Arc<GroupEntry>>>>);
+pub struct Groups {
+    entries: Arc<RwLock<BTreeMap<String, Arc<GroupEntry>>>>,
+    changes: watch::Sender<()>,
+}
 
 impl Groups {
     /// The group of a namespace, if it runs on this node.
     pub fn get(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned()
+        self.get_including_hidden(namespace).filter(|entry| !entry.is_hidden.load(Relaxed))
     }
 
     /// All running groups, sorted by namespace.
     pub fn all(&self) -> Vec<Arc<GroupEntry>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
+        entries.values().filter(|entry| !entry.is_hidden.load(Relaxed)).cloned().collect()
+    }
+
+    /// Returns a receiver that is notified when a group appears, disappears or changes its [settings](GroupEntry::settings).
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// Adds a group. Only the node does this, except in tests of a frontend.
     pub fn insert(&self, entry: Arc<GroupEntry>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(entry.name.clone(), entry);
+        self.entries.write().unwrap_or_else(PoisonError::into_inner).insert(entry.name.clone(), entry);
+        self.changes.send_replace(());
+    }
+
+    pub(crate) fn get_including_hidden(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned()
     }
 
     pub(crate) fn remove(&self, namespace: &str) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(namespace);
+        self.entries.write().unwrap_or_else(PoisonError::into_inner).remove(namespace);
+        self.changes.send_replace(());
+    }
+
+    pub(crate) fn reveal(&self, entry: &GroupEntry) {
+        if entry.is_hidden.swap(false, Relaxed) {
+            self.changes.send_replace(());
+        }
+    }
+
+    pub(crate) fn configure(&self, entry: &GroupEntry, settings: NamespaceSettings) {
+        *entry.settings.write().unwrap_or_else(PoisonError::into_inner) = settings;
+        self.changes.send_replace(());
     }
 }
 
 /// One run of a group on this node. After the group stops, its handles reject requests, even if it is started again.
 pub struct GroupEntry {
-    /// The group's id.
+    /// The group's id. A namespace that is removed and created again gets another.
     pub id: GroupId,
     /// The group's namespace.
     pub name: String,
     handle: Box<dyn AnyHandle>,
     service: Option<Box<dyn Any + Send + Sync>>,
+    settings: RwLock<NamespaceSettings>,
+    is_hidden: AtomicBool,
+    is_planned: AtomicBool,
 }
 
 impl GroupEntry {
     /// Creates an entry. `service` is the [`Attachment::service`](crate::Attachment::service) of the group's kind.
     pub fn new<M: StateMachine>(id: GroupId, name: String, handle: Handle<M>, service: Option<Box<dyn Any + Send + Sync>>) -> Self {
-        Self { id, name, handle: Box::new(handle), service }
+        let (settings, is_hidden, is_planned) = Default::default();
+        Self { id, name, handle: Box::new(handle), service, settings, is_hidden, is_planned }
+    }
+
+    pub(crate) fn with_settings(self, settings: NamespaceSettings, is_hidden: bool) -> Self {
+        Self { settings: RwLock::new(settings), is_hidden: AtomicBool::new(is_hidden), ..self }
+    }
+
+    /// The namespace's own settings, from the directory or from the node's configuration.
+    pub fn settings(&self) -> NamespaceSettings {
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the planner chooses the members. Frontends then reject requests that add, remove or replace one.
+    pub fn is_planned(&self) -> bool {
+        self.is_planned.load(Relaxed)
+    }
+
+    pub(crate) fn set_planned(&self, is_planned: bool) {
+        self.is_planned.store(is_planned, Relaxed);
     }
 
     /// The group's handle, if its state machine is an `M`.

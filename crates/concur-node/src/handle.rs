@@ -17,7 +17,7 @@ pub use status::{GroupStatus, MemberStatus};
 pub use token::{ConfirmedTokenResult, ReadOptions, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
+use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 pub use concur_replica::{
     BATCHES_IN_FLIGHT_MAX, ClientId, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
@@ -113,6 +113,8 @@ pub enum GroupRequest<M> {
     Change {
         /// The change to make.
         change: Change,
+        /// The only epoch in which it may be made, if any.
+        epoch: Option<Epoch>,
         /// When the caller stops waiting.
         deadline: Instant,
         /// Receives the response, whose body is a [`concur_peers::Outcome`].
@@ -321,7 +323,13 @@ impl<M: StateMachine> Handle<M> {
 
     #[doc(hidden)]
     pub async fn change_until(&self, change: Change, deadline: Instant) -> Answer {
-        self.send_request(|reply| GroupRequest::Change { change, deadline, reply }).await?
+        self.send_request(|reply| GroupRequest::Change { change, epoch: None, deadline, reply }).await?
+    }
+
+    /// Like [`change`](Self::change), for a change that was computed for one epoch and must fail in any other.
+    pub(crate) async fn change_in_epoch(&self, epoch: Epoch, change: Change, timeout: Duration) -> Answer {
+        let deadline = Instant::now() + timeout;
+        self.send_request(|reply| GroupRequest::Change { change, epoch: Some(epoch), deadline, reply }).await?
     }
 
     /// Changes the membership or the strategy, retrying until the timeout while `is_transient` accepts the rejection. This matches how

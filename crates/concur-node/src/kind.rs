@@ -102,6 +102,8 @@ impl fmt::Debug for Kinds {
 /// The startup inputs of one group. Unlike a replica, they can be sent to another thread.
 pub(crate) struct UnstartedGroup {
     pub(crate) options: GroupOptions,
+    /// Whether frontends must not find the group.
+    pub(crate) is_hidden: bool,
     pub(crate) settings: Settings,
     pub(crate) recovered_state: RecoveredState,
     pub(crate) stored_state: RedbStoredState,
@@ -115,7 +117,7 @@ pub(crate) trait AnyKind: Send + Sync {
 
 impl<K: Kind> AnyKind for K {
     fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError> {
-        let UnstartedGroup { options, settings, recovered_state, stored_state, context } = group;
+        let UnstartedGroup { options, is_hidden, settings, recovered_state, stored_state, context } = group;
         let (clock, machine, rng) = (context.clock, self.create_machine(&options), Rng::new(random()));
         let recovered_bytes = recovered_state.records.iter().map(|record| record.len() as u64).sum();
         let is_new_group = recovered_state.state_entries.is_empty() && !settings.has_joined_existing;
@@ -139,10 +141,10 @@ impl<K: Kind> AnyKind for K {
             output.write_batch.get_or_insert_with(|| full_state_batch(&replica));
         }
 
-        let mut local = LocalReplica::new(&options, &context.local_identity, context.config.dynamic_membership, replica);
+        let mut local = LocalReplica::new(&options, &context.local_identity, &context.config, replica);
         let (handle, requests) = Handle::with_budget(context.config.pending_commands_max, context.budget.clone());
         let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
-        let entry = Arc::new(GroupEntry::new(options.id, options.name, handle, service));
+        let entry = Arc::new(GroupEntry::new(options.id, options.name, handle, service).with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
         Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests)), registration })
     }

@@ -1,14 +1,15 @@
 //! `GroupLauncher` reads a group's stored state and prepares its start, at startup and while the node runs.
 
 use crate::config::{ClusterIdentity, GroupOptions, Membership};
-use crate::control::GroupError;
+use crate::control::{GroupError, GroupSource};
+use crate::directory::{HostedGroups, directory_id};
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
 use crate::kind::{GroupContext, Kinds, UnstartedGroup};
 use crate::metadata_files;
 use crate::random::random_run_id;
 use bytes::Bytes;
-use concur_core::BootCount;
+use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, IDENTITY_LEVEL};
 use concur_replica::RecoveredState;
 use concur_store::engine::{RedbStoredState, StoredStates};
@@ -40,7 +41,7 @@ impl GroupLauncher {
     /// Reads a group's stored configuration. `records` are the group's log records.
     pub(crate) fn recover_group(&self, mut membership: Membership, records: Vec<Bytes>) -> Result<RecoveredGroup, NodeError> {
         let config = &self.context.config;
-        if !membership.has_joined {
+        if !membership.has_joined && !membership.is_hosted {
             // A group that was created by a release without feature levels keeps its level until its members raise it.
             membership.configuration.level = self.initial_feature_level;
         }
@@ -96,27 +97,59 @@ impl GroupLauncher {
 
     /// Gives a new group the node's cluster id.
     pub(crate) fn assign_cluster_id(&self, RecoveredGroup { membership, recovered_state, .. }: &mut RecoveredGroup) {
-        if recovered_state.state_entries.is_empty() && !membership.has_joined {
+        if recovered_state.state_entries.is_empty() && !membership.has_joined && !membership.is_hosted {
             membership.configuration.cluster_id = if membership.configuration.level >= IDENTITY_LEVEL { self.cluster_id } else { 0 };
         }
     }
 
     /// Prepares the start of a replica. `boot` is part of its batch ids, so it must differ for every start, even on a copy of the disk.
-    pub(crate) fn prepare_launch(&self, group: RecoveredGroup, boot: BootCount) -> Result<GroupLaunch, NodeError> {
-        let RecoveredGroup { membership, is_reconfigured, recovered_state, stored_state, .. } = group;
+    pub(crate) fn prepare_launch(&self, group: RecoveredGroup, hosted: &HostedGroups, boot: BootCount) -> Result<GroupLaunch, NodeError> {
+        let RecoveredGroup { mut membership, is_reconfigured, recovered_state, stored_state, .. } = group;
         let (context, (kind_name, kind)) = (self.context.clone(), self.kinds.kind_of(&membership.group)?);
         // The options of a group that was joined or found in the data come from its configuration, so there is nothing to compare.
-        if !membership.is_derived || !membership.group.kind.is_empty() {
+        if !membership.is_hosted && (!membership.is_derived || !membership.group.kind.is_empty()) {
             metadata_files::check_group(&context.config, &membership.group, kind_name, is_reconfigured || membership.is_derived)?;
         }
-        let (id, settings) = (membership.group.id, context.config.replica_settings(&membership, &context.local_identity, boot));
-        let group = UnstartedGroup { options: membership.group, settings, recovered_state, stored_state: stored_state.clone(), context };
+        let id = membership.group.id;
+        if let Some((_, settings)) = hosted.settings.get(&id) {
+            membership.group.settings = settings.or(&membership.group.settings);
+        }
+        let settings = context.config.replica_settings(&membership, &context.local_identity, boot);
+        let is_hidden = id == directory_id() || hosted.hidden.contains(&id);
+        let group =
+            UnstartedGroup { options: membership.group, is_hidden, settings, recovered_state, stored_state: stored_state.clone(), context };
         Ok(GroupLaunch { id, stored_state, start: Box::new(move || kind.start_group(group)) })
     }
 }
 
 impl LaunchGroup for GroupLauncher {
-    fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError> {
+    fn name_of(&self, source: &GroupSource) -> Result<(GroupId, String), GroupError> {
+        match source {
+            GroupSource::Options(group) => Ok((group.id, group.name.clone())),
+            GroupSource::Hosted(id) => {
+                let record = HostedGroups::read(&self.context.config.data_dir)?.groups.remove(id);
+                Ok((*id, record.ok_or_else(|| GroupError::NotAMember(format!("{:x}", id.0)))?.name))
+            }
+        }
+    }
+
+    fn launch(&self, source: &GroupSource, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError> {
+        let (config, (id, name)) = (&self.context.config, self.name_of(source)?);
+        let hosted = HostedGroups::read(&config.data_dir)?;
+        let membership = match source {
+            // A node that has erased a group has forgotten its votes there.
+            GroupSource::Options(_) if hosted.tombstones.contains_key(&id) => None,
+            GroupSource::Options(group) => self.configured_membership(group)?,
+            GroupSource::Hosted(_) => config.hosted_membership(&hosted, id, &self.cluster_identity)?,
+        };
+        let mut recovered_group = self.recover_group(membership.ok_or(GroupError::NotAMember(name))?, records)?;
+        self.assign_cluster_id(&mut recovered_group);
+        Ok(self.prepare_launch(recovered_group, &hosted, BootCount(random_run_id()))?)
+    }
+}
+
+impl GroupLauncher {
+    fn configured_membership(&self, group: &GroupOptions) -> Result<Option<Membership>, NodeError> {
         let config = &self.context.config;
         // The options of a group in the node's configuration cannot change while the node runs.
         if let Some(configured_group) =
@@ -124,12 +157,9 @@ impl LaunchGroup for GroupLauncher {
             && !configured_group.is_same_group(group)
         {
             let difference = format!("the node's configuration describes the namespace {} differently", configured_group.name);
-            return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference }.into());
+            return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference });
         }
         let memberships = config.memberships(std::slice::from_ref(group), &self.cluster_identity)?;
-        let membership = memberships.into_iter().find(|membership| membership.group.id == group.id && membership.group.name == group.name);
-        let mut recovered_group = self.recover_group(membership.ok_or_else(|| GroupError::NotAMember(group.name.clone()))?, records)?;
-        self.assign_cluster_id(&mut recovered_group);
-        Ok(self.prepare_launch(recovered_group, BootCount(random_run_id()))?)
+        Ok(memberships.into_iter().find(|membership| membership.group.id == group.id && membership.group.name == group.name))
     }
 }

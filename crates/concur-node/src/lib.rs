@@ -7,6 +7,7 @@
 //! - A [`Node`] opens a data directory and runs groups. A [`NodeControl`] starts and stops groups while it runs.
 //! - [`Groups`] is the table of running groups. Each entry has a [`Handle`](handle::Handle) for requests.
 //! - A [`Frontend`] owns a listener and serves clients through those handles.
+//! - A [`DirectoryHandle`] creates, moves and removes namespaces, through the cluster's directory.
 //! - The `monitor` module reports the metrics and the health of all groups.
 //!
 //! Without the `serve` feature, members share a process: there are no sockets, TLS or metrics.
@@ -16,6 +17,7 @@
 
 mod config;
 mod control;
+mod directory;
 mod driver;
 mod engine;
 mod error;
@@ -41,6 +43,7 @@ mod sync_observer;
 
 pub use config::{GroupOptions, NodeConfig, NodeMember};
 pub use control::{GroupError, NodeControl};
+pub use directory::{AdminError, DirectoryHandle, HostedGroups, HostedRecord, directory_id};
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]
 pub use error::AuthSetupError;

@@ -1,6 +1,7 @@
 //! The groups that a node runs: those in its configuration or join record, and those known only from its data or from other members.
 
 use super::config::{ClusterIdentity, Membership, NodeConfig};
+use super::directory::{HostedGroups, directory_id};
 use super::error::NodeError;
 use super::ids::group_id;
 use super::join::JoinedGroup;
@@ -30,6 +31,34 @@ pub(super) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engin
         }
     }
     Ok(memberships)
+}
+
+/// Adds the groups that the directory has told this node to host, and drops those that it has erased. Returns whether the node has a replica
+/// of the directory.
+pub(super) fn apply_hosted(
+    memberships: &mut Vec<Membership>,
+    hosted: &HostedGroups,
+    config: &NodeConfig,
+    identity: &ClusterIdentity,
+    engine: &RedbEngine,
+) -> Result<bool, NodeError> {
+    let has_directory = hosted.groups.contains_key(&directory_id()) || memberships.iter().any(|member| member.group.id == directory_id());
+    for membership in std::mem::take(memberships) {
+        let (id, namespace) = (membership.group.id, &membership.group.name);
+        if hosted.groups.contains_key(&id) || hosted.tombstones.contains_key(&id) {
+            continue;
+        }
+        // The directory may know that name, even if this node does not.
+        if has_directory && !membership.has_joined && stored_configuration(engine, namespace)?.is_none() {
+            tracing::warn!(namespace, "this cluster has a directory, so its file creates no namespace: use `concur namespace create`");
+            continue;
+        }
+        memberships.push(membership);
+    }
+    for &id in hosted.groups.keys() {
+        memberships.extend(config.hosted_membership(hosted, id, identity)?);
+    }
+    Ok(has_directory)
 }
 
 /// Queries the other members for the groups that this node has been added to since its last start.
@@ -69,7 +98,7 @@ pub(super) fn discover_added(
             .is_none_or(|known_configurations| known_configurations.cluster_id == group.configuration.cluster_id)
     };
     let mut listed_groups = query.query_groups(identity.link_cluster_id, is_own_cluster)?;
-    listed_groups.retain(|group| !is_member_of(group.id));
+    listed_groups.retain(|group| !is_member_of(group.id) && group.id != directory_id() && group.id == group_id(&group.namespace));
     config.memberships_of_joined_groups(
         &super::join::added_namespaces::store_joinable(&config.data_dir, &identity.name, listed_groups)?,
         &config.groups,

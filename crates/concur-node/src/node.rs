@@ -12,6 +12,7 @@
 
 use crate::config::NodeConfig;
 use crate::control::{ControlRequest, NodeControl};
+use crate::directory::{Agent, DIRECTORY_KIND, DirectoryContext, DirectoryHandle, DirectoryKind, HostedGroups};
 use crate::driver::{
     Driver, GroupPlacement, Host, HostLink, HostResources, SharedWriteBehind, WriteBehindQueue, spawn_idle_driver, start_on_threads,
 };
@@ -32,7 +33,8 @@ use concur_store::engine::EngineEvent;
 use concur_store::log::{FileDisk, Log};
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use tokio::sync::{mpsc, watch};
+use std::sync::Arc;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 /// A node that is ready to run. It is not `Send`: open it on the thread that runs it.
@@ -50,6 +52,8 @@ pub struct Node {
     stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
     groups: Groups,
     control: (NodeControl, mpsc::Receiver<ControlRequest>),
+    directory: DirectoryHandle,
+    hosted: HostedGroups,
     transport: PeerTransport,
     frontends: Vec<Box<dyn Frontend>>,
     ready_sender: watch::Sender<bool>,
@@ -62,14 +66,19 @@ impl Node {
     ///
     /// Fails if the data is locked, damaged or belongs to another cluster, if a group's kind is unknown, or if the node cannot join.
     pub fn open(config: NodeConfig, kinds: Kinds, transport: PeerTransport) -> Result<Self, NodeError> {
-        let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, identity: public_identity } =
-            open_storage(config, kinds, &transport)?;
+        let (directory_sender, local_copy) = watch::channel(None);
+        let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
+            open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender)), &transport)?;
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
         launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored_state));
         let (write_behind, context) = (SharedWriteBehind::new(write_behind), &launcher.context);
         let placement = start_on_threads(launches, context.config.threads_max, &write_behind, context.clock)?;
         let groups = Groups::default();
         placement.registrations.iter().for_each(|(_, registration)| groups.insert(registration.entry.clone()));
+        let control = NodeControl::new();
+        let availability = watch::Sender::default();
+        let directory =
+            DirectoryContext { node: context.clone(), groups: groups.clone(), control: control.0.clone(), local_copy, availability };
         Ok(Self {
             local_identity: context.local_identity.clone(),
             public_identity,
@@ -81,7 +90,9 @@ impl Node {
             launcher,
             stopped_groups,
             groups,
-            control: NodeControl::new(),
+            control,
+            directory: DirectoryHandle(Arc::new(directory)),
+            hosted,
             transport,
             frontends: Vec::new(),
             ready_sender: watch::Sender::new(false),
@@ -96,6 +107,11 @@ impl Node {
     /// Returns a handle that starts and stops groups once the node runs.
     pub fn control(&self) -> NodeControl {
         self.control.0.clone()
+    }
+
+    /// Returns a handle to the cluster's directory, which works once the node runs.
+    pub fn directory(&self) -> DirectoryHandle {
+        self.directory.clone()
     }
 
     /// Adds a frontend, which starts when the node runs.
@@ -194,12 +210,17 @@ impl Node {
                 identity: self.public_identity,
                 name: &self.local_identity.name,
                 groups: &self.groups,
+                directory: &self.directory,
                 #[cfg(feature = "serve")]
                 monitor: &monitor,
                 tasks: &mut listener_tasks,
                 close_signal: close_sender.subscribe(),
             })?;
         }
+
+        // Dropping the set stops the agent.
+        let (group_changes, mut agent_task) = (Arc::new(Notify::new()), JoinSet::new());
+        agent_task.spawn(Agent::new(self.directory.0, group_changes.clone(), self.hosted).run());
 
         let (GroupPlacement { groups, threads, registrations }, write_behind) = (self.placement, self.write_behind.clone());
         let resources = HostResources {
@@ -214,6 +235,7 @@ impl Node {
             launcher: Box::new(self.launcher),
             group_table: self.groups,
             control_requests: self.control.1,
+            group_changes,
             #[cfg(feature = "serve")]
             sync_observer: monitor.sync_observer(),
             #[cfg(not(feature = "serve"))]

@@ -1,6 +1,7 @@
 //! Node startup: opens the data directory, the log and the engine, and prepares the configured groups.
 
 use crate::config::{ClusterIdentity, NodeConfig};
+use crate::directory::HostedGroups;
 use crate::driver::{Clock, GroupLaunch};
 use crate::error::{NodeError, io};
 use crate::etcd_guard::reject_etcd_directory;
@@ -30,6 +31,7 @@ pub(crate) struct OpenedStorage {
     pub(crate) launches: Vec<GroupLaunch>,
     /// The log records of the groups that do not start with the node.
     pub(crate) stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
+    pub(crate) hosted: HostedGroups,
     pub(crate) identity: Identity,
 }
 
@@ -49,7 +51,9 @@ pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTra
     let local_identity = build_local_identity(&config, &cluster_identity, &data_dir, recovered_log.end.0);
 
     let mut memberships = memberships::load_stored(&config, &cluster_identity, &engine)?;
-    if is_restart && !matches!(transport, PeerTransport::InProcess(_)) {
+    let hosted = HostedGroups::read(&config.data_dir)?;
+    let has_directory = memberships::apply_hosted(&mut memberships, &hosted, &config, &cluster_identity, &engine)?;
+    if is_restart && !has_directory && !matches!(transport, PeerTransport::InProcess(_)) {
         #[cfg(feature = "serve")]
         memberships.extend(memberships::discover_added(&config, &cluster_identity, &engine, &memberships)?);
     }
@@ -78,9 +82,11 @@ pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTra
     let identity = primary.map_or(Identity { cluster: local_identity.link_cluster_id, member: local_identity.node_id }, |primary| {
         public_identity(local_identity, &primary.configuration)
     });
-    let launches =
-        groups.into_iter().map(|group| launcher.prepare_launch(group, BootCount(local_identity.disk.nonce))).collect::<Result<_, _>>()?;
-    Ok(OpenedStorage { log, engine, data_dir, launcher, launches, stopped_groups: recovered_log.groups, identity })
+    let launches = groups
+        .into_iter()
+        .map(|group| launcher.prepare_launch(group, &hosted, BootCount(local_identity.disk.nonce)))
+        .collect::<Result<_, _>>()?;
+    Ok(OpenedStorage { log, engine, data_dir, launcher, launches, stopped_groups: recovered_log.groups, hosted, identity })
 }
 
 fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock: Clock) -> Result<DataDir, NodeError> {

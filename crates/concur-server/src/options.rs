@@ -139,6 +139,7 @@ impl NodeOptions {
             dialer: self.dialer.clone(),
             #[cfg(feature = "serve")]
             emulated_rtts: self.distances.clone(),
+            jurisdictions: Default::default(),
             primary_group: self.etcd_group,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             threads_max: 1,

@@ -6,7 +6,7 @@ use concur_core::{Freshness, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
-use concur_node::{GroupOptions, Groups, Kinds, Node, PeerTransport};
+use concur_node::{GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
 
 use concur_server::NodeOptions;
 use std::collections::BTreeMap;
@@ -87,9 +87,10 @@ pub(crate) async fn start_member<M: StateMachine>(
         StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
         StateMachineSource::Custom(kinds) => kinds,
     };
+    let config = NodeConfig { jurisdictions: system.jurisdictions_by_region(), ..options.node_config() };
     let run_node = move || {
         let node_error = |error| RunError::Node { name: node_name.clone(), error };
-        let node = Node::open(options.node_config(), kinds, member.transport).map_err(node_error)?;
+        let node = Node::open(config, kinds, member.transport).map_err(node_error)?;
         #[cfg(feature = "serve")]
         let (client_addresses, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -3,6 +3,7 @@
 use crate::regions::canonical_name;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, Network, Order, Quorums, System};
 use concur_core::{QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_directory::NamespaceSettings;
 
 /// How one namespace reaches consensus.
 #[derive(Debug, Clone)]
@@ -19,6 +20,13 @@ pub(crate) struct GroupSpec {
 }
 
 impl GroupSpec {
+    /// The settings that the directory may override.
+    pub(crate) fn settings(&self) -> NamespaceSettings {
+        let mut settings = NamespaceSettings::default();
+        settings.share = Some(self.share);
+        settings
+    }
+
     /// The quorum system. `members` are the system's numbered members.
     pub(crate) fn quorum_system(&self, members: &[Member]) -> QuorumSystem {
         let voters = self.voters;

@@ -209,7 +209,7 @@ impl System {
             quorums: group.quorum_system(&members),
             volume: group.volume,
             executes_everywhere: group.execution == Execution::Everywhere,
-            share: group.share,
+            settings: group.settings(),
             checkpoint_bytes: self.limits.checkpoint_bytes,
             name: group.name,
         };

@@ -63,6 +63,12 @@ pub fn canonical_name(name: &str) -> &str {
 }
 
 impl CloudRegion {
+    /// Returns the jurisdictions that the region is in, in lower case.
+    pub fn jurisdictions(&self) -> Vec<String> {
+        let names = [self.country, "EU", "EEA", "UK", "USA"];
+        names.into_iter().filter(|name| self.is_in(name)).map(str::to_lowercase).collect()
+    }
+
     /// Returns whether the region is in a jurisdiction: `EU_COUNTRIES`, `EEA`, or a country code.
     pub fn is_in(&self, jurisdiction: &str) -> bool {
         match jurisdiction.to_ascii_uppercase().as_str() {

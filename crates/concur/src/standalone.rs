@@ -146,7 +146,11 @@ impl System {
         }
         let mut frontend = self.client_frontend(name, &options, clients)?;
         frontend.admin_listeners = admin_listeners;
-        let config = NodeConfig { threads_max: serve_options.group_threads.unwrap_or(1), ..options.node_config() };
+        let config = NodeConfig {
+            threads_max: serve_options.group_threads.unwrap_or(1),
+            jurisdictions: self.jurisdictions_by_region(),
+            ..options.node_config()
+        };
         let node = Node::open(config, options.store_kinds(self.limits.quota_bytes), transport).map_err(node_error)?.with_frontend(frontend);
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
         node.run_until(on_ready, stop).map_err(node_error)

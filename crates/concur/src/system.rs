@@ -352,6 +352,16 @@ impl System {
         }
     }
 
+    /// The jurisdictions of the configured regions and of the members' regions, in lower case.
+    pub(crate) fn jurisdictions_by_region(&self) -> BTreeMap<String, std::collections::BTreeSet<String>> {
+        let names = self.regions.keys().chain(self.members.iter().map(|member| &member.region)).filter(|name| !name.is_empty());
+        let jurisdictions = |name: &String| match self.configured_jurisdiction(name) {
+            Some(configured) => [configured.to_lowercase()].into(),
+            None => regions::find(name).map(|region| region.jurisdictions()).unwrap_or_default().into_iter().collect(),
+        };
+        names.map(|name| (name.clone(), jurisdictions(name))).collect()
+    }
+
     pub(crate) fn configured_jurisdiction(&self, region: &str) -> Option<&str> {
         let matching_regions =
             self.regions.iter().filter(|(name, _)| canonical_name(name) == canonical_name(region)).map(|(_, region)| region);

@@ -8,6 +8,7 @@ use crate::error::NodeError;
 use crate::peers::{Attributes, PeerInfo};
 use bytes::Bytes;
 use concur_core::{Frontier, GroupId, Health, Records, Ticket, Time};
+use concur_directory::NamespaceSettings;
 use concur_peers::Configuration;
 use concur_replica::{LinkLoad, ViewChunk};
 use concur_store::engine::RedbStoredState;
@@ -107,6 +108,8 @@ pub(crate) enum GroupNotice {
     Attributes(u64, Box<Attributes>),
     /// The node's storage status changed.
     StorageStatus(Box<StorageStatus>),
+    /// The namespace's settings changed.
+    Settings(Box<NamespaceSettings>),
     /// The load on the node's disk and links.
     NodeLoad(Arc<NodeLoad>),
     /// A peer detected that this node's disk is a stale copy.

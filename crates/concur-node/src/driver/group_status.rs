@@ -110,6 +110,7 @@ impl<M: StateMachine> LocalReplica<M> {
     pub(super) fn condition(&self) -> GroupCondition {
         GroupCondition {
             has_leader: self.cached_status.leader.is_some(),
+            is_leader: self.is_leader() && self.replica.role() == MemberState::Voter,
             is_removed: self.is_removed(),
             is_released: self.replica.can_exit_after_removal(),
             is_drained: self.is_stopping && self.is_drained(),

@@ -28,6 +28,7 @@ use super::notices::Notice;
 use super::proxy::GroupThread;
 use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
+use crate::directory::{directory_id, is_created_by_directory};
 use crate::error::NodeError;
 use crate::metadata_files::clear_last_alive;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
@@ -73,6 +74,7 @@ impl Host {
             needs_flush: false,
             flush_waiters: Vec::new(),
             unsynced_tickets: Vec::new(),
+            has_unsynced_erasure: false,
             awaited_checkpoint: None,
             membership,
             engine_requests: PendingEngineRequests::default(),
@@ -150,10 +152,7 @@ impl Host {
         }
         self.check_engine()?;
         self.check_disk_space(now)?;
-        if !*self.resources.ready_sender.borrow()
-            && self.disk_rejection.is_none()
-            && self.groups.values().all(|group| group.condition.has_leader)
-        {
+        if !*self.resources.ready_sender.borrow() && self.disk_rejection.is_none() && self.has_leaders() {
             self.resources.ready_sender.send_replace(true);
             clear_last_alive(&self.resources.data_dir);
             self.record_participation();
@@ -162,6 +161,14 @@ impl Host {
         self.check_membership(now);
         self.advance_shutdown(now);
         Ok(())
+    }
+
+    /// Whether the groups of the node's configuration know their leaders. The directory and its namespaces must not hold each other up, so
+    /// one of them is enough for a node that has no others.
+    fn has_leaders(&self) -> bool {
+        let is_configured = |(id, group): &(&GroupId, &HostedGroup)| **id != directory_id() && !is_created_by_directory(**id, &group.name);
+        let has_any_leader = self.groups.is_empty() || self.groups.values().any(|group| group.condition.has_leader);
+        has_any_leader && self.groups.iter().filter(is_configured).all(|(_, group)| group.condition.has_leader)
     }
 
     /// Requests an engine sync, and attests the log.
@@ -187,6 +194,7 @@ impl Host {
         let has_events = self.resources.threads.iter().all(|thread| thread.has_capacity(cx)) && self.resources.peers.poll(cx, &mut events);
         if self.connected_nodes != *self.resources.peers.connected_nodes() {
             self.connected_nodes.clone_from(self.resources.peers.connected_nodes());
+            self.resources.group_changes.notify_one();
             (0..=self.resources.threads.len())
                 .for_each(|thread| self.notify_thread(thread, Notice::ConnectedNodes(self.connected_nodes.clone())));
         }
@@ -195,7 +203,11 @@ impl Host {
                 PeerEvent::Frames(from, frames) => {
                     for bytes in frames {
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
-                        self.notify_group(group, GroupNotice::Envelope { from, bytes });
+                        match self.groups.get(&group) {
+                            Some(hosted) => self.notify_thread(hosted.thread, Notice::Group(group, GroupNotice::Envelope { from, bytes })),
+                            None if group == directory_id() => self.discover_directory(from),
+                            None => {}
+                        }
                     }
                 }
                 PeerEvent::Health(node, health) => self.notify_all_groups(GroupNotice::PeerHealth(node, health)),

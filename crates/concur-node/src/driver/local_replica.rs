@@ -3,7 +3,7 @@
 use super::group_tasks::Urgency;
 use super::member_ids::MemberIds;
 use super::reports::{EngineRequest, GroupRegistration};
-use crate::config::GroupOptions;
+use crate::config::{GroupOptions, NodeConfig};
 use crate::group_table::GroupEntry;
 use crate::handle::token::{TOKEN_FEATURE_LEVEL, TokenWaiter};
 use crate::handle::{Answer, ConfirmedResult, ReadCallback, SnapshotSource, TokenRefused, TokenRequest};
@@ -11,6 +11,7 @@ use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
+use concur_directory::NamespaceSettings;
 use concur_peers::Configuration;
 use concur_replica::{ClientId, CommandOptions, Consistency, Event, Output, Priority, Refused, Replica, Request, RequestId};
 use slab::Slab;
@@ -35,6 +36,9 @@ pub struct LocalReplica<M> {
     pub(crate) dynamic_membership: bool,
     /// Whether the reply to a client's command waits until every connected member has applied it.
     executes_everywhere: bool,
+    settings: NamespaceSettings,
+    /// The preferred leaders of the node's configuration.
+    default_leaders: Vec<String>,
     pub(crate) cached_status: CachedStatus,
     pub(crate) now: Instant,
     /// Whether commands that need disk space are rejected.
@@ -97,7 +101,7 @@ pub(crate) struct CachedStatus {
 }
 
 impl<M: StateMachine> LocalReplica<M> {
-    pub(crate) fn new(options: &GroupOptions, identity: &LocalIdentity, dynamic_membership: bool, replica: Replica<M>) -> Self {
+    pub(crate) fn new(options: &GroupOptions, identity: &LocalIdentity, config: &NodeConfig, replica: Replica<M>) -> Self {
         let mut local = Self {
             id: options.id,
             name: options.name.clone(),
@@ -105,7 +109,9 @@ impl<M: StateMachine> LocalReplica<M> {
             // The configuration may omit this node's client URLs, so take them from the node itself.
             attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),
             deferred_reads: Vec::new(),
-            dynamic_membership,
+            dynamic_membership: config.dynamic_membership,
+            settings: options.settings.clone(),
+            default_leaders: config.preferred_leaders.clone(),
             executes_everywhere: options.executes_everywhere,
             replica,
             cached_status: CachedStatus::default(),
@@ -140,6 +146,16 @@ impl<M: StateMachine> LocalReplica<M> {
     /// The replica, for setting it up in [`Kind::attach`](crate::Kind::attach).
     pub fn replica_mut(&mut self) -> &mut Replica<M> {
         &mut self.replica
+    }
+
+    /// The namespace's own settings.
+    pub fn settings(&self) -> &NamespaceSettings {
+        &self.settings
+    }
+
+    pub(super) fn configure(&mut self, settings: NamespaceSettings) {
+        self.replica.set_policy(settings.lead.clone().unwrap_or_else(|| self.default_leaders.clone()), settings.share.unwrap_or(1));
+        self.settings = settings;
     }
 
     /// The client-visible id of the leader or acting leader, as of the last status refresh.
@@ -296,9 +312,9 @@ impl<M: StateMachine> LocalReplica<M> {
         self.replica.settings().config.me
     }
 
-    /// Whether this node is missing from the current configuration.
+    /// Whether this node is no longer a member.
     pub fn is_removed(&self) -> bool {
-        self.replica.settings().configuration.member(self.me()).is_none()
+        self.replica.is_removed()
     }
 
     /// The client-visible ids of the cluster and of this member.

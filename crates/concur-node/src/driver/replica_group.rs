@@ -80,6 +80,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
             GroupNotice::NodeLoad(load) => self.handle_node_load(&load),
+            GroupNotice::Settings(settings) => local.configure(*settings),
             GroupNotice::StaleDisk => local.has_stale_disk = true,
             GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,
@@ -297,9 +298,13 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 let (body, stamp) = (Outcome::Refused(ChangeError::Static).to_bytes(), local.replica.current_stamp());
                 let _ = reply.send(Ok(Reply { body, stamp }));
             }
-            GroupRequest::Change { change, deadline, reply } => {
+            GroupRequest::Change { change, epoch, deadline, reply } => {
                 let timeout = local.time_left(deadline);
-                local.submit_request(Waiter::Reply(reply), Request::Change { change, timeout });
+                let request = match epoch {
+                    Some(epoch) => Request::ChangeInEpoch { epoch, change, timeout },
+                    None => Request::Change { change, timeout },
+                };
+                local.submit_request(Waiter::Reply(reply), request);
             }
             GroupRequest::Snapshot { deadline, reply } => local.request_snapshot(deadline, reply),
             GroupRequest::Status(reply) => {

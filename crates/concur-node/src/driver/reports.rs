@@ -1,5 +1,6 @@
 //! The messages from a driver to the host. They can cross threads, and are delivered in the order in which they were sent.
 
+use crate::control::StopReply;
 use crate::error::NodeError;
 use crate::group_table::GroupEntry;
 use crate::handle::{DefragmentError, SnapshotSource};
@@ -63,6 +64,8 @@ pub(crate) enum EngineRequest {
     OpenView(u64),
     /// Store all applied changes durably, so that a group can start from them.
     StartGroup,
+    /// Complete the erasure of a group.
+    Erase(StopReply),
     /// Return unused space to the file system.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
 }
@@ -72,6 +75,8 @@ pub(crate) enum EngineRequest {
 pub(crate) struct GroupCondition {
     /// The group knows its leader or acting leader.
     pub(crate) has_leader: bool,
+    /// This node is that leader.
+    pub(crate) is_leader: bool,
     /// The group's configuration does not list this node.
     pub(crate) is_removed: bool,
     /// This node was removed, and the remaining voters no longer need it.

@@ -2,7 +2,7 @@
 
 use super::{Answer, ConfirmedTokenResult, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
-use concur_core::{Footprint, Freshness, ReadToken, SessionId, StateMachine};
+use concur_core::{Epoch, Footprint, Freshness, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
 use concur_replica::Refused;
 use std::any::Any;
@@ -27,6 +27,7 @@ pub trait AnyHandle: Any + Send + Sync {
     fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer>;
     fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>>;
     fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer>;
+    fn change_in_epoch(&self, epoch: Epoch, change: Change, timeout: Duration) -> BoxFuture<Answer>;
     fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>>;
     /// Performs a linearizable read of one key, which needs a quorum even in a group that is ordered per key.
     fn probe_quorum(&self, timeout: Duration) -> BoxFuture<Result<(), Refused>>;
@@ -70,6 +71,11 @@ impl<M: StateMachine> AnyHandle for Handle<M> {
         // Retry while there is no quorum, which may be temporary. A concurrent change is reported to the caller.
         let is_transient = |reason: &ChangeError| matches!(reason, ChangeError::NoQuorum { .. });
         Box::pin(async move { handle.change_with_retry(change, timeout, is_transient).await })
+    }
+
+    fn change_in_epoch(&self, epoch: Epoch, change: Change, timeout: Duration) -> BoxFuture<Answer> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::change_in_epoch(&handle, epoch, change, timeout).await })
     }
 
     fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>> {

@@ -1,6 +1,7 @@
 //! Membership queries to the members of a cluster. A query is a single gRPC call, whichever protocol the streams use.
 
 use super::{JoinRecord, JoinedGroup};
+use crate::directory::{directory_id, is_created_by_directory};
 use crate::error::{NodeError, io};
 use crate::ids::group_id;
 use crate::peers::{GrpcChannel, MembershipReport};
@@ -47,7 +48,7 @@ impl JoinRecord {
     /// Builds the join record from the members' replies, if they allow this node to join.
     fn from_replies(query: &MembershipQuery<'_>, link_cluster_id: u64, replies: &[ClusterReply]) -> Result<Self, QueryError> {
         let decode_error = || QueryError::Permanent("cannot decode a member's response: upgrade that member or this node".into());
-        let groups = newest_groups(replies).ok_or_else(decode_error)?;
+        let mut groups = newest_groups(replies).ok_or_else(decode_error)?;
         let addresses = own_addresses(query.own_address);
         // Match by address first, because a member that is being replaced may still have the name.
         let members = || groups.iter().flat_map(|group| &group.configuration.members);
@@ -61,6 +62,8 @@ impl JoinRecord {
                 directory, or run `concur member replace {name}` to rebuild it from its peers"
             )));
         }
+        // The directory tells the node to host its own namespaces.
+        groups.retain(|group| !is_created_by_directory(group.id, &group.namespace));
         Ok(Self { link_cluster_id, requested_name: query.name.to_owned(), name, groups })
     }
 
@@ -68,6 +71,7 @@ impl JoinRecord {
     fn required_stable_period(&self, replies: &[ClusterReply]) -> Duration {
         let has_group = |id: &u64| self.groups.iter().any(|group| group.id.0 == *id);
         match (has_group(&group_id("default").0), replies.iter().flat_map(|reply| &reply.other_groups).all(has_group)) {
+            _ if has_group(&directory_id().0) => Duration::ZERO,
             (true, true) => Duration::ZERO,
             (true, false) => STABLE_PERIOD_WITH_DEFAULT,
             (false, _) => STABLE_PERIOD_WITHOUT_DEFAULT,

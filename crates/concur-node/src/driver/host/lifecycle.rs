@@ -1,16 +1,16 @@
-//! Starts and stops groups while the node runs.
+//! Starts, stops and erases groups while the node runs.
 //!
 //! A replica trusts that the records and the state from which it starts are durable. So a start first syncs the engine, and is rejected
 //! while the disk cannot be written. A stop leaves the group's records in the log, and keeps an equivalent checkpoint in memory, from
 //! which the group can start again with all its promises.
 
 use super::state::{Host, HostedGroup, ShutdownPhase, StartingGroup, StoppingGroup};
-use crate::config::GroupOptions;
-use crate::control::{ControlRequest, GroupError, StartReply, StopReply};
+use crate::control::{ControlRequest, GroupError, GroupSource, LocalGroup, NodeSnapshot, StartReply, StopReply};
 use crate::driver::group::GroupNotice;
 use crate::driver::notices::Notice;
-use crate::driver::reports::{EngineRequest, GroupRegistration};
+use crate::driver::reports::{EngineRequest, GroupCondition, GroupRegistration};
 use crate::error::NodeError;
+use crate::peers::GroupListing;
 use bytes::Bytes;
 use concur_core::{GroupId, Health};
 use concur_store::engine::EngineCommand;
@@ -26,21 +26,56 @@ impl Host {
             match request {
                 // Dropping the reply reports that the node is stopping.
                 _ if self.shutdown_phase != ShutdownPhase::Running => {}
-                ControlRequest::Start(options, reply) => self.handle_start(*options, reply),
+                ControlRequest::Start(source, reply) => self.handle_start(source, reply),
+                ControlRequest::StopById(id, reply) => self.begin_stop(id, reply),
+                ControlRequest::Erase(id, reply) => self.handle_erase(id, reply),
+                ControlRequest::Configure(id, settings, reply) => {
+                    if let Some(group) = self.groups.get(&id) {
+                        self.resources.group_table.configure(&group.entry, (*settings).clone());
+                        self.notify_group(id, GroupNotice::Settings(settings));
+                    }
+                    let _ = reply.send(Ok(()));
+                }
+                ControlRequest::Snapshot(reply) => drop(reply.send(Ok(self.snapshot()))),
                 ControlRequest::Stop(name, reply) => self.handle_stop(name, reply),
             }
         }
         has_requests
     }
 
-    fn handle_start(&mut self, options: GroupOptions, reply: StartReply) {
-        let id = options.id;
-        let running_groups = self.groups.iter().map(|(id, group)| (id, &group.name));
-        let mut existing_groups = running_groups.chain(self.starting_groups.iter().map(|(id, group)| (id, &group.options.name)));
-        if existing_groups.any(|(other_id, name)| *other_id == id || *name == options.name) {
-            return drop(reply.send(Err(GroupError::AlreadyRunning(options.name))));
+    fn snapshot(&self) -> NodeSnapshot {
+        let local_group = |listing: &GroupListing| {
+            let HostedGroup { entry, condition, .. } = self.groups.get(&listing.id)?;
+            let (configuration, is_per_key, GroupCondition { is_leader, is_removed, .. }) =
+                (listing.configuration.clone(), listing.is_per_key, *condition);
+            Some((listing.id, LocalGroup { entry: entry.clone(), configuration, is_per_key, is_leader, is_removed }))
+        };
+        NodeSnapshot {
+            groups: self.membership.listings.iter().filter_map(local_group).collect(),
+            connected_nodes: self.connected_nodes.clone(),
+            discovered_directory: self.membership.discovered_directory.clone(),
+            client_address: self
+                .resources
+                .peers
+                .local_identity()
+                .client_urls
+                .first()
+                .map(|url| concur_tls::address(url))
+                .unwrap_or_default(),
         }
-        self.starting_groups.insert(id, StartingGroup { options, reply, thread: None });
+    }
+
+    fn handle_start(&mut self, source: GroupSource, reply: StartReply) {
+        let (id, name) = match self.resources.launcher.name_of(&source) {
+            Ok(id_and_name) => id_and_name,
+            Err(error) => return drop(reply.send(Err(error))),
+        };
+        let running_groups = self.groups.iter().map(|(id, group)| (id, &group.name));
+        let mut existing_groups = running_groups.chain(self.starting_groups.iter().map(|(id, group)| (id, &group.name)));
+        if existing_groups.any(|(other_id, other_name)| *other_id == id || *other_name == name) {
+            return drop(reply.send(Err(GroupError::AlreadyRunning(name))));
+        }
+        self.starting_groups.insert(id, StartingGroup { source, name, reply, thread: None });
         self.with_engine(|write_behind| write_behind.enqueue(EngineCommand::Sync));
         self.submit_engine_request(id, EngineRequest::StartGroup);
     }
@@ -58,7 +93,7 @@ impl Host {
         if self.engine_error.is_some() || self.disk_space.is_full() || has_unsynced_records {
             return Err(GroupError::StorageUnavailable);
         }
-        let launch = self.resources.launcher.launch(&starting_group.options, self.stopped_groups.get(&id).cloned().unwrap_or_default())?;
+        let launch = self.resources.launcher.launch(&starting_group.source, self.stopped_groups.get(&id).cloned().unwrap_or_default())?;
         let thread = self.choose_thread()?;
         self.resources.write_behind.lock().add_group(id, &launch.stored_state);
         self.starting_groups.entry(id).and_modify(|starting_group| starting_group.thread = Some(thread));
@@ -128,7 +163,15 @@ impl Host {
             Some(id) if id == self.resources.primary_group => return drop(reply.send(Err(GroupError::IsPrimaryGroup(name)))),
             Some(id) => id,
         };
-        self.resources.group_table.remove(&name);
+        self.begin_stop(id, reply);
+    }
+
+    fn begin_stop(&mut self, id: GroupId, reply: StopReply) {
+        let Some(group) = self.groups.get(&id) else { return drop(reply.send(Ok(()))) };
+        if self.stopping_groups.contains_key(&id) {
+            return drop(reply.send(Err(GroupError::AlreadyRunning(group.name.clone()))));
+        }
+        self.resources.group_table.remove(&group.name);
         self.stopping_groups.insert(id, StoppingGroup { reply, deadline: Some(Instant::now() + self.resources.shutdown_timeout / 2) });
         self.notify_group(id, GroupNotice::BeginShutdown);
     }
@@ -153,5 +196,25 @@ impl Host {
         self.membership.listings.retain(|listing| listing.id != id);
         self.update_peers();
         let _ = stopping_group.reply.send(Ok(()));
+    }
+
+    fn handle_erase(&mut self, id: GroupId, reply: StopReply) {
+        if let Some(name) = self.groups.get(&id).map(|group| &group.name).or(self.starting_groups.get(&id).map(|group| &group.name)) {
+            return drop(reply.send(Err(GroupError::AlreadyRunning(name.clone()))));
+        }
+        if self.engine_error.is_some() {
+            return drop(reply.send(Err(GroupError::StorageUnavailable)));
+        }
+        self.stopped_groups.remove(&id);
+        self.resources.log.remove_group(id);
+        (self.needs_flush, self.has_unsynced_erasure) = (true, true);
+        self.with_engine(|write_behind| write_behind.erase_group(id));
+        self.submit_engine_request(id, EngineRequest::Erase(reply));
+    }
+
+    /// Reports an erasure that the engine has completed. The log must have recorded it too, or a restart would find the old votes.
+    pub(super) fn finish_erase(&mut self, reply: StopReply) {
+        let is_durable = !self.has_unsynced_erasure && !self.disk_space.is_full() && self.engine_error.is_none();
+        let _ = reply.send(if is_durable { Ok(()) } else { Err(GroupError::StorageUnavailable) });
     }
 }

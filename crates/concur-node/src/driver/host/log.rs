@@ -57,6 +57,7 @@ impl Host {
         let elapsed = start.elapsed();
         (resources.sync_observer)(SyncTarget::Log, elapsed);
         self.sync_history.record(frame_bytes, write_start.elapsed());
+        self.has_unsynced_erasure = false;
         let mut synced_tickets = std::mem::take(&mut self.unsynced_tickets);
         if let Some(first_group) = synced_tickets.first().and_then(|(id, _)| self.groups.get_mut(id)) {
             // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints

@@ -4,6 +4,7 @@
 //! its groups have removed shuts down once the remaining voters have stored that decision.
 
 use super::state::Host;
+use crate::directory::directory_id;
 use crate::driver::group::GroupNotice;
 use crate::driver::reports::GroupCondition;
 use crate::ids::member_id;
@@ -30,13 +31,18 @@ impl Host {
             self.membership.listings.iter_mut().find(|listing| listing.id == group && listing.configuration != configuration)
         {
             listing.configuration = configuration;
+            self.resources.group_changes.notify_one();
             self.update_peers();
         }
     }
 
     /// Records a group's condition. A group that starts on a ready node has participated once it has a leader.
     pub(super) fn handle_condition(&mut self, id: GroupId, condition: GroupCondition) {
-        let had_leader = std::mem::replace(&mut self.hosted_group_mut(id).condition, condition).has_leader;
+        let GroupCondition { has_leader: had_leader, is_leader: was_leader, .. } =
+            std::mem::replace(&mut self.hosted_group_mut(id).condition, condition);
+        if condition.is_leader && !was_leader {
+            self.resources.group_changes.notify_one();
+        }
         if condition.has_leader
             && !had_leader
             && *self.resources.ready_sender.borrow()
@@ -62,6 +68,13 @@ impl Host {
         }
     }
 
+    /// Asks a node for the directory's configuration, because it has sent a message of the directory, and this node has no replica of it.
+    pub(super) fn discover_directory(&mut self, node: u64) {
+        if let Some(peer) = self.membership.current_peers.get(&node) {
+            self.handle_unknown_peer(peer.address.clone());
+        }
+    }
+
     /// Handles the configurations reported by a member. Newer ones are used only to connect to their members, from which the replica then
     /// fetches the committed entries.
     pub(super) fn handle_membership_report(&mut self, report: MembershipReport) {
@@ -71,6 +84,11 @@ impl Host {
         }
         let mut members = BTreeMap::new();
         for (id, configuration) in report.configurations {
+            if id == directory_id() && !self.groups.contains_key(&id) {
+                self.membership.discovered_directory = Some(configuration);
+                self.resources.group_changes.notify_one();
+                continue;
+            }
             if !self.membership.listings.iter().any(|listing| listing.id == id && listing.configuration.epoch < configuration.epoch) {
                 continue;
             }

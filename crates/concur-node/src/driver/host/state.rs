@@ -1,7 +1,6 @@
 //! The host's state.
 
-use crate::config::GroupOptions;
-use crate::control::{ControlRequest, GroupError, StartReply, StopReply};
+use crate::control::{ControlRequest, GroupError, GroupSource, StartReply, StopReply};
 use crate::driver::group::{GroupLaunch, StorageStatus};
 use crate::driver::notices::Notice;
 use crate::driver::proxy::GroupThread;
@@ -9,24 +8,28 @@ use crate::driver::reports::GroupRegistration;
 use crate::driver::reports::{EngineRequest, GroupCondition};
 use crate::driver::write_behind::SharedWriteBehind;
 use crate::error::NodeError;
-use crate::group_table::Groups;
+use crate::group_table::{GroupEntry, Groups};
 use crate::handle::DefragmentError;
 use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
 use crate::sync_observer::SyncObserver;
 use bytes::Bytes;
 use concur_core::{GroupId, Ticket};
+use concur_peers::Configuration;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
 use concur_store::log::{FileDisk, Log};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Prepares the start of a group while the node runs.
 pub(crate) trait LaunchGroup {
+    /// The id and the namespace of a group.
+    fn name_of(&self, source: &GroupSource) -> Result<(GroupId, String), GroupError>;
     /// Prepares a group's start. `records` are its log records. They and the group's state in the engine must be durable.
-    fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError>;
+    fn launch(&self, source: &GroupSource, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError>;
 }
 
 /// The resources that a host owns.
@@ -45,6 +48,8 @@ pub(crate) struct HostResources {
     pub(crate) launcher: Box<dyn LaunchGroup>,
     pub(crate) group_table: Groups,
     pub(crate) control_requests: mpsc::Receiver<ControlRequest>,
+    /// Wakes the directory's agent when a configuration, a leader or a connection changes.
+    pub(crate) group_changes: Arc<Notify>,
     pub(crate) sync_observer: SyncObserver,
     /// The group whose addresses take precedence.
     pub(crate) primary_group: GroupId,
@@ -83,6 +88,8 @@ pub(crate) struct Host {
     pub(super) flush_waiters: Vec<oneshot::Sender<()>>,
     /// The tickets of records that are in the log's buffer and not yet durable.
     pub(super) unsynced_tickets: Vec<(GroupId, Ticket)>,
+    /// The log's buffer holds the record of an erasure.
+    pub(super) has_unsynced_erasure: bool,
     /// The group whose checkpoint was requested and has not arrived yet.
     pub(super) awaited_checkpoint: Option<GroupId>,
     pub(super) membership: NodeMembership,
@@ -101,6 +108,7 @@ pub(crate) struct Host {
 
 /// The host's state for one group.
 pub(super) struct HostedGroup {
+    pub(super) entry: Arc<GroupEntry>,
     pub(super) name: String,
     /// The thread that runs the group; 0 is the host's thread.
     pub(super) thread: usize,
@@ -117,6 +125,7 @@ impl HostedGroup {
         let GroupRegistration { logged_bytes, checkpoint_bytes: checkpoint_threshold_bytes, .. } = *registration;
         let name = registration.listing.namespace.clone();
         Self {
+            entry: registration.entry.clone(),
             name,
             thread,
             condition: GroupCondition::default(),
@@ -129,7 +138,8 @@ impl HostedGroup {
 
 /// A group whose start was requested.
 pub(super) struct StartingGroup {
-    pub(super) options: GroupOptions,
+    pub(super) source: GroupSource,
+    pub(super) name: String,
     pub(super) reply: StartReply,
     /// The thread that was instructed to start the group; `None` while the engine syncs.
     pub(super) thread: Option<usize>,
@@ -233,6 +243,8 @@ pub(crate) struct NodeMembership {
     /// The members of peer-reported configurations that this node has not applied yet, and the time of the last query.
     pub(crate) reported_peers: BTreeMap<u64, Peer>,
     pub(crate) last_query_at: Option<Instant>,
+    /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
+    pub(crate) discovered_directory: Option<Configuration>,
 }
 
 impl NodeMembership {

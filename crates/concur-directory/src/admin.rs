@@ -1,0 +1,444 @@
+//! Operators' requests, and their validation against the directory.
+
+use crate::planner::choose_voters;
+use crate::{
+    Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX,
+    Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX, RegionRule,
+};
+use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
+use bytes::Bytes;
+use concur_core::{Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
+use concur_peers::{Configuration, Member, Newcomer, Role};
+use std::collections::BTreeSet;
+
+const NAME_CHARS_MAX: usize = 64;
+const NODE_NAME_CHARS_MAX: usize = 253;
+const REGIONS_MAX: usize = 256;
+const SHARE_MAX: u32 = 100;
+
+/// An operator's request. Every request may be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AdminRequest {
+    /// Changes nothing.
+    List,
+    /// Adds a region.
+    AddRegion {
+        /// Its name.
+        name: String,
+        /// The jurisdictions that it belongs to.
+        jurisdictions: Vec<String>,
+    },
+    /// Adds a node, which may then join. For a draining node, ends the drain.
+    AddNode(Newcomer),
+    /// Moves the namespaces of this node elsewhere.
+    DrainNode(String),
+    /// Removes a node.
+    RemoveNode {
+        /// Its name.
+        name: String,
+        /// Whether to remove it although namespaces list it. The planner replaces it first.
+        force: bool,
+    },
+    /// Declares this node's disk lost, so that the node can start again with an empty one.
+    RebuildNode(String),
+    /// Creates a namespace.
+    CreateNamespace {
+        /// A random id, which makes a retry harmless.
+        id: GroupId,
+        /// Its name.
+        name: String,
+        /// Its strategy.
+        strategy: String,
+        /// Whether it is ordered per key.
+        is_per_key: bool,
+        /// Its specification.
+        spec: NamespaceSpec,
+        /// Its voters, if its placement is pinned.
+        members: Vec<String>,
+    },
+    /// Changes a namespace's specification.
+    UpdateNamespace {
+        /// Its name.
+        name: String,
+        /// The changes.
+        update: NamespaceUpdate,
+    },
+    /// Removes a namespace, and erases its data.
+    RemoveNamespace {
+        /// Its name.
+        name: String,
+        /// Whether to free the name although some holders cannot be reached.
+        force: bool,
+    },
+}
+
+/// The changes of a namespace's specification. A field that is `None` stays as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceUpdate {
+    /// How its voters are chosen.
+    pub placement: Option<Placement>,
+    /// The voters to move to. This pins the placement.
+    pub members: Option<Vec<String>>,
+    /// The regions in which it may be.
+    pub regions: Option<RegionRule>,
+    /// Its settings.
+    pub settings: NamespaceSettings,
+}
+
+/// The state of the cluster after a request, or after a dry run of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AdminReply {
+    /// The directory.
+    pub directory: Directory,
+    /// The configuration of the directory's own group. It has no members if the cluster has no directory yet.
+    pub directory_members: Configuration,
+    /// The nodes that the responding node cannot reach.
+    pub availability: Availability,
+    /// What the planner has left to do.
+    pub plan: Plan,
+    /// Whether the directory has no quorum, so that this is the responding node's own copy, which may be old.
+    pub is_stale: bool,
+}
+
+/// What a request is validated against, besides the directory.
+#[derive(Debug, Clone)]
+pub struct Environment {
+    /// Looks up a strategy by name.
+    pub find_strategy: fn(&str) -> Option<Strategy>,
+    /// The nodes that are unreachable.
+    pub availability: Availability,
+    /// The cluster id that clients see.
+    pub cluster_id: u64,
+    /// The namespace that holds the cluster's `root` user, and cannot be removed.
+    pub primary_group: GroupId,
+    /// The commands that a new namespace executes before any client's.
+    pub initial_commands: Vec<Bytes>,
+}
+
+impl Directory {
+    /// Validates a request, and returns the command that carries it out; `None` if nothing is left to change. Propose the command with this
+    /// directory's [fingerprint](Self::fingerprint).
+    ///
+    /// # Errors
+    ///
+    /// A [`DirectoryError`] that names the cause and the remedy.
+    pub fn prepare(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        match request {
+            AdminRequest::List => Ok(None),
+            AdminRequest::AddRegion { name, jurisdictions } => self.prepare_region(name, &jurisdictions),
+            AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer).map(Some),
+            AdminRequest::DrainNode(name) => {
+                let is_active = self.require_node(&name)?.state == NodeState::Active;
+                Ok(is_active.then_some(Command::SetNodeState { name, state: NodeState::Draining }))
+            }
+            AdminRequest::RemoveNode { name, force } => self.prepare_node_removal(name, force).map(Some),
+            AdminRequest::RebuildNode(name) => {
+                let incarnation = self.require_node(&name)?.incarnation;
+                Ok(Some(Command::DeclareDiskLost { name, incarnation }))
+            }
+            AdminRequest::CreateNamespace { id, name, .. } if self.namespace(&name).is_some_and(|(known_id, _)| known_id == id) => Ok(None),
+            AdminRequest::CreateNamespace { id, name, strategy, is_per_key, spec, members } => {
+                self.check_new_namespace(id, &name)?;
+                let configuration = self.first_configuration(&strategy, is_per_key, &spec, &members, environment)?;
+                let group = GroupReport { id, name, is_per_key, configuration };
+                self.check_spec(id, &spec)?;
+                Ok(Some(Command::Create { group, spec, initial_commands: environment.initial_commands.clone() }))
+            }
+            AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
+            AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
+        }
+    }
+
+    fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
+        self.nodes.get(name).ok_or_else(|| NotFound(format!("there is no node `{name}`; `concur node list` lists the nodes")))
+    }
+
+    fn require_namespace(&self, name: &str) -> Result<(GroupId, &Namespace), DirectoryError> {
+        self.namespace(name).ok_or_else(|| NotFound(format!("there is no namespace `{name}`; `concur namespace list` lists them")))
+    }
+
+    fn require_region(&self, name: &str) -> Result<(), DirectoryError> {
+        let unknown_region = || NotFound(format!("there is no region `{name}`; add it with `concur region add {name}`"));
+        self.regions.get(name).map(drop).ok_or_else(unknown_region)
+    }
+
+    fn prepare_region(&self, name: String, jurisdictions: &[String]) -> Result<Option<Command>, DirectoryError> {
+        check_name("region", &name, NAME_CHARS_MAX)?;
+        jurisdictions.iter().try_for_each(|jurisdiction| check_name("jurisdiction", jurisdiction, NAME_CHARS_MAX))?;
+        let jurisdictions: BTreeSet<String> = jurisdictions.iter().map(|jurisdiction| jurisdiction.to_lowercase()).collect();
+        if jurisdictions.len() > REGIONS_MAX || (self.regions.len() >= REGIONS_MAX && !self.regions.contains_key(&name)) {
+            return Err(Impossible(format!("a cluster has at most {REGIONS_MAX} regions, and a region as many jurisdictions")));
+        }
+        let current = self.regions.get(&name).map(|region| &region.jurisdictions);
+        if current.is_some_and(|current| jurisdictions.is_empty() || *current == jurisdictions) {
+            return Ok(None);
+        }
+        let loses_region = |namespace: &&Namespace| match &namespace.spec.regions {
+            RegionRule::Jurisdiction(jurisdiction) => {
+                let jurisdiction = jurisdiction.to_lowercase();
+                current.is_some_and(|current| current.contains(&jurisdiction)) && !jurisdictions.contains(&jurisdiction)
+            }
+            RegionRule::Anywhere | RegionRule::Regions(_) => false,
+        };
+        if let Some(namespace) = self.live_namespaces().map(|(_, namespace)| namespace).find(loses_region) {
+            return Err(NotReady(format!("the namespace `{}` relies on the present jurisdiction of {name}", namespace.name)));
+        }
+        Ok(Some(Command::SetRegion { name, jurisdictions }))
+    }
+
+    fn prepare_node(&self, newcomer: Newcomer) -> Result<Command, DirectoryError> {
+        let Newcomer { name, peer, client, region } = &newcomer;
+        if !self.nodes.contains_key(name) {
+            check_name("node", name, NODE_NAME_CHARS_MAX)?;
+        }
+        if [peer, client].iter().any(|address| address.len() > 1024 || address.chars().any(|c| !c.is_ascii_graphic())) || peer.is_empty() {
+            return Err(Invalid("a node needs a peer address such as 10.0.0.7:2380".into()));
+        }
+        if !region.is_empty() {
+            self.require_region(region)?;
+        }
+        if let Some((other, _)) = self.nodes.iter().find(|(other, node)| *other != name && node.peer == *peer) {
+            return Err(AlreadyExists(format!("the peer address {peer} is already used by {other}; each node needs its own address")));
+        }
+        match self.nodes.get(name) {
+            Some(node) if node.state == NodeState::Leaving => {
+                Err(NotReady(format!("{name} is still leaving the cluster; add it again once `concur node list` no longer shows it")))
+            }
+            Some(node) if node.peer != *peer || (!region.is_empty() && node.region != *region) => {
+                Err(AlreadyExists(format!("a node named {name} already exists, with another address or region; choose another name")))
+            }
+            None if self.nodes.len() >= NODES_MAX => Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes"))),
+            _ => Ok(Command::AddNode(newcomer)),
+        }
+    }
+
+    fn prepare_node_removal(&self, name: String, force: bool) -> Result<Command, DirectoryError> {
+        self.require_node(&name)?;
+        if self.nodes.iter().all(|(other, node)| *other == name || node.state == NodeState::Leaving) {
+            return Err(NotReady(format!("{name} is the last node of the cluster")));
+        }
+        let blocks = |namespace: &&Namespace| !force || namespace.spec.placement == Placement::Pinned;
+        let names: Vec<&str> = self.namespaces_on(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
+        let remedy = match force {
+            true => "their members are pinned: change them with `concur namespace set --members` or `concur member`".to_owned(),
+            false => format!("run `concur node drain {name}` first, or add --force if the node is lost"),
+        };
+        match names.is_empty() {
+            true => Ok(Command::SetNodeState { name, state: NodeState::Leaving }),
+            false => Err(NotReady(format!("{name} is a member of {}; {remedy}", names.join(", ")))),
+        }
+    }
+
+    fn check_new_namespace(&self, id: GroupId, name: &str) -> Result<(), DirectoryError> {
+        check_name("namespace", name, NAME_CHARS_MAX)?;
+        match self.namespace(name) {
+            Some((_, namespace)) if namespace.is_live() => return Err(AlreadyExists(format!("the namespace `{name}` already exists"))),
+            Some((_, namespace)) => {
+                let holders = Vec::from_iter(namespace.holders.keys().cloned()).join(", ");
+                return Err(NotReady(format!(
+                    "the namespace `{name}` is still being erased on {holders}; wait, or run `concur namespace remove {name} --force`"
+                )));
+            }
+            None => {}
+        }
+        if id.0 == 0 || self.namespaces.contains_key(&id) || self.removed_ids.contains(&id) {
+            return Err(AlreadyExists("the id of the new namespace has been used before".into()));
+        }
+        if self.namespaces.len() >= NAMESPACES_MAX {
+            return Err(Impossible(format!("the cluster has reached its limit of {NAMESPACES_MAX} namespaces")));
+        }
+        // A node that came with the cluster may hold a namespace of that name.
+        let is_silent = |node: &Node| node.incarnation == 0 && !node.is_explicit && node.state != NodeState::Leaving;
+        match self.nodes.iter().find(|(_, node)| is_silent(node)) {
+            Some((node, _)) => {
+                Err(NotReady(format!("{node} has not reported its namespaces yet; start it, or remove it from the cluster")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check_spec(&self, id: GroupId, spec: &NamespaceSpec) -> Result<(), DirectoryError> {
+        let settings = &spec.settings;
+        match &spec.regions {
+            RegionRule::Regions(regions) if regions.is_empty() || regions.len() > REGIONS_MAX => {
+                return Err(Invalid(format!("a namespace's list of regions must have 1 to {REGIONS_MAX} entries")));
+            }
+            RegionRule::Regions(regions) => regions.iter().try_for_each(|region| self.require_region(region))?,
+            RegionRule::Jurisdiction(name) if self.allowed_regions(&spec.regions).is_some_and(|regions| regions.is_empty()) => {
+                return Err(NotFound(format!(
+                    "no region is in the jurisdiction `{name}`; add one with `concur region add NAME --jurisdiction`"
+                )));
+            }
+            RegionRule::Anywhere | RegionRule::Jurisdiction(_) => {}
+        }
+        if matches!(spec.placement, Placement::Planned { replicas, .. } if !(1..=REPLICAS_PER_NAMESPACE_MAX).contains(&(replicas as usize)))
+        {
+            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} replicas")));
+        }
+        if settings.share.is_some_and(|share| !(1..=SHARE_MAX).contains(&share)) {
+            return Err(Invalid(format!("a share must be between 1 and {SHARE_MAX}")));
+        }
+        if settings.quota_bytes == Some(0) {
+            return Err(Invalid("a quota must be above zero".into()));
+        }
+        if let Some(level) = settings.reads.as_ref().filter(|level| level.len() > NAME_CHARS_MAX || level.parse::<Freshness>().is_err()) {
+            return Err(Invalid(format!("`{level}` is not a read level")));
+        }
+        let leaders = settings.lead.as_deref().unwrap_or_default();
+        if let Some(name) = leaders.iter().find(|name| !self.nodes.contains_key(*name) && !self.regions.contains_key(*name)) {
+            return Err(NotFound(format!("the preferred leader `{name}` is neither a node nor a region")));
+        }
+        if leaders.len() > NODES_MAX {
+            return Err(Invalid(format!("at most {NODES_MAX} leaders can be preferred")));
+        }
+        let has_port =
+            |(other_id, other): &(GroupId, &Namespace)| *other_id != id && other.spec.settings.etcd_port() == settings.etcd_port();
+        match settings.etcd_port().zip(self.live_namespaces().find(has_port)) {
+            Some((port, (_, other))) => Err(AlreadyExists(format!("the port {port} is already used by the namespace `{}`", other.name))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the voters that an operator has named. `current` are those that the namespace has.
+    fn check_members(
+        &self,
+        members: &[String],
+        spec: &NamespaceSpec,
+        current: &BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, DirectoryError> {
+        let voters: BTreeSet<String> = members.iter().cloned().collect();
+        if voters.len() != members.len() || !(1..=REPLICAS_PER_NAMESPACE_MAX).contains(&voters.len()) {
+            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} different members")));
+        }
+        let allowed_regions = self.allowed_regions(&spec.regions);
+        for name in &voters {
+            let node = self.require_node(name)?;
+            let obstacle = match () {
+                () if allowed_regions.as_ref().is_some_and(|regions| !regions.contains(&node.region)) => {
+                    "is outside the allowed regions".into()
+                }
+                () if current.contains(name) => continue,
+                () if node.incarnation == 0 || node.lost_incarnation == Some(node.incarnation) => "has not started yet".into(),
+                () if node.state != NodeState::Active => format!("is {}", node.state.as_str()),
+                () if self.namespaces_on(name).count() >= NAMESPACES_PER_NODE_MAX => {
+                    format!("has {NAMESPACES_PER_NODE_MAX} namespaces, the limit")
+                }
+                () => continue,
+            };
+            return Err(Impossible(format!("{name} cannot be a member: it {obstacle}")));
+        }
+        Ok(voters)
+    }
+
+    fn first_configuration(
+        &self,
+        strategy_name: &str,
+        is_per_key: bool,
+        spec: &NamespaceSpec,
+        members: &[String],
+        environment: &Environment,
+    ) -> Result<Configuration, DirectoryError> {
+        let unknown_strategy = || NotFound(format!("there is no strategy `{strategy_name}`; `concur strategies` lists them"));
+        let strategy = (environment.find_strategy)(strategy_name).ok_or_else(unknown_strategy)?;
+        if is_per_key && strategy.traits.order == Ordering::Total {
+            return Err(Invalid(format!(
+                "{} orders all commands totally; per-key order needs a strategy such as epaxos",
+                strategy.traits.title
+            )));
+        }
+        self.check_spec(GroupId(0), &NamespaceSpec { settings: NamespaceSettings::default(), ..spec.clone() })?;
+        let voters = match spec.placement {
+            Placement::Pinned => self.check_members(members, spec, &BTreeSet::new())?,
+            Placement::Planned { .. } if !members.is_empty() => return Err(Invalid("name either the members or their number".into())),
+            Placement::Planned { .. } => choose_voters(self, spec, &BTreeSet::new(), &environment.availability)?,
+        };
+        let member = |(id, name): (u8, String)| {
+            let Node { peer, client, region, incarnation, .. } = self.nodes[&name].clone();
+            Member { id: ReplicaId(id), name, role: Role::Voter, weight: 1, incarnation, peer, client, region, member_id: 0 }
+        };
+        let mut configuration = Configuration::initial(strategy.traits.name, (0..).zip(voters).map(member).collect());
+        configuration.cluster_id = environment.cluster_id;
+        configuration.allowed_regions = self.allowed_regions(&spec.regions).map(Vec::from_iter);
+        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
+        Ok(configuration)
+    }
+
+    fn prepare_update(&self, name: &str, update: NamespaceUpdate, environment: &Environment) -> Result<Command, DirectoryError> {
+        let (id, namespace) = self.require_namespace(name)?;
+        if !namespace.is_live() {
+            return Err(NotReady(format!("the namespace `{name}` is being erased")));
+        }
+        if update.members.is_some() && update.placement.as_ref().is_some_and(|placement| *placement != Placement::Pinned) {
+            return Err(Invalid("name either the members or their number".into()));
+        }
+        let placement = update.members.as_ref().map(|_| Placement::Pinned).or(update.placement);
+        let spec = NamespaceSpec {
+            placement: placement.unwrap_or_else(|| namespace.spec.placement.clone()),
+            regions: update.regions.unwrap_or_else(|| namespace.spec.regions.clone()),
+            settings: update.settings.or(&namespace.spec.settings),
+        };
+        self.check_spec(id, &spec)?;
+        let voters = namespace.voters();
+        let is_placed_alike = (&spec.placement, &spec.regions) == (&namespace.spec.placement, &namespace.spec.regions);
+        let target = match (update.members, &spec.placement) {
+            (Some(members), _) => Some(self.check_members(&members, &spec, &voters)?),
+            (None, _) if is_placed_alike => namespace.target.clone(),
+            (None, Placement::Pinned) => self.check_members(&Vec::from_iter(voters.clone()), &spec, &voters).map(|_| None)?,
+            (None, Placement::Planned { .. }) => {
+                // The planner moves it step by step. This only proves that a placement exists.
+                choose_voters(self, &spec, &voters, &environment.availability)?;
+                None
+            }
+        };
+        Ok(Command::Update { id, spec, target })
+    }
+
+    fn prepare_removal(&self, name: &str, force: bool, environment: &Environment) -> Result<Command, DirectoryError> {
+        let (id, namespace) = self.require_namespace(name)?;
+        if id == environment.primary_group {
+            return Err(Invalid(format!("`{name}` is the cluster's primary namespace, and cannot be removed")));
+        }
+        let unreachable: Vec<String> =
+            namespace.holders.keys().filter(|node| environment.availability.unreachable.contains(*node)).cloned().collect();
+        if !force && !unreachable.is_empty() && namespace.lifecycle != Lifecycle::Erasing {
+            return Err(NotReady(format!(
+                "{} cannot be reached, and would keep a copy of `{name}`; add --force to have it erased when the node returns",
+                unreachable.join(", ")
+            )));
+        }
+        Ok(Command::Remove { id, frees_name: force })
+    }
+}
+
+impl AdminReply {
+    /// Describes a directory, with the planner's remaining moves.
+    pub fn new(directory: Directory, directory_members: Configuration, availability: Availability) -> Self {
+        Self { plan: crate::plan(&directory, &availability), directory, directory_members, availability, is_stale: false }
+    }
+}
+
+fn check_name(kind: &str, name: &str, chars_max: usize) -> Result<(), DirectoryError> {
+    let is_valid = (1..=chars_max).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if is_valid && !name.starts_with('.') {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(chars_max).flat_map(char::escape_debug).collect();
+    Err(Invalid(format!("invalid {kind} name `{shown}`: use 1 to {chars_max} letters, digits, `-`, `_` or `.`, and do not begin with `.`")))
+}
+
+wire_enum!(AdminRequest {
+    0 => List,
+    1 => AddRegion { name, jurisdictions },
+    2 => AddNode(newcomer),
+    3 => DrainNode(name),
+    4 => RemoveNode { name, force },
+    5 => RebuildNode(name),
+    6 => CreateNamespace { id, name, strategy, is_per_key, spec, members },
+    7 => UpdateNamespace { name, update },
+    8 => RemoveNamespace { name, force },
+});
+wire_struct!(NamespaceUpdate { placement, members, regions, settings });
+wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale });

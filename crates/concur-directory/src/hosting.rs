@@ -1,0 +1,55 @@
+//! The rules by which a node starts and erases its copy of a namespace.
+//!
+//! A node's copy of the directory may be old, or may go back after a crash. So a node erases only on an explicit order, never because an
+//! entry is missing, and keeps a *tombstone* with the epoch of the order. It never takes part in an earlier epoch again, because it has
+//! forgotten its votes there.
+
+use crate::{Holder, Namespace};
+use concur_core::Epoch;
+use concur_peers::Configuration;
+
+/// What a node has of a namespace.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LocalCopy<'a> {
+    /// The configuration of its replica, if it runs one.
+    pub configuration: Option<&'a Configuration>,
+    /// The epoch of the last erase order that it has begun to carry out.
+    pub tombstone: Option<Epoch>,
+}
+
+/// A node's next step for a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostingAction<'a> {
+    /// Start as a voter of the first configuration.
+    Found(&'a Configuration),
+    /// Start without state, and vote only once a configuration names this disk.
+    Join(&'a Configuration),
+    /// Record a tombstone, stop the replica, erase its data, and confirm the order of this epoch.
+    Erase(Epoch),
+    /// Confirm the order of this epoch without erasing, because the replica belongs to a later membership.
+    ConfirmOnly(Epoch),
+}
+
+/// The next step of the node `name`, whose disk has this incarnation.
+pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64, copy: LocalCopy<'_>) -> Option<HostingAction<'a>> {
+    let holder = *namespace.holders.get(name)?;
+    if let Holder::Leaver(epoch) = holder {
+        let is_later_member = copy.configuration.is_some_and(|current| current.epoch >= epoch && current.member_by_name(name).is_some());
+        let is_old_order = copy.tombstone.is_some_and(|tombstone| tombstone > epoch);
+        return Some(if is_later_member || is_old_order { HostingAction::ConfirmOnly(epoch) } else { HostingAction::Erase(epoch) });
+    }
+    if copy.configuration.is_some() || holder == Holder::Diverged {
+        return None;
+    }
+    let names_this_disk = |first: &&Configuration| first.member_by_name(name).is_some_and(|member| member.incarnation == incarnation);
+    if let Some(first) = namespace.first_configuration.as_ref().filter(names_this_disk)
+        && holder == Holder::Founder
+        && copy.tombstone.is_none()
+    {
+        return Some(HostingAction::Found(first));
+    }
+    let configuration = &namespace.configuration;
+    // A voter without data has lost its votes, and must be demoted first.
+    let is_learner = configuration.member_by_name(name).is_some_and(|member| !member.role.votes());
+    (is_learner && copy.tombstone.is_none_or(|tombstone| configuration.epoch >= tombstone)).then_some(HostingAction::Join(configuration))
+}

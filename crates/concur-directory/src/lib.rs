@@ -1,0 +1,53 @@
+//! The *directory* lists a cluster's regions, nodes and namespaces. It is a replicated group of which every node is a member.
+//!
+//! Internal: only the items that public crates such as `concur` re-export are stable. The crate is deterministic, and is shared by the node
+//! and the simulator.
+//!
+//! The directory sets targets, and is not on the data path. A group's own configuration decides who votes, so without the directory's quorum
+//! namespaces still serve, elect and restart.
+//!
+//! ```text
+//!   operator ── AdminRequest ──▶ Command ──▶ Directory ◀── Command::Place ── planner (at the directory's leader)
+//!                                              │     ▲
+//!                   hosting_action, next_change│     │Command::Report, Command::ConfirmErase
+//!                                              ▼     │
+//!                                     every node, and each group's leader
+//! ```
+//!
+//! - [`Directory`] is the state machine, and [`Command`] changes it.
+//! - [`AdminRequest`] is an operator's request. [`Directory::prepare`] validates it and turns it into a command.
+//! - [`plan_step`] decides where namespaces should be.
+//! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
+//! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
+//!
+//! Every step follows from durable state, so a crash repeats at most one step. The directory holds no key or value of a namespace.
+
+mod admin;
+mod commands;
+mod error;
+mod hosting;
+mod machine;
+mod planner;
+mod reconcile;
+mod spec;
+mod state;
+
+pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
+pub use commands::{Command, GroupReport};
+pub use error::DirectoryError;
+pub use hosting::{HostingAction, LocalCopy, hosting_action};
+pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
+pub use reconcile::{next_change, next_directory_change};
+pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
+pub use state::{Directory, Holder, Lifecycle, Namespace, Node, NodeState, Region};
+
+/// The name of the directory's group. No namespace can have it.
+pub const DIRECTORY_NAME: &str = "@directory";
+/// The maximum number of nodes, which is the maximum number of members of the directory.
+pub const NODES_MAX: usize = concur_core::REPLICAS_MAX;
+/// The maximum number of namespaces in a cluster, and on one node.
+pub const NAMESPACES_MAX: usize = 4096;
+/// See [`NAMESPACES_MAX`].
+pub const NAMESPACES_PER_NODE_MAX: usize = 512;
+/// The maximum number of voters of a namespace.
+pub const REPLICAS_PER_NAMESPACE_MAX: usize = 9;

@@ -1,0 +1,122 @@
+//! The next change of membership that brings a group closer to its target.
+//!
+//! A leader must note its group's configuration first, then read the directory linearizably, and propose the change only in that epoch. Its
+//! directory is then at least as new as the one behind every earlier change, so it cannot undo a move.
+
+use crate::{Directory, Holder, Namespace, NodeState, Placement};
+use concur_peers::{Change, Configuration, Member, Role};
+use std::collections::BTreeSet;
+
+/// The next change of a namespace whose reported configuration is current. `reachable` are the nodes to which its leader is connected.
+pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTreeSet<String>) -> Option<Change> {
+    let configuration = &namespace.configuration;
+    if !namespace.is_live() {
+        return None;
+    }
+    let regions = directory.allowed_regions(&namespace.spec.regions).map(Vec::from_iter);
+    if regions != configuration.allowed_regions {
+        return Some(Change::AllowRegions { regions });
+    }
+    // The members of a namespace from a configuration file may reach one node at different addresses.
+    let has_own_addresses = namespace.first_configuration.is_none() && namespace.spec.placement == Placement::Pinned;
+    if let Some(change) =
+        rebuild_member(directory, configuration).or(update_address(directory, configuration).filter(|_| !has_own_addresses))
+    {
+        return Some(change);
+    }
+    let target = namespace.target.as_ref()?;
+    let is_learner = |member: &&Member| matches!(member.role, Role::Promised { .. });
+    let mut surplus: Vec<&Member> =
+        configuration.members.iter().filter(|member| member.role != Role::Observer && !target.contains(&member.name)).collect();
+    if let Some(learner) = surplus.iter().copied().find(is_learner) {
+        return Some(Change::Remove { id: learner.id });
+    }
+    // One transfer at a time. A learner that is down must not block the repair of another member.
+    let is_catching_up = |member: &Member| member.role != Role::Promised { replaces: None } || reachable.contains(&member.name);
+    if configuration.members.iter().filter(is_learner).any(is_catching_up) {
+        return None;
+    }
+    surplus.sort_by_key(|member| reachable.contains(&member.name));
+    let voters = namespace.voters();
+    let Some(missing) = target.difference(&voters).next() else { return surplus.first().map(|member| Change::Remove { id: member.id }) };
+    if let Some(observer) = configuration.member_by_name(missing) {
+        return Some(Change::Promote { id: observer.id, incarnation: 0 });
+    }
+    // A node that has left is added again only once it has erased its old copy.
+    let newcomer = directory.newcomer(missing).filter(|_| namespace.holders.get(missing) == Some(&Holder::Member))?;
+    Some(match surplus.first() {
+        Some(leaver) => Change::Replace { id: leaver.id, newcomer },
+        None => Change::Add { newcomer, votes: true },
+    })
+}
+
+/// The next change of the directory's own group: every node is a member, and three or five of them vote, spread over the regions. `absent`
+/// are the nodes that have long been unreachable.
+pub fn next_directory_change(
+    directory: &Directory,
+    configuration: &Configuration,
+    reachable: &BTreeSet<String>,
+    absent: &BTreeSet<String>,
+) -> Option<Change> {
+    if let Some(change) = rebuild_member(directory, configuration).or_else(|| update_address(directory, configuration)) {
+        return Some(change);
+    }
+    // A node that lacks the directory's feature level would lose all its links.
+    let supports_level = |name: &str| directory.namespaces_on(name).all(|namespace| namespace.configuration.level >= configuration.level);
+    let mut nodes = directory.nodes.iter().filter(|(_, node)| node.state != NodeState::Leaving).map(|(name, _)| name);
+    if let Some(name) = nodes.find(|name| configuration.member_by_name(name).is_none() && supports_level(name)) {
+        return Some(Change::Add { newcomer: directory.newcomer(name)?, votes: false });
+    }
+    let has_left = |member: &&Member| {
+        let is_leaving = directory.nodes.get(&member.name).is_some_and(|node| node.state == NodeState::Leaving);
+        let has_copies =
+            directory.namespaces.values().any(|namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_))));
+        is_leaving && directory.namespaces_on(&member.name).next().is_none() && !(has_copies && reachable.contains(&member.name))
+    };
+    let vote_change = rebalance_votes(directory, configuration, reachable, absent);
+    // A departing voter's successor is promoted first.
+    let leaver = configuration.members.iter().find(has_left).filter(|_| !matches!(vote_change, Some(Change::Promote { .. })));
+    leaver.map(|member| Change::Remove { id: member.id }).or(vote_change)
+}
+
+/// Demotes a voter whose disk is lost, until it has caught up again.
+fn rebuild_member(directory: &Directory, configuration: &Configuration) -> Option<Change> {
+    let is_lost =
+        |member: &&Member| directory.nodes.get(&member.name).is_some_and(|node| node.lost_incarnation == Some(member.incarnation));
+    let lost_voter = configuration.members.iter().filter(|member| member.role.votes() && member.incarnation != 0).find(is_lost);
+    lost_voter.filter(|_| configuration.voters().len() > 1).map(|member| Change::Rebuild { id: member.id })
+}
+
+fn update_address(directory: &Directory, configuration: &Configuration) -> Option<Change> {
+    configuration.members.iter().find_map(|member| {
+        let node = directory.nodes.get(&member.name).filter(|node| node.peer != member.peer)?;
+        Some(Change::Move { id: member.id, peer: node.peer.clone(), client: node.client.clone() })
+    })
+}
+
+fn rebalance_votes(
+    directory: &Directory,
+    configuration: &Configuration,
+    reachable: &BTreeSet<String>,
+    absent: &BTreeSet<String>,
+) -> Option<Change> {
+    let is_fit = |member: &&Member| {
+        let is_active = directory.nodes.get(&member.name).is_none_or(|node| node.state == NodeState::Active);
+        is_active && !absent.contains(&member.name)
+    };
+    let voters = || configuration.members.iter().filter(|member| member.role != Role::Observer);
+    let voters_in_region = |member: &Member| voters().filter(is_fit).filter(|voter| voter.region == member.region).count();
+    let has_started = |member: &&Member| directory.nodes.get(&member.name).is_some_and(|node| node.incarnation != 0);
+    let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(has_started);
+    let (fit_count, voter_count) = (voters().filter(is_fit).count(), voters().count());
+    let wanted_count = if fit_count + observers.clone().count() >= 5 { 5 } else { 3 };
+    let candidate = observers.filter(|member| reachable.contains(&member.name)).min_by_key(|member| voters_in_region(member));
+    let most_crowded = voters().filter(is_fit).max_by_key(|member| voters_in_region(member));
+    let improves_spread =
+        |candidate: &Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));
+    if voter_count > wanted_count {
+        return voters().find(|member| !is_fit(member)).or(most_crowded).map(|member| Change::Demote { id: member.id });
+    }
+    let candidate = candidate.filter(|candidate| fit_count < wanted_count || improves_spread(candidate))?;
+    Some(Change::Promote { id: candidate.id, incarnation: 0 })
+}

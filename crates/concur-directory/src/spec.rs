@@ -1,0 +1,107 @@
+//! What an operator specifies about a namespace.
+
+use concur_core::{wire_enum, wire_struct};
+
+/// The specification of a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceSpec {
+    /// Which nodes vote.
+    pub placement: Placement,
+    /// The regions in which its members may be.
+    pub regions: RegionRule,
+    /// The settings that its members apply.
+    pub settings: NamespaceSettings,
+}
+
+/// How a namespace's voters are chosen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement {
+    /// An operator names the members, and changes them with `concur member`.
+    Pinned,
+    /// The planner chooses, repairs and balances the members.
+    Planned {
+        /// The number of voters.
+        replicas: u32,
+        /// The failure that a majority must survive.
+        survive: Survival,
+    },
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self::Planned { replicas: 3, survive: Survival::Node }
+    }
+}
+
+/// The failure that a namespace must survive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Survival {
+    /// The loss of a minority of its nodes. They are spread over regions as far as possible.
+    #[default]
+    Node,
+    /// The loss of any one region.
+    Region,
+}
+
+/// The regions in which a namespace may be.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum RegionRule {
+    /// Any region.
+    #[default]
+    Anywhere,
+    /// These regions.
+    Regions(Vec<String>),
+    /// The regions of this jurisdiction.
+    Jurisdiction(String),
+}
+
+/// The settings of a namespace. For a setting that is `None`, each node uses its own configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceSettings {
+    /// The maximum size of its store.
+    pub quota_bytes: Option<u64>,
+    /// Its weight under overload.
+    pub share: Option<u32>,
+    /// Its preferred leaders, as regions or nodes, most preferred first.
+    pub lead: Option<Vec<String>>,
+    /// Its default read level, as written in a configuration file.
+    pub reads: Option<String>,
+    /// The port on which its members serve it to etcd's clients; 0 for none.
+    pub etcd_port: Option<u16>,
+    /// The pause between two changes of its members, in which clients find the new member. The default is two minutes with an
+    /// `etcd_port`, and zero without.
+    pub move_interval_ms: Option<u64>,
+}
+
+impl NamespaceSettings {
+    /// These settings, with those of `defaults` where they have none.
+    #[must_use]
+    pub fn or(&self, defaults: &Self) -> Self {
+        Self {
+            quota_bytes: self.quota_bytes.or(defaults.quota_bytes),
+            share: self.share.or(defaults.share),
+            lead: self.lead.clone().or_else(|| defaults.lead.clone()),
+            reads: self.reads.clone().or_else(|| defaults.reads.clone()),
+            etcd_port: self.etcd_port.or(defaults.etcd_port),
+            move_interval_ms: self.move_interval_ms.or(defaults.move_interval_ms),
+        }
+    }
+
+    /// The port for etcd's clients, if there is one.
+    pub fn etcd_port(&self) -> Option<u16> {
+        self.etcd_port.filter(|port| *port != 0)
+    }
+
+    /// The pause between two changes of the members. Two minutes is gRPC's longest backoff before it dials an endpoint again.
+    pub fn move_interval(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.move_interval_ms.unwrap_or(if self.etcd_port().is_some() { 120_000 } else { 0 }))
+    }
+}
+
+wire_struct!(NamespaceSpec { placement, regions, settings });
+wire_enum!(Placement { 0 => Pinned, 1 => Planned { replicas, survive } });
+wire_enum!(Survival { 0 => Node, 1 => Region });
+wire_enum!(RegionRule { 0 => Anywhere, 1 => Regions(regions), 2 => Jurisdiction(jurisdiction) });
+wire_struct!(NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms });

@@ -1,0 +1,193 @@
+//! The directory's replicated state.
+
+use crate::{NamespaceSpec, RegionRule};
+use bytes::Bytes;
+use concur_core::{Epoch, GroupId, wire_enum, wire_struct};
+use concur_peers::{Configuration, Newcomer, Role};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The regions, nodes and namespaces of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Directory {
+    /// The number of commands that have changed it.
+    pub version: u64,
+    /// The regions, by name.
+    pub regions: BTreeMap<String, Region>,
+    /// The nodes, by name.
+    pub nodes: BTreeMap<String, Node>,
+    /// The namespaces. A removed one stays until every holder has erased it, so a name may occur twice.
+    pub namespaces: BTreeMap<GroupId, Namespace>,
+    /// The ids of the namespaces that were removed. An id is never used again.
+    pub removed_ids: BTreeSet<GroupId>,
+}
+
+/// A region.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Region {
+    /// The jurisdictions that it belongs to, in lower case.
+    pub jurisdictions: BTreeSet<String>,
+}
+
+/// A node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Node {
+    /// The address for peers.
+    pub peer: String,
+    /// The address for clients, or empty.
+    pub client: String,
+    /// Its region, or empty.
+    pub region: String,
+    /// Whether it takes namespaces.
+    pub state: NodeState,
+    /// The incarnation of its disk; 0 until it has started and reported its namespaces.
+    pub incarnation: u64,
+    /// An incarnation that an operator has declared lost. Its votes are given up, and the node is rebuilt from its peers.
+    pub lost_incarnation: Option<u64>,
+    /// Whether an operator added it as a node. Otherwise it came as a member of a namespace, and leaves with its last one.
+    pub is_explicit: bool,
+}
+
+/// Whether a node takes namespaces.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It takes namespaces.
+    #[default]
+    Active,
+    /// The planner moves its namespaces elsewhere.
+    Draining,
+    /// It leaves the cluster once no namespace lists it.
+    Leaving,
+}
+
+/// A namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Namespace {
+    /// Its name.
+    pub name: String,
+    /// Whether it is ordered per key.
+    pub is_per_key: bool,
+    /// The operator's specification.
+    pub spec: NamespaceSpec,
+    /// The number of changes of `spec` and `target`.
+    pub generation: u64,
+    /// Its stage of life.
+    pub lifecycle: Lifecycle,
+    /// The voters that it is moving to, until it has them.
+    pub target: Option<BTreeSet<String>>,
+    /// The configuration that its leader last reported.
+    pub configuration: Configuration,
+    /// Its first configuration, unless it existed before the directory.
+    pub first_configuration: Option<Configuration>,
+    /// The nodes that may have a copy. A node is listed before it gets any data, and until it has erased it.
+    pub holders: BTreeMap<String, Holder>,
+}
+
+/// A namespace's stage of life.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lifecycle {
+    /// It is hidden from clients until its leader has executed these commands, and reported.
+    Creating(Vec<Bytes>),
+    /// It serves clients.
+    Ready,
+    /// Its holders are erasing it. Its name is taken until they all have, because a holder that has not heard of this may still serve it.
+    Erasing,
+    /// It was removed by force, and its name is free. The remaining holders erase it when they return.
+    Abandoned,
+}
+
+/// Why a node has a copy of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Holder {
+    /// It has been a member since the first configuration.
+    Founder,
+    /// It is a member, or is about to become one.
+    Member,
+    /// It must erase any copy that is not a member of this epoch or a later one.
+    Leaver(Epoch),
+    /// A forced recovery dropped it, so its copy may have writes that the namespace lacks. It is erased only with the namespace.
+    Diverged,
+}
+
+impl Directory {
+    /// The namespace that has this name.
+    pub fn namespace(&self, name: &str) -> Option<(GroupId, &Namespace)> {
+        let has_name = |(_, namespace): &(&GroupId, &Namespace)| namespace.name == name && namespace.lifecycle != Lifecycle::Abandoned;
+        self.namespaces.iter().find(has_name).map(|(&id, namespace)| (id, namespace))
+    }
+
+    /// The namespaces that are not being removed.
+    pub fn live_namespaces(&self) -> impl Iterator<Item = (GroupId, &Namespace)> {
+        self.namespaces.iter().filter(|(_, namespace)| namespace.is_live()).map(|(&id, namespace)| (id, namespace))
+    }
+
+    /// The live namespaces of which a node is a member, or is about to become one.
+    pub fn namespaces_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Namespace> {
+        let is_member = move |namespace: &&Namespace| matches!(namespace.holders.get(node), Some(Holder::Founder | Holder::Member));
+        self.live_namespaces().map(|(_, namespace)| namespace).filter(is_member)
+    }
+
+    /// The regions that a rule allows; `None` if it allows any.
+    pub fn allowed_regions(&self, rule: &RegionRule) -> Option<BTreeSet<String>> {
+        match rule {
+            RegionRule::Anywhere => None,
+            RegionRule::Regions(regions) => Some(regions.iter().cloned().collect()),
+            RegionRule::Jurisdiction(jurisdiction) => {
+                let regions = self.regions.iter().filter(|(_, region)| region.jurisdictions.contains(&jurisdiction.to_lowercase()));
+                Some(regions.map(|(name, _)| name.clone()).collect())
+            }
+        }
+    }
+
+    pub(crate) fn newcomer(&self, name: &str) -> Option<Newcomer> {
+        let Node { peer, client, region, .. } = self.nodes.get(name)?.clone();
+        Some(Newcomer { name: name.to_owned(), peer, client, region })
+    }
+}
+
+impl Namespace {
+    /// Whether it is not being removed.
+    pub fn is_live(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Creating(_) | Lifecycle::Ready)
+    }
+
+    /// The members that vote, or will once they have caught up.
+    pub fn voters(&self) -> BTreeSet<String> {
+        self.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| member.name.clone()).collect()
+    }
+
+    /// Its state in listings: `creating`, `ready`, `moving` or `erasing`.
+    pub fn state_name(&self) -> &'static str {
+        match self.lifecycle {
+            Lifecycle::Creating(_) => "creating",
+            Lifecycle::Ready if self.target.is_some() => "moving",
+            Lifecycle::Ready => "ready",
+            Lifecycle::Erasing | Lifecycle::Abandoned => "erasing",
+        }
+    }
+}
+
+impl NodeState {
+    /// The name in listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Draining => "draining",
+            Self::Leaving => "leaving",
+        }
+    }
+}
+
+wire_struct!(Directory { version, regions, nodes, namespaces, removed_ids });
+wire_struct!(Region { jurisdictions });
+wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit });
+wire_enum!(NodeState { 0 => Active, 1 => Draining, 2 => Leaving });
+wire_struct!(Namespace { name, is_per_key, spec, generation, lifecycle, target, configuration, first_configuration, holders });
+wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
+wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });

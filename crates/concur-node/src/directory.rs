@@ -1,0 +1,76 @@
+//! The node's side of the cluster's [directory](concur_directory).
+//!
+//! The directory is one more group, which frontends cannot look up. Each node has an *agent* that watches its local copy. It starts and
+//! erases this node's copies of namespaces (`agent`), and for the groups that this node leads it reports configurations and proposes changes
+//! (`leader_duties`). It records what it hosts in a file (`hosted_groups`), so a restart does not depend on the directory.
+//!
+//! A cluster has no directory until an operator needs one. A change of the primary group then names its first voters. The other nodes
+//! learn of it when its members contact them. Until then the agent sleeps.
+
+mod admin;
+mod agent;
+mod hosted_groups;
+mod kind;
+mod leader_duties;
+
+pub use admin::{AdminError, DirectoryHandle};
+pub(crate) use agent::Agent;
+pub use hosted_groups::{HostedGroups, HostedRecord};
+pub(crate) use kind::{DIRECTORY_KIND, DirectoryKind};
+
+use crate::control::NodeControl;
+use crate::group_table::Groups;
+use crate::handle::{Handle, Level, Refused};
+use crate::ids::group_id;
+use crate::kind::GroupContext;
+use concur_core::{Footprint, GroupId};
+use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The id of the directory's group.
+pub fn directory_id() -> GroupId {
+    group_id(DIRECTORY_NAME)
+}
+
+/// Whether the directory created this group. The ids of all others are derived from their names.
+pub(crate) fn is_created_by_directory(id: GroupId, name: &str) -> bool {
+    id != group_id(name)
+}
+
+/// What the agent and the admin requests of one node share.
+#[derive(Debug)]
+pub(crate) struct DirectoryContext {
+    pub(crate) node: Arc<GroupContext>,
+    pub(crate) groups: Groups,
+    pub(crate) control: NodeControl,
+    /// This node's copy of the directory; `None` until it has one.
+    pub(crate) local_copy: watch::Receiver<Option<Arc<Directory>>>,
+    /// The nodes that this one cannot reach, as the agent last saw them.
+    pub(crate) availability: watch::Sender<Availability>,
+}
+
+impl DirectoryContext {
+    fn name(&self) -> &str {
+        &self.node.local_identity.name
+    }
+
+    fn handle(&self) -> Result<Handle<Directory>, Refused> {
+        self.groups.get_including_hidden(DIRECTORY_NAME).and_then(|entry| entry.handle()).ok_or(Refused::Expired)
+    }
+
+    fn timeout(&self) -> Duration {
+        self.node.config.request_timeout
+    }
+
+    /// Reads the directory linearizably.
+    async fn read(&self) -> Result<Directory, Refused> {
+        Ok(self.handle()?.read_with(Level::Strong, Footprint::Everything, self.timeout(), Directory::clone).await?.0)
+    }
+
+    async fn execute(&self, command: Command, fingerprint: Option<u64>) -> Result<(), AdminError> {
+        let reply = self.handle()?.execute(None, command.encode(fingerprint), self.timeout()).await?;
+        Ok(Command::decode_reply(&reply.body)?)
+    }
+}

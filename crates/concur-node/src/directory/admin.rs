@@ -1,0 +1,162 @@
+//! `DirectoryHandle` carries out operators' requests. The first request that changes something founds the directory.
+
+use super::agent::{own_node, unreachable_nodes};
+use super::{DirectoryContext, directory_id};
+use crate::control::{LocalGroup, NodeSnapshot};
+use crate::handle::Refused;
+use bytes::Bytes;
+use concur_core::Wire;
+use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment};
+use concur_peers::{Change, ChangeError, Outcome};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The interval at which a request checks whether the new directory is ready.
+const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How many request timeouts the founding may take. It includes an election, which has a random delay.
+const FOUNDING_TIMEOUTS: u32 = 3;
+
+/// The directory of a node's cluster.
+#[derive(Debug, Clone)]
+pub struct DirectoryHandle(pub(crate) Arc<DirectoryContext>);
+
+/// Why a request to the directory failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The directory rejected the request, which had no effect.
+    #[error(transparent)]
+    Rejected(#[from] DirectoryError),
+    /// The directory has no quorum, or this node is stopping. The request may be repeated.
+    #[error("the directory is unavailable: {0}")]
+    Unavailable(#[from] Refused),
+}
+
+impl DirectoryHandle {
+    /// This node's copy of the directory, which may be old; `None` if it has none.
+    pub fn local_copy(&self) -> Option<Arc<Directory>> {
+        self.0.local_copy.borrow().clone()
+    }
+
+    /// Carries out a request, or with `is_dry_run` only computes its result. The reply comes once the directory has recorded the request;
+    /// nodes and groups follow in the background. A new namespace executes `initial_commands` before any client's.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
+    pub async fn request(&self, request: AdminRequest, is_dry_run: bool, initial_commands: Vec<Bytes>) -> Result<AdminReply, AdminError> {
+        let (context, is_read_only) = (&self.0, is_dry_run || request == AdminRequest::List);
+        let deadline = Instant::now() + context.timeout() * FOUNDING_TIMEOUTS;
+        let snapshot = self.snapshot().await?;
+        if !snapshot.groups.contains_key(&directory_id()) {
+            // An invalid request must not found the directory.
+            let mut preview = self.preview_directory(&snapshot);
+            let environment = self.environment(&preview, &snapshot, initial_commands.clone());
+            self.prepare(&preview, request.clone(), &environment)?.map_or(Ok(()), |command| preview.execute(command))?;
+            if is_read_only {
+                return Ok(AdminReply::new(preview, Default::default(), environment.availability));
+            }
+            self.found_directory(&snapshot, deadline).await?;
+        }
+        loop {
+            let (mut directory, is_stale) = match (context.read().await, self.local_copy()) {
+                (Err(_), Some(copy)) if request == AdminRequest::List => ((*copy).clone(), true),
+                (result, _) => (result?, false),
+            };
+            let environment = self.environment(&directory, &self.snapshot().await?, initial_commands.clone());
+            match self.prepare(&directory, request.clone(), &environment)? {
+                None => {}
+                Some(command) if is_dry_run => directory.execute(command)?,
+                Some(command) => match context.execute(command, Some(directory.fingerprint())).await {
+                    Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => continue,
+                    result => directory = result.and(self.0.read().await.map_err(|_| Refused::Unknown.into()))?,
+                },
+            }
+            let snapshot = self.snapshot().await?;
+            let members = snapshot.groups.get(&directory_id()).map(|group| (*group.configuration).clone()).unwrap_or_default();
+            let availability = self.availability(&directory, &snapshot);
+            let mut reply = AdminReply::new(directory, members, availability);
+            reply.is_stale = is_stale;
+            return Ok(reply);
+        }
+    }
+
+    fn prepare(&self, directory: &Directory, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        if let AdminRequest::CreateNamespace { id, name, .. } = &request {
+            // Nodes that share no namespace with the others are not in the directory, but this node's configuration may list them.
+            let is_unlisted = |id| !directory.removed_ids.contains(id) && !directory.namespaces.contains_key(id);
+            if self.0.node.config.groups.iter().any(|group| group.name == *name && is_unlisted(&group.id))
+                && directory.namespace(name).is_none()
+            {
+                return Err(DirectoryError::AlreadyExists(format!("the namespace `{name}` already exists in the configuration file")));
+            }
+            if !super::is_created_by_directory(*id, name) || *id == directory_id() {
+                return Err(DirectoryError::Invalid("the id of a new namespace must be random".into()));
+            }
+        }
+        directory.prepare(request, environment)
+    }
+
+    async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {
+        self.0.control.snapshot().await.map_err(|_| Refused::Stopping)
+    }
+
+    fn availability(&self, directory: &Directory, snapshot: &NodeSnapshot) -> Availability {
+        Availability { unreachable: unreachable_nodes(&self.0, directory, snapshot), absent: self.0.availability.borrow().absent.clone() }
+    }
+
+    fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
+        let config = &self.0.node.config;
+        let identifying_group = snapshot.groups.get(&directory_id()).or(snapshot.groups.get(&config.primary_group));
+        Environment {
+            find_strategy: config.find_strategy,
+            availability: self.availability(directory, snapshot),
+            cluster_id: identifying_group.map_or(0, |group| group.configuration.cluster_id),
+            primary_group: config.primary_group,
+            initial_commands,
+        }
+    }
+
+    /// The directory that this cluster would have, judging by this node's groups.
+    fn preview_directory(&self, snapshot: &NodeSnapshot) -> Directory {
+        let (mut directory, groups) = (Directory::default(), snapshot.groups.values().map(LocalGroup::report).collect());
+        let regions = self.0.node.config.jurisdictions.clone();
+        // This fails only if the node has no group.
+        let _ = directory.execute(Command::Register { node: own_node(&self.0, snapshot), incarnation: 1, groups, regions });
+        let unreachable = unreachable_nodes(&self.0, &directory, snapshot);
+        directory.nodes.iter_mut().for_each(|(name, node)| node.incarnation = u64::from(!unreachable.contains(name)));
+        directory
+    }
+
+    /// Founds the directory, and waits until the reachable nodes have reported their namespaces.
+    async fn found_directory(&self, snapshot: &NodeSnapshot, deadline: Instant) -> Result<(), AdminError> {
+        let context = &self.0;
+        let not_ready =
+            |reason: &dyn std::fmt::Display| DirectoryError::NotReady(format!("cannot found the cluster's directory: {reason}"));
+        let primary = snapshot.groups.get(&context.node.config.primary_group);
+        let primary = primary.ok_or_else(|| not_ready(&"this node is not a member of the primary namespace; send the request to one"))?;
+        loop {
+            let reply = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await?;
+            match Outcome::from_bytes(&reply.body).map_err(|_| Refused::Unknown)? {
+                Outcome::Done(_) | Outcome::Refused(ChangeError::Same { .. }) => break,
+                // The voters of a new cluster have not exchanged their first reports yet, or another request is founding it.
+                Outcome::Refused(ChangeError::NotSeen { .. } | ChangeError::Superseded { .. } | ChangeError::UnderWay { .. })
+                    if Instant::now() + context.timeout() * (FOUNDING_TIMEOUTS - 1) < deadline =>
+                {
+                    tokio::time::sleep(FOUNDING_POLL_INTERVAL).await
+                }
+                Outcome::Refused(error) => return Err(not_ready(&error).into()),
+            }
+        }
+        while Instant::now() < deadline {
+            if let Some(directory) = self.local_copy().filter(|directory| !directory.nodes.is_empty()) {
+                let unreachable = unreachable_nodes(context, &directory, &self.snapshot().await?);
+                if directory.nodes.iter().all(|(name, node)| node.incarnation != 0 || unreachable.contains(name)) {
+                    break;
+                }
+            }
+            tokio::time::sleep(FOUNDING_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
