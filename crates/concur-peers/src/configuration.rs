@@ -1,5 +1,6 @@
 //! The configuration of one epoch: members, weights, quorums and strategy.
 
+use crate::first_strategies::DIRECTORY_STRATEGY;
 use concur_core::{Epoch, Malformed, QuorumRule, QuorumSystem, REPLICAS_MAX, Reader, ReplicaId, ReplicaSet, Strategy, Wire, wire_enum};
 
 /// The longest name, address, region or strategy, in bytes.
@@ -242,7 +243,7 @@ impl Configuration {
         is_founded.then(|| Self {
             level: DIRECTORY_LEVEL,
             cluster_id: self.cluster_id,
-            ..Self::initial("raft", self.directory_founders.clone())
+            ..Self::initial(DIRECTORY_STRATEGY, self.directory_founders.clone())
         })
     }
 

@@ -5,3 +5,6 @@ pub const FIRST_STRATEGIES: [&str; 6] = ["raft", "multipaxos", "paxos", "mencius
 
 /// The feature level from which a group may switch to any other strategy.
 pub(crate) const LATER_STRATEGY_LEVEL: u32 = 4;
+
+/// The strategy of the directory's group. Its founders derive the first configuration independently, so this never changes.
+pub(crate) const DIRECTORY_STRATEGY: &str = "raft";

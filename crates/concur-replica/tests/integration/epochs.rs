@@ -4,7 +4,7 @@ use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use concur_core::{Epoch, Frontier, ReplicaId, Rng};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome, Role};
-use concur_replica::{Consistency, MemberState, Request};
+use concur_replica::{Consistency, MemberState, Refused, Request};
 use std::sync::Arc;
 use std::time::Duration;
 

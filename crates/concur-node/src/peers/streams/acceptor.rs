@@ -1,9 +1,9 @@
 //! The acceptor admits the peers that dial this node, and reads their framed connections and gRPC streams.
 
 use super::emulated_latency::DeliveryPath;
-use super::fragments::Reassembler;
+use super::fragments::{MESSAGE_BYTES_MAX, Reassembler};
 use super::framing::{self, Reader, Tag, Writer};
-use super::handshake::{GRPC_VERSION, HelloRejection, MESSAGE_BYTES_MAX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::handshake::{GRPC_VERSION, HelloRejection, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::liveness::{IdleMonitor, ReadProgress};
 use super::reverse_connections::{IncomingGuard, ReverseStream};
 use crate::peers::peer_info::{GroupListing, PeerEvent, PeerInfo, lock};

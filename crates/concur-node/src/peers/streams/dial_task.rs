@@ -1,9 +1,10 @@
 //! The dial task. There is one per peer: it connects, sends the queued envelopes, and reconnects after a failure.
 
 use super::acceptor::{InboundHandler, REPLIES_MAX};
+use super::fragments::MESSAGE_BYTES_MAX;
 use super::framing::{self, Reader, Tag, Writer};
 use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status};
-use super::handshake::{GRPC_VERSION, MESSAGE_BYTES_MAX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::handshake::{GRPC_VERSION, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::outbox::Outbox;
 use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection, ReverseStream};
 use super::sending::{drive_framed, drive_grpc, drive_legacy_grpc};

@@ -1,9 +1,11 @@
 //! The two halves of keeping urgent messages ahead of data: the kernel holds little unsent data, and large envelopes travel in fragments.
 
-use super::handshake::MESSAGE_BYTES_MAX;
 use bytes::Bytes;
 use concur_tls::Stream;
 use std::io;
+
+/// The maximum size of a stream message: the largest batch plus its overhead.
+pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// Limits the unsent data in a socket to one fragment. The rest then waits in the outbox, where urgent messages can overtake it. Data that
 /// is sent and not yet acknowledged does not count, so a fast link is not slowed down. Only Linux has the option.

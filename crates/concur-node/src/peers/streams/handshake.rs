@@ -19,8 +19,6 @@ use tokio::sync::mpsc;
 pub(super) const FRAMES_VERSION: u32 = 1;
 /// The `grpc_version` of a release that pings on gRPC streams and accepts reverse gRPC streams.
 pub(super) const GRPC_VERSION: u32 = 1;
-/// The maximum size of a stream message: the largest batch plus its overhead.
-pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// The gRPC metadata key that carries the code of a rejection.
 pub(super) const REJECTION_METADATA_KEY: &str = "concur-refused";
 
