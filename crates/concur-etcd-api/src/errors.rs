@@ -2,6 +2,7 @@
 //!
 //! The table matches etcd 3.7.3. Conversions that only one service needs are in that service's module.
 
+use concur_http::overload::{OverloadCause, overload_status};
 pub(crate) use concur_kv_grpc::{kv_error_status, oversized_status, rejection_status, token_rejection_status};
 use concur_kv_service::watch::{CreateError, StreamEndReason};
 use tonic::{Code, Status};
@@ -150,7 +151,7 @@ pub(crate) fn watch_end_status(reason: StreamEndReason) -> Status {
     match reason {
         StreamEndReason::NoLeader => NO_LEADER.into(),
         StreamEndReason::Stopped => STOPPED.into(),
-        StreamEndReason::Overloaded => TOO_MANY_REQUESTS.into(),
+        StreamEndReason::Overloaded => overload_status(OverloadCause::Watches, TOO_MANY_REQUESTS.text),
         StreamEndReason::InvalidRequest { code, message: reason } => Status::new(Code::from(code), reason),
     }
 }

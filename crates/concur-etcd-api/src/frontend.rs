@@ -29,6 +29,7 @@ use super::{admin_http, gateway};
 use crate::errors::translate_decode_error;
 use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
+use concur_http::scheduling::mark_bulk;
 use concur_http::{Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
 
 /// The etcd-compatible service of a client listener.
@@ -135,7 +136,10 @@ impl EtcdFrontend {
             let mut response = translate_errors(response_future).await?;
             match response.extensions_mut().remove::<LargeRange>().map(LargeRange::into_grpc) {
                 None => Ok(response),
-                Some(Ok(body)) => Ok(response.map(|_| body)),
+                Some(Ok(body)) => {
+                    mark_bulk();
+                    Ok(response.map(|_| body))
+                }
                 Some(Err(status)) => Ok(status.into_http()),
             }
         })

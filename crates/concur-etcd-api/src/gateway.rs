@@ -31,6 +31,8 @@ use tonic::{Code, Status};
 
 use crate::LargeRange;
 use crate::frontend::EtcdFrontend;
+use concur_http::overload::{CAUSE_HEADER, PUSHBACK_HEADER};
+use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
 use concur_http::{ResponseFuture, text_response};
 use paths::Route;
 
@@ -64,7 +66,7 @@ async fn forward_call(frontend: EtcdFrontend, route: Route, request: Request<Bod
     let bytes_max = frontend.message_bytes_max() * 2;
     let grpc_body = if route.is_client_streaming {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
-        tokio::spawn(read_request_stream(body, route.input.clone(), bytes_max, sender));
+        tokio::spawn(request_task(read_request_stream(body, route.input.clone(), bytes_max, sender)));
         Body::new(StreamBody::new(ReceiverStream::new(receiver)))
     } else {
         let body_result = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
@@ -85,6 +87,7 @@ async fn forward_call(frontend: EtcdFrontend, route: Route, request: Request<Bod
     grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
     let mut grpc_response = frontend.call_service(grpc_request).await.unwrap_or_else(|never| match never {});
     if let Some(large_range) = grpc_response.extensions_mut().remove::<LargeRange>() {
+        mark_bulk();
         let mut response = Response::new(large_range.into_json(|message| json::to_json(&route.output, message))?);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         return Ok(response);
@@ -119,7 +122,7 @@ async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Bo
         Err(status) => return Ok(text_response(http_status(status.code()), JSON, error_line(&status))),
     };
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, Status>>(STREAM_QUEUE_MAX);
-    tokio::spawn(async move {
+    tokio::spawn(same_class_task(async move {
         let mut next = Ok(first_message);
         loop {
             let line = match next {
@@ -136,7 +139,7 @@ async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Bo
                 next = responses.next_message() => next,
             };
         }
-    });
+    }));
     let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(receiver))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
@@ -252,8 +255,10 @@ fn error_response(status: &Status) -> Response<Body> {
     let message = status.message();
     let body = serde_json::json!({ "error": message, "code": status.code() as i32, "message": message });
     let mut response = text_response(http_status(status.code()), JSON, body.to_string());
-    if let Some(pushback_ms) = status.metadata().as_ref().get("grpc-retry-pushback-ms") {
-        response.headers_mut().insert("grpc-retry-pushback-ms", pushback_ms.clone());
+    for (metadata_name, header_name) in [(PUSHBACK_HEADER, PUSHBACK_HEADER), (CAUSE_HEADER, "grpc-metadata-concur-cause")] {
+        if let Some(value) = status.metadata().as_ref().get(metadata_name) {
+            response.headers_mut().insert(header_name, value.clone());
+        }
     }
     response
 }

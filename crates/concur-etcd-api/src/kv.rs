@@ -1,9 +1,12 @@
 //! The KV service.
 
 use super::read_levels::ReadMetadata;
-use super::{Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, split_txn, unexpected_reply};
+use super::{
+    Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, paced, split_txn, unexpected_reply,
+};
 use crate::metrics::Call;
 use concur_core::Freshness;
+use concur_http::scheduling::{bulk_task, mark_bulk};
 use concur_kv::{Account, Answer, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
@@ -68,7 +71,11 @@ impl Etcd {
         if let Some(read_metadata) = &read_metadata {
             self.wait_for_level(read_metadata, freshness, &context).await?;
         }
-        let answer = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).await?;
+        let reader = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline };
+        let answer = match reader.read(query, level).await {
+            Ok(answer) => answer,
+            Err(status) => return Err(Box::pin(paced(status, context.deadline)).await),
+        };
         let answer = match LargeRange::try_new(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_response(header, answer)),
             Ok(large_range) => {
@@ -196,7 +203,8 @@ impl Etcd {
             chunk_keys: FIRST_CHUNK_KEYS,
             query,
         };
-        tokio::spawn(streamer.send(first_chunk, chunks));
+        tokio::spawn(bulk_task(streamer.send(first_chunk, chunks)));
+        mark_bulk();
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 

@@ -32,13 +32,15 @@ impl LargeRange {
     pub(crate) fn into_grpc(self) -> Result<tonic::body::Body, Status> {
         let (head, tail) = self.head_and_tail();
         let framed_len = |length: usize| 1 + encoded_len_varint(length as u64) + length;
+        let bytes_len = |length: usize| if length == 0 { 0 } else { framed_len(length) };
+        let number_len = |number: i64| if number == 0 { 0 } else { 1 + encoded_len_varint(number as u64) };
         let mut stored_values = self.range.stored.iter().peekable();
+        // This visits every key in one poll, so it avoids building the messages.
         let field_len = |(index, kv): (usize, &KeyValue)| {
-            let stored_bytes = stored_values
-                .next_if(|(stored_index, _)| *stored_index == index)
-                .map(|(_, value)| value.bytes())
-                .filter(|bytes| *bytes > 0);
-            framed_len(key_value(kv.clone()).encoded_len() + stored_bytes.map_or(0, framed_len))
+            let value_len =
+                stored_values.next_if(|(stored_index, _)| *stored_index == index).map_or(kv.value.len(), |(_, value)| value.bytes());
+            let numbers = [kv.create_revision.0, kv.mod_revision.0, kv.version, kv.lease.0];
+            framed_len(bytes_len(kv.key.len()) + bytes_len(value_len) + numbers.into_iter().map(number_len).sum::<usize>())
         };
         let length = head.encoded_len() + self.range.answer.kvs.iter().enumerate().map(field_len).sum::<usize>() + tail.encoded_len();
         let mut prefix = grpc_prefix(length)?;

@@ -43,7 +43,7 @@ mod wait_queue;
 mod watch;
 
 pub use admin_http::AdminService;
-use concur_kv_grpc::RangeReader;
+use concur_kv_grpc::{RangeReader, paced};
 use concur_kv_service::ETCD_VERSION;
 use concur_kv_service::{alarm_name, full_read_footprint};
 use concur_node::Identity;
@@ -57,10 +57,11 @@ pub(crate) use watch::serve_watch;
 use crate::metrics::Metrics;
 use bytes::Bytes;
 use concur_core::{Footprint, Wire};
+use concur_http::scheduling::connection_id;
 use concur_kv::{Answer, Command, Oversized, Query, RESPONSE_BYTES_MAX, Reply, Revision};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Authenticator;
-use concur_node::handle::Level;
+use concur_node::handle::{ClientId, Level};
 use concur_proto::etcdserverpb::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use request_context::RequestContext;
@@ -160,7 +161,10 @@ impl Etcd {
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));
         async move {
             let bytes = bytes?;
-            let (reply, confirmation) = self.store.execute(bytes, context.deadline).await.map_err(rejection_status)?;
+            let (reply, confirmation) = match self.store.execute(ClientId(connection_id()), bytes, context.deadline).await {
+                Ok(result) => result,
+                Err(rejection) => return Err(Box::pin(paced(rejection_status(rejection), context.deadline)).await),
+            };
             confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
             if is_auth_command {
                 Box::pin(self.refresh_auth_cache(context)).await;
@@ -230,9 +234,12 @@ impl Etcd {
         if requires_leader(metadata) && self.store.serving_state().leader() == 0 {
             return Err(errors::NO_LEADER.into());
         }
-        let client_timeout = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
-        let timeout = client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_timeout);
-        Ok(Instant::now() + timeout)
+        Ok(Instant::now() + self.timeout(metadata.as_ref()))
+    }
+
+    fn timeout(&self, headers: &HeaderMap) -> Duration {
+        let client_timeout = find_header(headers, "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_timeout)
     }
 }
 

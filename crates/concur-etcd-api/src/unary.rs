@@ -6,6 +6,8 @@
 //!
 //! All other requests go to the generated service unchanged: gzip, messages that span frames, malformed framing, and calls that must wait
 //! for startup. Only that path needs the request memory budget and the size limit errors.
+//!
+//! A key-value call that has waited too long in its connection is rejected before it is decoded.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,13 +21,20 @@ use super::errors::translate_decode_error;
 use super::frontend::EtcdFrontend;
 use super::{Etcd, LargeRange, find_header};
 use crate::metrics::Call;
+use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
+use concur_http::scheduling::is_overdue;
 use concur_http::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
 
 impl Http2Service for EtcdFrontend {
     fn start_call(&self, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
         let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
         let use_fast_path = is_plain && !self.etcd().store.serving_state().is_holding_clients();
-        match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| use_fast_path) {
+        let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
+        if kv_method.is_some() && is_overdue(|| self.etcd().timeout(request.headers())) {
+            responder.send_error(overload_status(OverloadCause::Processor, TOO_MANY_REQUESTS));
+            return None;
+        }
+        match kv_method.filter(|_| use_fast_path) {
             Some("Range") => Some(serve_unary::<pb::RangeRequest>(self, request, responder)),
             Some("Put") => Some(serve_unary::<pb::PutRequest>(self, request, responder)),
             Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(self, request, responder)),

@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Etcd, Identity, check_client_version, errors, key_value, rejection_status, requires_leader};
 use crate::metrics::{Call, CountedStream};
 use concur_http::ResponseFuture;
+use concur_http::scheduling::{mark_bulk, request_task};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{
     self, Backlog, Change, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue,
@@ -72,7 +73,8 @@ impl Etcd {
         let open_request = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
         self.store.send_watch_request(open_request).await.map_err(rejection_status)?;
         let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
-        tokio::spawn(self.clone().read_requests(stream, credentials, request.into_inner(), receiver.backlog()));
+        tokio::spawn(request_task(self.clone().read_requests(stream, credentials, request.into_inner(), receiver.backlog())));
+        mark_bulk();
         Ok(Response::new(WatchResponseStream(receiver)))
     }
 

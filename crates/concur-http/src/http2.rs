@@ -3,19 +3,24 @@
 //! On each poll, the connection's task advances the calls that are ready, accepts new requests, and writes once. Short calls run inside
 //! that task. A service spawns separate tasks for streams and large responses ([`Responder::spawn`]).
 //!
+//! A poll reads for a bounded time (`sliced_reader`), and skips the requests that the client has already cancelled. A connection
+//! whose requests stay overdue is closed (`shedding`).
+//!
 //! `h2` handles framing, flow control and header compression.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Mutex;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use h2::Reason;
 use h2::server::{Builder, Connection};
-use h2::{Ping, PingPong, Reason};
 use http::Request;
 use tokio::task::unconstrained;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::authority_repair::AuthorityRepairStream;
 use super::http2_stream::{RequestBody, Responder};
@@ -23,6 +28,10 @@ use super::metered_stream::MeteredStream;
 use super::write_coalescer::WriteCoalescer;
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
+use crate::pinger::Pinger;
+use crate::scheduling::{Class, ClientConnection, set_class};
+use crate::shedding::{Shedding, Verdict};
+use crate::sliced_reader::SlicedReader;
 
 /// A call that runs inside its connection's task.
 pub type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
@@ -38,7 +47,12 @@ pub trait Http2Service: Send + Sync + std::fmt::Debug {
 const SMALL_FRAME_BYTES: usize = 14;
 const FRAME_OVERHEAD_BYTES: usize = 256;
 
-type Transport = WriteCoalescer<AuthorityRepairStream<MeteredStream>>;
+/// How long an overloaded connection stays open after GOAWAY. Closing a socket with unread data resets it, which could discard that frame.
+const LINGER_TIME: Duration = Duration::from_millis(250);
+/// The minimum interval between log messages about overloaded connections.
+const OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+type Transport = WriteCoalescer<SlicedReader<AuthorityRepairStream<MeteredStream>>>;
 
 /// Serves a connection whose preface has arrived. After `stop`, the client receives GOAWAY and in-flight calls may finish.
 pub(super) async fn serve(
@@ -48,27 +62,63 @@ pub(super) async fn serve(
     limits: &ServeLimits,
     stop: impl Future<Output = ()>,
 ) -> ConnectionResult {
-    let transport = WriteCoalescer::new(stream);
-    let mut connection = http2_builder(limits).handshake(&transport).await?;
+    let transport = WriteCoalescer::new(SlicedReader::new(stream));
+    let finish_slice = || transport.with_stream(SlicedReader::finish_slice);
+    let mut handshake = http2_builder(limits).handshake(&transport);
+    let mut connection = poll_fn(|cx| {
+        let result = Pin::new(&mut handshake).poll(cx);
+        finish_slice();
+        result
+    })
+    .await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
-    let mut ping_timeout = pin!(ping_until_timeout(connection.ping_pong(), &transport, limits));
+    let (mut pinger, client_connection) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current());
     let mut driver = ConnectionDriver { connection, transport: &transport, service, client, calls: FuturesUnordered::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
-    poll_fn(|cx| {
+    let mut shedding = Shedding::new(client_connection.as_ref().map_or(0, |connection| connection.id));
+    let mut is_overloaded = false;
+    let result = poll_fn(|cx| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {
             is_stopping = true;
             driver.connection.graceful_shutdown();
         }
-        let result = driver.poll_connection(cx);
-        if result.is_pending() && ping_timeout.as_mut().poll(cx).is_ready() {
-            // Try only once to send GOAWAY: a dead client may never drain the socket.
-            driver.connection.abrupt_shutdown(Reason::NO_ERROR);
-            let _ = driver.connection.poll_closed(cx);
-            return Poll::Ready(Err("the client did not acknowledge a ping in time (--grpc-keepalive-timeout)".into()));
+        if let Some(client_connection) = &client_connection {
+            client_connection.set_backlog_age(pinger.backlog.age(Instant::now));
         }
-        result
+        let Poll::Pending = driver.poll_connection(cx)? else { return Poll::Ready(Ok(())) };
+        let has_ping_timed_out = pinger.poll_timeout(cx, finish_slice(), || transport.idle_time()).is_ready();
+        let overdue_surplus = client_connection.as_ref().map_or(0, |connection| connection.take_overdue_surplus());
+        let verdict = shedding.judge(pinger.backlog.age(Instant::now), overdue_surplus, Instant::now);
+        set_class(if verdict == Verdict::Yield { Class::Backlog } else { Class::Request });
+        is_overloaded = verdict == Verdict::Close;
+        if !is_overloaded && !has_ping_timed_out {
+            return Poll::Pending;
+        }
+        // Try only once to send GOAWAY: a dead client may never drain the socket. Clients map ENHANCE_YOUR_CALM to a status that means "no
+        // effect", which is untrue of the calls in flight.
+        driver.connection.abrupt_shutdown(Reason::NO_ERROR);
+        let _ = driver.connection.poll_closed(cx);
+        Poll::Ready(match is_overloaded {
+            true => Ok(()),
+            false => Err("the client did not acknowledge a ping in time (--grpc-keepalive-timeout)".into()),
+        })
     })
-    .await
+    .await;
+    if is_overloaded {
+        log_overload();
+        sleep(LINGER_TIME).await;
+    }
+    result
+}
+
+fn log_overload() {
+    static LAST_LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    if let Ok(mut logged_at) = LAST_LOGGED_AT.lock()
+        && logged_at.is_none_or(|at| at.elapsed() >= OVERLOAD_LOG_INTERVAL)
+    {
+        *logged_at = Some(Instant::now());
+        tracing::warn!("the processor is overloaded: closing client connections that send requests faster than they can be rejected");
+    }
 }
 
 fn http2_builder(limits: &ServeLimits) -> Builder {
@@ -85,19 +135,6 @@ fn http2_builder(limits: &ServeLimits) -> Builder {
         // With a lower limit, one burst of cancelled calls would end every watch and lease stream of the connection.
         .max_pending_accept_reset_streams(limits.streams_max as usize);
     builder
-}
-
-/// Pings an idle client, and returns when a ping times out.
-async fn ping_until_timeout(ping_pong: Option<PingPong>, transport: &Transport, limits: &ServeLimits) {
-    let Some(mut ping_pong) = ping_pong.filter(|_| !limits.ping_interval.is_zero()) else { return pending().await };
-    loop {
-        while let Some(remaining) = limits.ping_interval.checked_sub(transport.idle_time()) {
-            sleep(remaining).await;
-        }
-        if !matches!(timeout(limits.ping_time_max, ping_pong.ping(Ping::opaque())).await, Ok(Ok(_))) {
-            return;
-        }
-    }
 }
 
 struct ConnectionDriver<'c> {
@@ -118,13 +155,17 @@ impl ConnectionDriver<'_> {
             // `poll_accept` also encodes the queued responses.
             while let Poll::Ready(accept_result) = self.connection.poll_accept(cx) {
                 let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
+                let mut responder = Responder::new(respond);
+                if responder.is_cancelled() {
+                    continue;
+                }
                 // Extensions allocate, and only the plain HTTP rules need the `Encrypted` marker.
                 if self.client.is_encrypted && is_grpc(&request) {
                     self.client.add_client_name(&mut request);
                 } else {
                     self.client.add_tls_extensions(&mut request);
                 }
-                self.calls.extend(self.service.start_call(request.map(RequestBody::new), Responder::new(respond)));
+                self.calls.extend(self.service.start_call(request.map(RequestBody::new), responder));
             }
             if self.calls.len() == call_count_before {
                 // A full socket wakes the task when it becomes writable.

@@ -4,7 +4,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BufMut, Bytes};
 use h2::server::SendResponse;
@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::request_budget::EXEMPT_BYTES;
+use crate::scheduling::{bulk_task, request_task};
 
 /// The size of a gRPC message's prefix: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
@@ -113,6 +114,11 @@ impl Responder {
         Self(respond)
     }
 
+    /// Whether the client has already cancelled the call.
+    pub(super) fn is_cancelled(&mut self) -> bool {
+        self.0.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
     /// Awaits the future. Returns `None` if the client cancels the call or disconnects first.
     pub fn unless_cancelled<F: Future>(&mut self, mut response: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match response.as_mut().poll(cx) {
@@ -145,19 +151,23 @@ impl Responder {
         log_send_error(self.0.send_response(status.into_http(), true).map(drop));
     }
 
-    /// Completes a gRPC call with a body that supplies its own trailers.
+    /// Completes a gRPC call with a large body that supplies its own trailers.
     pub fn send_grpc_body(self, metadata: HeaderMap, body: Body) {
-        tokio::spawn(async move { log_send_error(self.send(grpc_response(metadata, body)).await) });
+        tokio::spawn(bulk_task(async move { log_send_error(self.send(grpc_response(metadata, body)).await) }));
     }
 
     /// Spawns a task that awaits a response and sends it. The task ends with the stream.
     pub fn spawn(mut self, response_future: crate::message::ResponseFuture) {
-        tokio::spawn(async move {
+        tokio::spawn(request_task(async move {
+            // The task may have waited for its turn.
+            if self.is_cancelled() {
+                return;
+            }
             let response = self.unless_cancelled(pin!(response_future)).await;
             if let Some(Ok(response)) = response {
                 log_send_error(self.send(response).await);
             }
-        });
+        }));
     }
 
     async fn send(mut self, response: Response<Body>) -> Result<(), h2::Error> {

@@ -4,8 +4,10 @@
 //! client protocol.
 //!
 //! [`Listeners`] binds addresses, and [`serve`] passes the requests of their connections to a service, within [`ServeLimits`].
+//! [`scheduling`] shares a thread between the connections of a client listener.
 
 mod authority_repair;
+mod backlog_age;
 pub mod chunked_response;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -20,10 +22,15 @@ mod listener;
 mod listeners;
 mod message;
 mod metered_stream;
+pub mod overload;
 mod ping_limit;
+mod pinger;
 pub mod probe;
 mod request_budget;
+pub mod scheduling;
 mod server;
+mod shedding;
+mod sliced_reader;
 mod threads;
 mod write_coalescer;
 

@@ -5,6 +5,7 @@
 //! read.
 
 use super::limits::ServeLimits;
+use crate::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use std::pin::Pin;
@@ -66,7 +67,7 @@ impl BudgetedBody {
         }
         let units = u32::try_from(needed_units - acquired_units).unwrap_or(u32::MAX);
         let extra_permit = self.budget.units.clone().try_acquire_many_owned(units);
-        let extra_permit = extra_permit.map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+        let extra_permit = extra_permit.map_err(|_| overload_status(OverloadCause::RequestMemory, TOO_MANY_REQUESTS))?;
         match &mut self.permit {
             Some(permit) => permit.merge(extra_permit),
             None => self.permit = Some(extra_permit),

@@ -12,8 +12,11 @@
 //! On the stop signal the listener closes, and each connection receives GOAWAY (or `Connection: close`). In-flight requests may finish
 //! until the drain deadline, when the remaining connections are aborted.
 //!
-//! The TLS handshake runs in the connection's task, with a timeout. The name in a client's certificate is added to the extensions of its
-//! requests ([`concur_tls::ClientName`]).
+//! The TLS handshake runs in the connection's task, with a timeout. While [`HANDSHAKES_MAX`] are in progress, further clients wait in the
+//! kernel's accept queue. The name in a client's certificate is added to the extensions of its requests ([`concur_tls::ClientName`]).
+//!
+//! The connections of a client listener get fair shares of their thread ([`scheduling`](crate::scheduling)). Other listeners, such as
+//! those for peers, are exempt, so their handshakes and messages overtake all waiting clients.
 //!
 //! A client that pings more often than [`ServeLimits::ping_apart_min`] allows is disconnected (`ping_limit`). A request with an invalid
 //! `:authority` is still served (`authority_repair`).
@@ -36,7 +39,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use concur_tls::{ServerTls, Stream};
+use concur_tls::{HANDSHAKES_MAX, ServerTls, Stream};
 
 use http::{Request, Response, StatusCode};
 
@@ -45,7 +48,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service;
@@ -54,6 +57,7 @@ use crate::authority_repair::AuthorityRepairStream;
 use crate::header_timeout::HeaderTimeout;
 use crate::metered_stream::MeteredStream;
 use crate::ping_limit::PingLimiter;
+use crate::scheduling::{Class, ClientConnection, Scheduler, set_class};
 use crate::threads::ClientThreads;
 
 /// The number of connections above [`ServeLimits::connections_max`] that receive an error instead of being closed immediately.
@@ -127,9 +131,14 @@ where
     let limits = Arc::new(limits);
     let open_count = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
+    let handshake_permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
-        let accepted_connection = tokio::select! {
-            accepted_connection = listener.accept() => accepted_connection,
+        let accept = async {
+            let permit = if tls.is_some() { handshake_permits.clone().acquire_owned().await.ok() } else { None };
+            (permit, listener.accept().await)
+        };
+        let (handshake_permit, accepted_connection) = tokio::select! {
+            accepted_connection = accept => accepted_connection,
             Some(_) = tasks.join_next() => continue,
             () = wait_for_stop(&mut stop) => break,
         };
@@ -147,6 +156,7 @@ where
         let traffic = traffic.clone();
         let connection = Connection {
             traffic,
+            handshake_permit,
             limits: limits.clone(),
             remote_address,
             tls: tls.clone(),
@@ -160,14 +170,15 @@ where
             let connection =
                 Connection { interceptor: dispatch.interceptor.clone(), http2_service: dispatch.http2_service.clone(), ..connection };
             let service = service.clone();
-            match dispatch.threads.next_runtime() {
-                None => tasks.spawn(connection.run(stream, service)),
+            let (runtime, scheduler) = dispatch.threads.next_thread();
+            match runtime {
+                None => tasks.spawn(connection.run_on(scheduler, stream, service)),
                 Some(runtime) => {
                     // Re-register the socket, because it only wakes the runtime that it is registered with.
                     let stream = stream.into_std();
                     let task = async move {
                         match stream.and_then(TcpStream::from_std) {
-                            Ok(stream) => connection.run(stream, service).await,
+                            Ok(stream) => connection.run_on(scheduler, stream, service).await,
                             Err(error) => tracing::warn!(%error, "cannot move a connection to its thread; closing it"),
                         }
                     };
@@ -175,8 +186,9 @@ where
                 }
             };
         } else if slot_index < limits.connections_max + REJECTED_CONNECTIONS_MAX {
+            let scheduler = dispatch.threads.listener_scheduler();
             tasks.spawn(async move {
-                let _ = tokio::time::timeout(REJECTION_TIMEOUT, connection.run(stream, OverloadService)).await;
+                let _ = tokio::time::timeout(REJECTION_TIMEOUT, connection.run_on(scheduler, stream, OverloadService)).await;
             });
         }
     }
@@ -251,6 +263,7 @@ struct Connection {
     remote_address: SocketAddr,
     interceptor: ConnectionInterceptor,
     tls: Option<Arc<ServerTls>>,
+    handshake_permit: Option<OwnedSemaphorePermit>,
     traffic: Arc<TrafficCounters>,
     http2_service: Option<Arc<dyn Http2Service>>,
     limits: Arc<ServeLimits>,
@@ -260,6 +273,17 @@ struct Connection {
 }
 
 impl Connection {
+    async fn run_on<S>(self, scheduler: Option<Arc<Scheduler>>, stream: TcpStream, service: S)
+    where
+        S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
+    {
+        let class = if self.tls.is_some() { Class::Handshake } else { Class::Request };
+        match scheduler {
+            Some(scheduler) => ClientConnection::new(scheduler).schedule(class, self.run(stream, service)).await,
+            None => Box::pin(self.run(stream, service)).await,
+        }
+    }
+
     async fn run<S>(mut self, stream: TcpStream, service: S)
     where
         S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
@@ -271,6 +295,8 @@ impl Connection {
                 None => return,
             },
         };
+        drop(self.handshake_permit);
+        set_class(Class::Request);
         let Some(stream) = self.interceptor.intercept(stream).await else { return };
         let client = ClientInfo { is_encrypted: matches!(stream, Stream::Tls(_)), name };
         let header_timeout = Arc::<HeaderTimeout>::default();
@@ -294,6 +320,8 @@ impl Connection {
             }
             let service_header_timeout = header_timeout.clone();
             let service = service_fn(move |mut request: Request<Incoming>| {
+                // The previous response on this connection may have been a long one.
+                set_class(Class::Request);
                 client.add_tls_extensions(&mut request);
                 service_header_timeout.mark_complete();
                 service.clone().call(request)

@@ -3,7 +3,9 @@
 //! Connections are assigned round-robin. A connection and all its calls stay on one thread, so only requests to the node and their
 //! responses cross threads. There is no work stealing.
 
+use crate::scheduling::Scheduler;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -20,6 +22,8 @@ pub(super) struct ClientThreads {
     workers: Vec<(Handle, JoinHandle<()>)>,
     /// Each thread runs until its sender is dropped.
     stop_senders: Vec<oneshot::Sender<()>>,
+    /// One scheduler per worker, then one for the listener's thread. The default has none.
+    schedulers: Vec<Arc<Scheduler>>,
     next_index: AtomicUsize,
 }
 
@@ -27,6 +31,7 @@ impl ClientThreads {
     /// Starts `thread_count - 1` workers; the listener's thread is the remaining one.
     pub(super) fn start(thread_count: usize) -> io::Result<Self> {
         let mut threads = Self::default();
+        threads.schedulers.resize_with(thread_count.max(1), Arc::default);
         for thread_index in 1..thread_count {
             let (stop_sender, stop_receiver) = oneshot::channel();
             let (handle_sender, handle_receiver) = std::sync::mpsc::channel();
@@ -45,10 +50,14 @@ impl ClientThreads {
         Ok(threads)
     }
 
-    /// The runtime for the next connection, or `None` for the listener's own.
-    pub(super) fn next_runtime(&self) -> Option<&Handle> {
+    /// The runtime for the next connection, or `None` for the listener's own, and that thread's scheduler.
+    pub(super) fn next_thread(&self) -> (Option<&Handle>, Option<Arc<Scheduler>>) {
         let index = self.next_index.fetch_add(1, Ordering::Relaxed) % (self.workers.len() + 1);
-        self.workers.get(index).map(|(runtime, _)| runtime)
+        (self.workers.get(index).map(|(runtime, _)| runtime), self.schedulers.get(index).cloned())
+    }
+
+    pub(super) fn listener_scheduler(&self) -> Option<Arc<Scheduler>> {
+        self.schedulers.last().cloned()
     }
 }
 

@@ -43,6 +43,10 @@ impl<S: AsyncWrite + Unpin> WriteCoalescer<S> {
         self.state().last_read_at.elapsed()
     }
 
+    pub(super) fn with_stream<T>(&self, f: impl FnOnce(&mut S) -> T) -> T {
+        f(&mut self.state().stream)
+    }
+
     fn state(&self) -> MutexGuard<'_, State<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -9,4 +9,4 @@ mod status;
 
 pub use credentials::credentials_from;
 pub use range_reader::RangeReader;
-pub use status::{auth_status, kv_error_status, overload_status, oversized_status, rejection_status, token_rejection_status};
+pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};

@@ -1,14 +1,16 @@
 //! `RangeReader` reads a range without a size limit: keys in batches, and large values only when they are [sent](crate::chunked_body).
 
 use crate::status::{kv_error_status, oversized_status, rejection_status};
+use bytes::Bytes;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
 use concur_kv_service::{StoreHandle, full_read_footprint};
 use concur_node::handle::Level;
 use std::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
-/// The number of keys per batch.
-const BATCH_KEYS: usize = 4096;
+/// The number of keys in the first batch, and in each further one.
+const FIRST_BATCH_KEYS: usize = 512;
+const BATCH_KEYS: usize = 2048;
 
 /// Reads ranges on behalf of one request.
 #[derive(Debug)]
@@ -23,20 +25,32 @@ pub struct RangeReader<'a> {
 
 impl RangeReader<'_> {
     /// Reads a range. A long one is read in batches at the first batch's revision, so that other requests can run in between.
+    /// Long ranges take turns for their batches, so that many of them delay other requests no more than a few.
     pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
         let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
         if !is_in_key_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
             return self.read_batch(query, None, level).await;
         }
-        let mut range = self.read_batch(query.clone(), Some(BATCH_KEYS), level).await?;
+        let mut range = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level).await?;
         let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
-        while let (true, Some(last_kv)) = (range.answer.more, range.answer.kvs.last()) {
-            let next_query = RangeQuery { key: [&last_kv.key[..], &[0]].concat().into(), revision, ..query.clone() };
+        let mut batches: Vec<LazyRange> = Vec::new();
+        while let Some(key) = next_key(batches.last().unwrap_or(&range)) {
+            let next_query = RangeQuery { key, revision, ..query.clone() };
+            let _permit = self.store.scan_permit(self.deadline).await.map_err(rejection_status)?;
             match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual).await {
-                Ok(batch) => range.extend(batch),
+                Ok(batch) => batches.push(batch),
+                Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => return Err(status),
                 // The revision was compacted meanwhile, or revisions are per key. Fall back to a single read.
                 Err(_) => return self.read_batch(query, None, level).await,
             }
+        }
+        // Growing the list while reading would copy all of it in one poll.
+        range.answer.kvs.reserve_exact(batches.iter().map(|batch| batch.answer.kvs.len()).sum());
+        for (index, batch) in batches.into_iter().enumerate() {
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
+            range.extend(batch);
         }
         range.answer.count = range.answer.kvs.len() as u64;
         Ok(range)
@@ -55,4 +69,9 @@ impl RangeReader<'_> {
             .map_err(kv_error_status)?
             .map_err(oversized_status)
     }
+}
+
+/// The first key of the batch after this one, if there is one.
+fn next_key(batch: &LazyRange) -> Option<Bytes> {
+    batch.answer.kvs.last().filter(|_| batch.answer.more).map(|kv| [&kv.key[..], &[0]].concat().into())
 }

@@ -2,11 +2,12 @@
 //!
 //! Client libraries match on the exact code and text, so both are part of every API that returns them.
 
+use concur_http::overload::{OverloadCause, PUSHBACK_HEADER, TOO_MANY_REQUESTS, overload_status};
 use concur_kv::{KvError, Oversized};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::auth::AuthError;
 use concur_node::handle::{Refused, TokenRefused};
-use tonic::metadata::MetadataValue;
+use std::time::Instant;
 use tonic::{Code, Status};
 
 /// The status for a rejected request with a read token. `convert_rejection` handles the rejections that are unrelated to the token.
@@ -21,7 +22,8 @@ pub fn token_rejection_status(reason: TokenRefused, convert_rejection: impl FnOn
 /// The status for a request that the replica rejected.
 pub fn rejection_status(rejection: StoreRequestError) -> Status {
     match rejection {
-        StoreRequestError::Busy => overload_status("etcdserver: too many requests"),
+        StoreRequestError::Busy => overload_status(OverloadCause::Queue, TOO_MANY_REQUESTS),
+        StoreRequestError::SnapshotInProgress => overload_status(OverloadCause::Snapshot, TOO_MANY_REQUESTS),
         StoreRequestError::TimedOut => Status::new(Code::Unavailable, "etcdserver: request timed out"),
         StoreRequestError::NoLeader => Status::new(Code::Unavailable, "etcdserver: no leader"),
         StoreRequestError::NoSpace => Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
@@ -30,10 +32,11 @@ pub fn rejection_status(rejection: StoreRequestError) -> Status {
     }
 }
 
-/// The status for a request that was rejected because of overload. Its metadata tells the client how long to wait before it retries.
-pub fn overload_status(message: impl Into<String>) -> Status {
-    let mut status = Status::resource_exhausted(message);
-    status.metadata_mut().insert("grpc-retry-pushback-ms", MetadataValue::from_static("200"));
+/// Returns `status`, after a delay if it reports overload to a connection that keeps being rejected.
+pub async fn paced(status: Status, deadline: Instant) -> Status {
+    if status.metadata().contains_key(PUSHBACK_HEADER) {
+        concur_http::scheduling::pace_rejection(deadline).await;
+    }
     status
 }
 
@@ -51,6 +54,7 @@ pub fn auth_status(error: AuthError) -> Status {
     match error {
         AuthError::InvalidToken => Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
         AuthError::PasswordTooLong | AuthError::VerifyOnlyKey => Status::unknown(error.to_string()),
+        AuthError::TooManyPasswords => overload_status(OverloadCause::PasswordHashing, TOO_MANY_REQUESTS),
         AuthError::Unavailable(error) => rejection_status(error),
         AuthError::Internal(reason) => Status::internal(format!("concur: {reason}")),
     }

@@ -13,15 +13,17 @@ use bytes::Bytes;
 use concur_core::{Confirmation, Footprint, ReadToken, Span, Wire};
 use concur_kv::{Command, Kv};
 use concur_peers::Change;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::serving_state::ServingState;
 use crate::status::Status;
 use crate::watch::{WatchRequest, WatchStats};
-use concur_node::handle::{Consistency, DefragmentError, Handle, Level, Refused, SnapshotSource, TokenRequest, TokenResult};
+use concur_node::handle::{ClientId, Consistency, DefragmentError, Handle, Level, Refused, SnapshotSource, TokenRequest, TokenResult};
 
 /// The maximum number of queued watch requests.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;
+/// The maximum number of long scans that are queued for the driver at once.
+const SCANS_MAX: usize = 2;
 /// How long a defragmentation waits for a compaction, and how often it checks.
 const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,6 +34,9 @@ pub enum StoreRequestError {
     /// A queue is full; the request had no effect.
     #[error("too many requests are queued; retry later")]
     Busy,
+    /// A snapshot transfer prevents a defragmentation.
+    #[error("a snapshot is in progress; retry when it has finished")]
+    SnapshotInProgress,
     /// The deadline passed. A command may still be applied.
     #[error("the deadline passed before the request was committed")]
     TimedOut,
@@ -56,6 +61,7 @@ pub struct StoreHandle {
     watch_requests: mpsc::Sender<WatchRequest>,
     serving_state: Arc<ServingState>,
     watch_stats: Arc<WatchStats>,
+    scan_permits: Arc<Semaphore>,
 }
 
 /// The queue of requests to a store's watches.
@@ -67,7 +73,12 @@ impl StoreHandle {
     pub fn new(group: Handle<Kv>, token_ttl: Duration) -> (Self, Arc<ServingState>, WatchRequests) {
         let (watch_requests, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
         let serving_state = Arc::new(ServingState::new(token_ttl));
-        (Self { group, watch_requests, serving_state: serving_state.clone(), watch_stats: Arc::default() }, serving_state, receiver)
+        let scan_permits = Arc::new(Semaphore::new(SCANS_MAX));
+        (
+            Self { group, watch_requests, serving_state: serving_state.clone(), watch_stats: Arc::default(), scan_permits },
+            serving_state,
+            receiver,
+        )
     }
 
     /// The counters of the store's watches.
@@ -81,12 +92,22 @@ impl StoreHandle {
     }
 
     /// Proposes a command and waits for its reply, which has a confirmation if the namespace's execution is `everywhere`.
-    pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<(Bytes, Option<Confirmation>), StoreRequestError> {
-        match self.group.execute_until(None, command.clone(), deadline).await {
-            Err(Refused::Busy) if self.serving_state.is_disk_full() && needs_space(&command) => Err(StoreRequestError::NoSpace),
+    pub async fn execute(
+        &self,
+        client: ClientId,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<(Bytes, Option<Confirmation>), StoreRequestError> {
+        match self.group.for_client(client).execute_until(None, command.clone(), deadline).await {
+            Err(Refused::Busy) if self.lacks_space_for(&command) => Err(StoreRequestError::NoSpace),
             Err(rejection) => Err(self.to_store_error(rejection)),
             Ok((reply, confirmation)) => Ok((reply.body, confirmation)),
         }
+    }
+
+    /// Whether the disk is full and the command needs space, which is then the cause of its rejection.
+    pub fn lacks_space_for(&self, command: &Bytes) -> bool {
+        self.serving_state.is_disk_full() && needs_space(command)
     }
 
     /// Calls `read_fn` with the state, at the consistency `level`.
@@ -105,9 +126,23 @@ impl StoreHandle {
         result.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection))
     }
 
+    /// Waits for permission to scan many keys, in arrival order. The driver serves all queued reads before it handles other events, so
+    /// only a few of them may be long.
+    pub async fn scan_permit(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, StoreRequestError> {
+        match tokio::time::timeout_at(deadline.into(), self.scan_permits.clone().acquire_owned()).await {
+            Ok(permit) => permit.map_err(|_| StoreRequestError::Stopped),
+            Err(_) => Err(StoreRequestError::TimedOut),
+        }
+    }
+
     /// Sends a request with the client's read token; see [`Handle::with_token`].
     pub async fn with_token(&self, token: ReadToken, request: TokenRequest, timeout: Duration) -> TokenResult {
         self.group.with_token(token, request, timeout).await
+    }
+
+    /// The group's handle, with its commands attributed to `client`.
+    pub fn group_for_client(&self, client: ClientId) -> Handle<Kv> {
+        self.group.for_client(client)
     }
 
     /// Passes a request to the store's watch hub, waiting for capacity in its queue.
@@ -137,7 +172,7 @@ impl StoreHandle {
     pub async fn defragment(&self) -> Result<(), StoreRequestError> {
         self.await_compaction().await;
         self.group.defragment().await.map_err(|error| match error {
-            DefragmentError::Busy => StoreRequestError::Busy,
+            DefragmentError::Busy => StoreRequestError::SnapshotInProgress,
             DefragmentError::NoSpace => StoreRequestError::NoSpace,
             DefragmentError::Stopped => StoreRequestError::Stopped,
         })

@@ -39,7 +39,10 @@ pub(super) async fn reread_oversized_range(
 pub(crate) fn stream_range(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(StreamedRange { range, reply }) = response.extensions_mut().remove() else { return response };
     match chunked_reply(range, &reply.encode_to_vec()) {
-        Ok(body) => response.map(|_| body),
+        Ok(body) => {
+            concur_http::scheduling::mark_bulk();
+            response.map(|_| body)
+        }
         Err(status) => status.into_http(),
     }
 }

@@ -36,11 +36,14 @@ use access::{Requirement, is_auth_enabled, store_of};
 
 use concur_kv_service::auth::Authenticator;
 
-use concur_kv_grpc::token_rejection_status;
+use concur_http::overload::{OverloadCause, overload_status};
+use concur_http::scheduling::{connection_id, is_overdue};
+use concur_kv_grpc::{paced, token_rejection_status};
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
-use concur_node::handle::{GroupStatus, MemberStatus, ReadOptions, TokenRequest};
+use concur_kv::Command;
+use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Groups, Identity};
 use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
@@ -48,7 +51,7 @@ use concur_proto::concur::v1::concur_server::Concur;
 use concur_replica::{Refused, SessionPosition, Stamp as ReplicaStamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -243,20 +246,30 @@ impl Concur for NativeFrontend {
         if received_below > number {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
+        let timeout = self.timeout(request.deadline_ms);
+        if is_overdue(|| timeout) && !is_lease_renewal(&group, &request.command) {
+            return Err(overdue_status());
+        }
+        let deadline = Instant::now() + timeout;
         let session = SessionId(request.session);
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
         let command = self.authenticated_command(&group, &credentials, request.command).await?;
-        let operation = TokenRequest::Write { session: session_position, body: command };
-        let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, self.timeout(request.deadline_ms)).await;
-        let is_full = store_of(&group).is_some_and(|store| store.serving_state().is_disk_full());
-        let (reply, token, confirmation) = result.map_err(|reason| {
+        let operation = TokenRequest::Write { session: session_position, body: command.clone() };
+        let client_handle = store_of(&group).map(|store| store.group_for_client(ClientId(connection_id())));
+        let handle = client_handle.as_ref().map_or(handle, |handle| handle);
+        let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
+        let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
-                Refused::Busy if is_full => {
+                Refused::Busy if store_of(&group).is_some_and(|store| store.lacks_space_for(&command)) => {
                     Status::resource_exhausted("this member's disk is full or has failed: it rejects writes that need space")
                 }
                 reason => rejection_status(reason),
             })
-        })?;
+        });
+        let (reply, token, confirmation) = match result {
+            Ok(result) => result,
+            Err(status) => return Err(paced(status, deadline).await),
+        };
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
         let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp }))
@@ -278,12 +291,19 @@ impl Concur for NativeFrontend {
             Ok(pb::Level::Eventual) => Freshness::Eventual,
             Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
-        let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let timeout = self.timeout(request.deadline_ms);
+        if is_overdue(|| timeout) {
+            return Err(overdue_status());
+        }
+        let deadline = Instant::now() + timeout;
+        let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
         let default_level = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
-        let (reply, token) = result.map_err(|reason| token_rejection_status(reason, rejection_status))?;
+        let (reply, token) = match result {
+            Ok(result) => result,
+            Err(reason) => return Err(paced(token_rejection_status(reason, rejection_status), deadline).await),
+        };
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },
@@ -411,11 +431,23 @@ fn parse_token(bytes: &Bytes) -> Result<ReadToken, Status> {
     ReadToken::from_bytes(bytes).map_err(|_| Status::invalid_argument("the token is damaged: send it back unmodified"))
 }
 
+/// Whether a command renews leases of a store. Such a command is served however late it is.
+fn is_lease_renewal(group: &GroupEntry, command: &Bytes) -> bool {
+    store_of(group).is_some() && matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. }))
+}
+
+fn overdue_status() -> Status {
+    overload_status(
+        OverloadCause::Processor,
+        "this member's processor is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
+    )
+}
+
 /// The status for a request that the replica rejected.
 fn rejection_status(rejection: Refused) -> Status {
     let reason = rejection.to_string();
     match rejection {
-        Refused::Busy => concur_kv_grpc::overload_status(reason),
+        Refused::Busy => overload_status(OverloadCause::Queue, reason),
         Refused::Expired | Refused::Stopping => Status::unavailable(reason),
         Refused::Unknown => Status::deadline_exceeded(reason),
         Refused::NoSession => Status::aborted(reason),

@@ -5,6 +5,7 @@
 
 use super::NativeFrontend;
 use super::access::store_of;
+use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_proto::concur::v1 as pb;
@@ -30,7 +31,8 @@ pub(super) fn serve(
 ) -> ReceiverStream<Result<pb::WatchReply, Status>> {
     let (replies, stream) = mpsc::channel(REPLIES_MAX);
     let session = WatchSession { frontend, credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
-    tokio::spawn(session.run(requests));
+    tokio::spawn(request_task(session.run(requests)));
+    mark_bulk();
     ReceiverStream::new(stream)
 }
 
@@ -102,7 +104,7 @@ impl WatchSession {
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
-        self.watches.insert(id, self.tasks.spawn(forward_events(id, subscription, self.replies.clone())));
+        self.watches.insert(id, self.tasks.spawn(bulk_task(forward_events(id, subscription, self.replies.clone()))));
         Ok(())
     }
 }

@@ -63,7 +63,7 @@ pub use aliases::*;
 pub use dialer::{Connector, Dialer};
 pub use error::TlsError;
 #[cfg(feature = "connections")]
-pub use listener::ServerTls;
+pub use listener::{HANDSHAKES_MAX, ServerTls};
 #[cfg(feature = "connections")]
 pub use pem::{private_key, public_key};
 pub use policy::{TlsPolicy, Version};

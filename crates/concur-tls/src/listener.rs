@@ -10,16 +10,17 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, OtherError, ServerConfig, WantsVerifier};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of concurrent handshakes per listener. Further connections are closed.
-const HANDSHAKES_MAX: usize = 512;
+pub const HANDSHAKES_MAX: usize = 512;
 
 /// The number of sessions that a listener stores for resumption. The oldest is evicted first.
 const SESSIONS_MAX: usize = 256;
@@ -35,7 +36,7 @@ pub struct ServerTls {
     verification: Option<ClientVerification>,
     /// Whether clients are authenticated by the common name of their certificate.
     authenticates_clients: bool,
-    handshakes_in_flight: AtomicUsize,
+    handshake_permits: Semaphore,
     last_rejection_logged_at: Mutex<Option<Instant>>,
 }
 
@@ -82,7 +83,7 @@ impl ServerTls {
             identity,
             verification,
             authenticates_clients,
-            handshakes_in_flight: AtomicUsize::new(0),
+            handshake_permits: Semaphore::new(HANDSHAKES_MAX),
             last_rejection_logged_at: Mutex::new(None),
         })
     }
@@ -90,22 +91,25 @@ impl ServerTls {
     /// Performs the handshake, and returns the stream with the client's name if it is authenticated. Logs the reason and returns `None` if
     /// the client is rejected.
     pub async fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> Option<(Stream, Option<ClientName>)> {
-        let handshake_count = self.handshakes_in_flight.fetch_add(1, Ordering::Relaxed);
-        let result = if handshake_count < HANDSHAKES_MAX {
-            self.clone().handshake(stream).await
-        } else {
-            Err("too many concurrent handshakes".into())
+        let result = match self.handshake_permits.try_acquire() {
+            Ok(_permit) => {
+                let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.clone().handshake(stream)).await;
+                result.unwrap_or_else(|_| Err("the handshake timed out".into()))
+            }
+            Err(_) => Err(format!("{HANDSHAKES_MAX} TLS handshakes are already in progress")),
         };
-        self.handshakes_in_flight.fetch_sub(1, Ordering::Relaxed);
         result.map_err(|reason| self.log_rejection(from, &reason)).ok()
     }
 
     async fn handshake(self: Arc<Self>, stream: TcpStream) -> Result<(Stream, Option<ClientName>), String> {
+        // In a reconnect storm, many clients give up while they wait to be accepted. Signing for them would delay the rest.
+        if stream.ready(Interest::READABLE).await.map_err(|error| error.to_string())?.is_read_closed() {
+            return Err("the client closed the connection before the handshake".into());
+        }
         let acceptor = self.clone();
         let join_result = tokio::task::spawn_blocking(move || Arc::new(acceptor.configuration())).await;
         let configuration = join_result.map_err(|_| "the node is stopping".to_owned())?;
-        let handshake_future = TlsAcceptor::from(configuration).accept(stream);
-        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake_future).await.map_err(|_| "the handshake timed out".to_owned())?;
+        let result = TlsAcceptor::from(configuration).accept(stream).await;
         let stream = result.map_err(|error| describe_handshake_error(&error))?;
         let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).filter(|_| self.authenticates_clients);
         // A certificate without a common name yields an empty name, which has only anonymous permissions.

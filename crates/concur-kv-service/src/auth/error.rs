@@ -14,6 +14,9 @@ pub enum AuthError {
     /// This node has only the public key of its JWTs.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnlyKey,
+    /// The queue of passwords to hash or verify is full.
+    #[error("too many passwords are waiting to be hashed; retry later")]
+    TooManyPasswords,
     /// A queue is full, the node is stopping, or the store could not be read.
     #[error(transparent)]
     Unavailable(#[from] StoreRequestError),

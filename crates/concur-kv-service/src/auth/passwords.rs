@@ -50,7 +50,7 @@ impl PasswordHasher {
     }
 
     async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, AuthError> {
-        let _slot = self.queue_slots.try_acquire().map_err(|_| StoreRequestError::Busy)?;
+        let _slot = self.queue_slots.try_acquire().map_err(|_| AuthError::TooManyPasswords)?;
         // The permit moves into the task, because hashing continues even if the caller stops waiting.
         let permit = self.workers.clone().acquire_owned().await.map_err(|_| StoreRequestError::Stopped)?;
         let run = move || {

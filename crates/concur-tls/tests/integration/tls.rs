@@ -2,16 +2,37 @@
 
 use crate::common::{TestCa, dial, dialer, echo, options, start_echo_server};
 use concur_testkit::TempDir;
-use concur_tls::{ClientName, Dialer, ServerTls, Stream, TlsError, TlsOptions, TlsPolicy, self_signed};
+use concur_tls::{ClientName, Dialer, HANDSHAKES_MAX, ServerTls, Stream, TlsError, TlsOptions, TlsPolicy, self_signed};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use time::{Duration, OffsetDateTime};
 use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
 
 /// Returns the certificate that the server presented, in DER.
 fn server_certificate(stream: &Stream) -> Vec<u8> {
     let Stream::Tls(stream) = stream else { panic!("the stream is not TLS") };
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
+}
+
+#[tokio::test]
+async fn abandoned_handshakes_release_their_slots() {
+    let scratch = TempDir::new("abandoned");
+    let ca = TestCa::new(&scratch, "ca");
+    let tls = Arc::new(ServerTls::new(options(&ca.sign("server", "server", "localhost", 1), None), TlsPolicy::default()).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    for _ in 0..HANDSHAKES_MAX {
+        let _silent_client = TcpStream::connect(address).await.unwrap();
+        let (stream, from) = listener.accept().await.unwrap();
+        assert!(pin!(tls.clone().accept(stream, from)).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+    tokio::spawn(async move { dial(&dialer(TlsOptions { trusted_ca_file: ca.file(), ..TlsOptions::default() }), address).await });
+    let (stream, from) = listener.accept().await.unwrap();
+    assert!(tls.accept(stream, from).await.is_some());
 }
 
 #[tokio::test]

@@ -1,0 +1,51 @@
+//! The gRPC status of a request that is rejected because a resource is exhausted.
+//!
+//! etcd's clients compare an error's exact text, so the cause and the retry delay travel as metadata.
+
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// The text that etcd's clients recognise as overload.
+pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+/// The metadata that tells a client how long to wait before it retries.
+pub const PUSHBACK_HEADER: &str = "grpc-retry-pushback-ms";
+/// The metadata that names the [`OverloadCause`].
+pub const CAUSE_HEADER: &str = "concur-cause";
+
+/// The resource that a rejected request lacked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OverloadCause {
+    /// The namespace's queue is full or drains too slowly.
+    Queue,
+    /// The request waited too long to be read from its connection.
+    Processor,
+    /// Partially received requests hold too much memory.
+    RequestMemory,
+    /// Too many passwords wait to be hashed.
+    PasswordHashing,
+    /// A snapshot is being sent.
+    Snapshot,
+    /// There are too many watch streams, or one has too many unread responses.
+    Watches,
+}
+
+impl OverloadCause {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Queue => "queue",
+            Self::Processor => "processor",
+            Self::RequestMemory => "request_memory",
+            Self::PasswordHashing => "password_hashing",
+            Self::Snapshot => "snapshot",
+            Self::Watches => "watches",
+        }
+    }
+}
+
+/// The status for a request that had no effect, and may be retried after a delay.
+pub fn overload_status(cause: OverloadCause, message: impl Into<String>) -> Status {
+    let mut status = Status::resource_exhausted(message);
+    status.metadata_mut().insert(PUSHBACK_HEADER, MetadataValue::from_static("200"));
+    status.metadata_mut().insert(CAUSE_HEADER, MetadataValue::from_static(cause.name()));
+    status
+}

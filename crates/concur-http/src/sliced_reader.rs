@@ -1,0 +1,106 @@
+//! `SlicedReader` bounds how long one poll of a connection reads.
+//!
+//! The `h2` crate decodes frames until a read would block, which never happens while a client sends faster than the server decodes. Once
+//! a slice has ended, reads here return `Pending` and the task is woken again. The rest stays in the socket, where TCP slows the client.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// How long one poll may start further reads. Handling the requests takes about as long again.
+const SLICE_TIME: Duration = Duration::from_micros(500);
+
+pub(super) struct SlicedReader<S> {
+    stream: S,
+    slice: Slice,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Slice {
+    /// Nothing was read yet. The first read is always allowed.
+    Unused,
+    Open {
+        ends_at: Instant,
+    },
+    /// The socket is empty, and will wake the task.
+    Drained,
+    /// The time is up, and the socket may have more.
+    Expired,
+}
+
+impl<S> SlicedReader<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, slice: Slice::Unused }
+    }
+
+    /// Ends the slice, and allows the next one. Returns whether it ended before the socket was empty.
+    pub(super) fn finish_slice(&mut self) -> bool {
+        std::mem::replace(&mut self.slice, Slice::Unused) == Slice::Expired
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for SlicedReader<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.slice {
+            Slice::Drained | Slice::Expired => return Poll::Pending,
+            Slice::Open { ends_at } if Instant::now() >= ends_at => {
+                self.slice = Slice::Expired;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Slice::Open { .. } | Slice::Unused => {}
+        }
+        let result = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        if result.is_pending() {
+            self.slice = Slice::Drained;
+        } else if self.slice == Slice::Unused {
+            self.slice = Slice::Open { ends_at: Instant::now() + SLICE_TIME };
+        }
+        result
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for SlicedReader<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use tokio::io::AsyncReadExt;
+
+    #[test]
+    fn endless_input_is_read_in_slices_without_loss() {
+        let mut reader = SlicedReader::new(tokio::io::repeat(7));
+        for _ in 0..3 {
+            let mut read_count = 0;
+            while let Some(byte) = reader.read_u8().now_or_never() {
+                assert_eq!(byte.unwrap(), 7);
+                read_count += 1;
+            }
+            assert!(read_count > 0 && reader.finish_slice());
+        }
+    }
+
+    #[test]
+    fn empty_socket_is_no_backlog() {
+        let (_client, server) = tokio::io::duplex(8);
+        let mut reader = SlicedReader::new(server);
+        assert!(reader.read_u8().now_or_never().is_none());
+        assert!(!reader.finish_slice());
+    }
+}
