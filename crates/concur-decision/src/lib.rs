@@ -12,6 +12,7 @@
 //! that another replica began.
 
 mod registry;
+mod saturation;
 
 pub mod epaxos;
 pub mod fastpaxos;

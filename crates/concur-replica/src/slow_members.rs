@@ -25,6 +25,8 @@ const STRIKES_MAX: u32 = 3;
 const PROBE_BYTES: usize = 256 << 10;
 /// A round starts if every write or sync of a whole period took this long.
 const SLOW_LATENCY: Duration = Duration::from_millis(50);
+/// No round starts while data waits this long on the links. Its probes would measure the queues, and delay the recovery.
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(2);
 /// The interval between rounds while a verdict is changing. Otherwise it doubles, up to the maximum.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_secs(4);
@@ -93,6 +95,9 @@ impl SlowMembers {
         self.best_latency = self.best_latency.into_iter().chain(period_latency).min();
         if std::mem::replace(&mut self.applied_count, applied_count) == applied_count {
             return; // The group is idle.
+        }
+        if cx.link_delays.group >= QUEUE_DELAY_MAX {
+            return;
         }
         let is_saturated = congestion.saturated_at().is_some_and(|at| cx.now.since(at) < PERIOD);
         let is_slow = is_saturated || self.sync_latency.max(period_latency.unwrap_or_default()) >= SLOW_LATENCY;

@@ -71,7 +71,11 @@ impl EPaxos {
         }
         let (mut decisions, mut remaining_range, mut bytes) = (Vec::new(), None, 0);
         let mut examined_count = 0;
-        for range in ranges {
+        let mut is_admitted = |lane_ranges: &&[InstanceRange]| {
+            self.peers.get_mut(&to).is_none_or(|peer| peer.catch_up_gate.admit(lane_ranges[0].first, &cx.link_delays, cx.now))
+        };
+        let admitted_ranges: Vec<_> = ranges.chunk_by(|a, b| a.first.lane == b.first.lane).filter(&mut is_admitted).flatten().collect();
+        for range in admitted_ranges {
             let (lane, from) = (range.first.lane, range.first.number);
             let end = from.saturating_add(range.count.min(RANGE_LENGTH_MAX));
             if !self.has_decision(range.first) && self.discarded_instances.contains(range.first) {

@@ -2,6 +2,7 @@
 
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record};
 use super::state::{EPaxos, Stage, voted_value};
+use crate::saturation::is_saturated;
 use concur_core::{Context, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 impl EPaxos {
@@ -24,6 +25,8 @@ impl EPaxos {
         let holders =
             self.driven_instances.get(&instance).map_or(ReplicaSet::EMPTY, |driven_instance| driven_instance.holders).without(self.me);
         let others = cx.config.others();
+        // On saturated links, a peer that has not responded is about to receive the command. Otherwise it requests it.
+        let holders = if is_saturated(&cx.link_delays) { others } else { holders };
         let vote = self.vote(instance).expect("a decided instance has a vote");
         let deps = vote.deps.clone();
         if vote.is_noop {

@@ -4,6 +4,7 @@ use super::compaction::lane_end;
 use super::conflict_index::ConflictIndex;
 use super::messages::{Deps, InstanceStatus, Payload, Pledge, Record, Vote};
 use super::state::{EPaxos, Lane, Peer, QuorumSizes, VoterPledges, voted_value};
+use crate::saturation::CatchUpGate;
 use concur_core::{Boot, Context, Corrupt, Frontier, Instance, LaneId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,6 +44,7 @@ fn initial_state(cx: &Context<EPaxos>) -> EPaxos {
     let voters: Vec<ReplicaId> = cx.config.voters().iter().collect();
     let lanes = voters.len();
     let new_peer = || Peer {
+        catch_up_gate: CatchUpGate::default(),
         committed_below: vec![0; lanes],
         discarded_below: vec![0; lanes],
         floor: vec![0; lanes],

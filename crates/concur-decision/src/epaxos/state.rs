@@ -2,6 +2,7 @@
 
 use super::conflict_index::ConflictIndex;
 use super::messages::{Deps, Pledge, RecoveryReport, Vote};
+use crate::saturation::CatchUpGate;
 use concur_core::{Ballot, BatchId, Footprint, Frontier, Instance, LaneId, ReadId, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -143,6 +144,7 @@ pub(super) struct Peer {
     pub(super) ticks_since_contact: u32,
     /// Whether the connection to the peer is down.
     pub(super) is_down: bool,
+    pub(super) catch_up_gate: CatchUpGate,
 }
 
 /// A round of reads.

@@ -10,6 +10,7 @@ use super::messages::{Message, Timer};
 use super::state::{FastPaxos, Role, Stage, Tally};
 use super::value_selection::{VoteId, select_value};
 use super::{BACKLOG_MAX, CLASSIC_DECISION, COLLISION, COORDINATED_RECOVERY, HOLE_FILLED, main_ballot, recovery_ballot};
+use crate::saturation::is_saturated;
 use crate::slots::Vote;
 use concur_core::{Ballot, BatchId, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,9 @@ impl FastPaxos {
         if cx.config.quorums.is_quorum(Phase::Accept, *votes) {
             let (value, votes) = (Arc::clone(value), *votes);
             cx.note(CLASSIC_DECISION, Some(Instance::slot(slot)));
-            self.broadcast_decision(slot, &value, votes, cx);
+            // On saturated links, a voter that has not responded is about to receive the value. Otherwise it requests it.
+            let holders = if is_saturated(&cx.link_delays) { cx.config.voters() } else { votes };
+            self.broadcast_decision(slot, &value, holders, cx);
             self.learn_decision(slot, value, cx);
         }
     }

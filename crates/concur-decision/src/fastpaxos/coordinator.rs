@@ -10,6 +10,7 @@ use super::value_selection::select_value;
 use super::{
     CLOSED_FOR_RECONFIG, COORDINATOR_ELECTED, COORDINATOR_RESIGNED, FELL_BACK_TO_CLASSIC, HOLE_FILLED, RETURNED_TO_FAST, only_replica,
 };
+use crate::saturation::is_saturated;
 use crate::slots::Slot;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
@@ -77,7 +78,9 @@ impl FastPaxos {
     pub(super) fn can_open_fast_round(&self, cx: &Context<Self>) -> bool {
         let Role::CoordinatorState(coordinator) = &self.role else { return false };
         let has_few_holes = self.slots.known_below().saturating_sub(coordinator.next_slot) <= HOLES_MAX as u64;
-        coordinator.hold_down_ticks == 0 && has_few_holes && self.is_fast_round_pending() && self.is_fast_quorum_alive(cx)
+        // Each collision sends values again, which saturated links cannot afford.
+        let is_held_down = coordinator.hold_down_ticks > 0 || is_saturated(&cx.link_delays);
+        !is_held_down && has_few_holes && self.is_fast_round_pending() && self.is_fast_quorum_alive(cx)
     }
 
     /// Whether the ballot will become fast once collisions stop.
@@ -195,7 +198,7 @@ impl FastPaxos {
         cx.send(only_replica(self.me), Message::DiskProbe { ballot: self.promised_ballot });
         self.send_lead(cx.config.others(), cx);
         let is_fast = matches!(&self.role, Role::CoordinatorState(coordinator) if coordinator.first_fast_slot.is_some());
-        if self.is_contended() || (is_fast && !self.is_fast_quorum_alive(cx)) {
+        if self.is_contended() || (is_fast && (!self.is_fast_quorum_alive(cx) || is_saturated(&cx.link_delays))) {
             return self.fall_back(cx);
         }
         if self.reprepare_if_stalled(cx) {
@@ -224,7 +227,7 @@ impl FastPaxos {
         matches!(&self.role, Role::CoordinatorState(coordinator) if coordinator.first_fast_slot.is_some() && coordinator.contention.score >= CONTENTION_SCORE_MAX)
     }
 
-    /// Closes the fast round because of contention, or because too few voters are alive.
+    /// Closes the fast round because of contention or saturated links, or because too few voters are alive.
     pub(super) fn fall_back(&mut self, cx: &mut Context<Self>) {
         if self.is_fast_quorum_alive(cx) {
             self.fallback_count = (self.fallback_count + 1).min(FALLBACK_COUNT_MAX);

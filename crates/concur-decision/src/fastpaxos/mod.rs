@@ -30,7 +30,7 @@
 //! [`FastPaxos`] uses classic rounds only.
 //!
 //! **Falling back.** The coordinator tracks the share of *contended* slots, in which values collided or votes were missing. If it is too
-//! high, or too few voters are alive for a fast quorum, the coordinator closes the fast round by running phase 1 at its next even ballot
+//! high, links are saturated, or too few voters are alive for a fast quorum, the coordinator runs phase 1 at its next even ballot
 //! and stays classic for a hold-down period; other replicas forward their values to it. It returns to fast rounds by sending "any" for the
 //! slots that it has not used. A reconfiguration entry is never proposed in a fast round: the coordinator closes the round, proposes the
 //! entry, and opens no fast round while it is pending.

@@ -20,7 +20,8 @@ impl Mencius {
         }
         // Queued data may hold the decisions. If not, the peer asks again.
         if !cx.link_delays.backlogged_peers.contains(from) {
-            self.send_decisions(from, owner, span, cx);
+            let has_values = self.peers.admit_owner_request(from, owner, span.from, cx);
+            self.send_decisions_with(from, owner, span, has_values, cx);
         }
     }
 

@@ -127,6 +127,11 @@ impl Mencius {
     /// Sends a peer as many decisions in an owner's slots as fit in one message. This replica's own skips may not be durable yet, so the
     /// message waits for pending records.
     pub(super) fn send_decisions(&self, to: ReplicaId, owner: ReplicaId, span: SlotRange, cx: &mut Context<Self>) {
+        self.send_decisions_with(to, owner, span, true, cx);
+    }
+
+    /// Like [`send_decisions`](Self::send_decisions), but with only the no-ops unless `has_values`.
+    pub(super) fn send_decisions_with(&self, to: ReplicaId, owner: ReplicaId, span: SlotRange, has_values: bool, cx: &mut Context<Self>) {
         if span.from < self.slots.base() {
             self.send_compacted(to, cx);
         }
@@ -135,7 +140,7 @@ impl Mencius {
         let end = span.end.min(from.saturating_add(RESPONSE_SLOTS_MAX.saturating_mul(self.stride())));
         for slot in self.slots_of(index, SlotRange { from, end }) {
             let value = match self.slots.get(slot) {
-                Some(Slot::Decided(value)) => value,
+                Some(Slot::Decided(value)) if has_values || value.is_noop() => value,
                 // A skip that is not durable yet.
                 Some(Slot::Open { vote: Some((super::BALLOT_ZERO, value)), .. }) if value.is_noop() => value,
                 _ => continue,

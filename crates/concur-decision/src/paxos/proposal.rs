@@ -11,7 +11,8 @@
 //! For example, with voters r0, r1 and r2 in an idle group, r2 proposes `v`: it prepares slot 2 in round 2, and slots 0 and 1 in round 1.
 //! After two round trips slots 0 and 1 hold no-ops and slot 2 holds `v`. So idle or failed replicas never delay a busy one.
 //!
-//! A replica that has seen no competing proposer during its last few proposals takes every slot in order, so that none is wasted.
+//! A replica that has seen no competing proposer during its last few proposals takes every slot in order, so that none is wasted,
+//! unless links are saturated.
 //!
 //! **Distant replicas.** A distant replica's requests would always arrive after its turn was filled. So a replica that finds its slot
 //! filled doubles its *lookahead* each time until it finds an untouched slot, and then reduces it gradually. The slots in between are left
@@ -22,8 +23,9 @@
 
 use super::messages::{BallotRange, Message, NUMBER_MAX, Record, push_slot};
 use super::{DrivenSlot, LocalValue, Paxos, TURN_SKIPPED, VALUE_MOVED};
+use crate::saturation::is_saturated;
 use crate::slots::Slot;
-use concur_core::{Ballot, Context, Instance, Phase, Refusal, Value};
+use concur_core::{Ballot, Context, Instance, LinkDelays, Phase, Refusal, Value};
 use std::sync::Arc;
 
 /// After this many proposals without a competing proposer, a replica takes every slot.
@@ -59,9 +61,10 @@ impl SlotPicker {
         self.uncontended_proposal_count = 0;
     }
 
-    /// Whether another replica has proposed during this replica's last few proposals.
-    fn is_contended(&self) -> bool {
-        self.uncontended_proposal_count < UNCONTENDED_PROPOSALS_MIN
+    /// Whether another replica has proposed during this replica's last few proposals, or links are saturated. One lost slot then makes the
+    /// replica send all its later batches again.
+    fn keeps_turns(&self, delays: &LinkDelays) -> bool {
+        self.uncontended_proposal_count < UNCONTENDED_PROPOSALS_MIN || is_saturated(delays)
     }
 
     /// Records that some replica knows every decision below this slot.
@@ -130,7 +133,7 @@ impl Paxos {
     /// The slot for the next value of this replica.
     fn choose_slot(&self, cx: &Context<Self>) -> u64 {
         let from = self.lowest_candidate_slot();
-        if !self.slot_picker.is_contended() {
+        if !self.slot_picker.keeps_turns(&cx.link_delays) {
             return from.max(self.slots.known_below());
         }
         let from = from + self.slot_picker.lookahead_turns * cx.config.voters().len() as u64;
@@ -188,7 +191,7 @@ impl Paxos {
         }
         cx.persist(Record::Promised { ranges: prepare_ranges.clone() });
         // Competing proposers choose their slots by the promises that they know of, so they need the request as early as a retry.
-        let attempt = attempt.max(u32::from(self.slot_picker.is_contended()));
+        let attempt = attempt.max(u32::from(self.slot_picker.keeps_turns(&cx.link_delays)));
         cx.solicit(Phase::Prepare, attempt, Message::Prepare { ranges: prepare_ranges });
         self.start_ticking(cx);
     }

@@ -2,7 +2,8 @@
 //! has compacted them.
 
 use super::log::Slots;
-use concur_core::{Context, Protocol, ReplicaId, ReplicaSet, Value, wire_enum};
+use crate::saturation::CatchUpGate;
+use concur_core::{Context, Instance, LaneId, Protocol, ReplicaId, ReplicaSet, Value, wire_enum};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,6 +69,9 @@ struct Peer {
     ticks_since_contact: u32,
     /// Whether the connection to the peer is down.
     is_down: bool,
+    catch_up_gate: CatchUpGate,
+    /// For requests about one owner's slots, with a lane for each owner.
+    owner_gate: CatchUpGate,
 }
 
 impl PeerTracker {
@@ -130,6 +134,12 @@ impl PeerTracker {
         peers_ahead.max_by_key(|(id, peer)| (!peer.is_down, peer.decided_below, std::cmp::Reverse(**id))).map(|(&id, _)| id)
     }
 
+    /// Records a peer's request for an owner's slots from `slot` on. Returns whether their values can no longer be in transit.
+    pub(crate) fn admit_owner_request<P: Protocol>(&mut self, from: ReplicaId, owner: ReplicaId, slot: u64, cx: &Context<P>) -> bool {
+        let first = Instance { lane: LaneId(owner.0), number: slot };
+        self.peers.get_mut(&from).is_none_or(|peer| peer.owner_gate.admit(first, &cx.link_delays, cx.now))
+    }
+
     /// Handles a catch-up message from a peer.
     pub(crate) fn handle_catch_up<P: Protocol>(
         &mut self,
@@ -148,6 +158,8 @@ impl PeerTracker {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.decided_below = peer.decided_below.max(peer_decided_below);
         }
+        let mut may_be_in_transit =
+            |slot| self.peers.get_mut(&from).is_some_and(|peer| !peer.catch_up_gate.admit(Instance::slot(slot), &cx.link_delays, cx.now));
         match message {
             CatchUp::Summary { decided_below, known_below } => {
                 slots.observe_slots_below(known_below);
@@ -157,7 +169,7 @@ impl PeerTracker {
             }
             CatchUp::Request { from } if from < slots.base() => outcome.response = Some(CatchUp::Compacted { below: slots.base() }),
             // The queued data may hold the decisions. If not, the peer asks again.
-            CatchUp::Request { .. } if is_backlogged => {}
+            CatchUp::Request { from } if is_backlogged || may_be_in_transit(from) => {}
             CatchUp::Request { from } => {
                 let values = slots.decisions_from(from, bytes_max);
                 if !values.is_empty() {
