@@ -9,7 +9,7 @@ use crate::output::OutputArgs;
 use crate::serve::parse_strategy;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{Fault, Options, Progress, Report, SweepConfig};
+use concur_sim::{Fault, Options, Progress, Report, SweepConfig, overload};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -47,6 +47,9 @@ pub(crate) struct CheckArgs {
     /// Write order of the store [default: chosen per seed]
     #[arg(long, env = "CONCUR_ORDER", value_enum, value_name = "ORDER")]
     order: Option<Order>,
+    /// Add a flood, a slow link, a slow disk or a cut-off follower to each run, and check goodput, leases and recovery
+    #[arg(long, env = "CONCUR_OVERLOAD", conflicts_with_all = ["groups", "replay", "latency"])]
+    overload: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -90,6 +93,7 @@ impl CheckArgs {
             replay::write_replay(&options, seed, file)?;
         }
         let report = match self.seed {
+            Some(seed) if self.overload => overload::report_seed(&options, seed),
             Some(seed) => Report::of_seed(&options, seed),
             None => self.run_sweep(options),
         };
@@ -124,11 +128,12 @@ impl CheckArgs {
             sweep.threads = threads.into();
         }
         let is_terminal = std::io::stderr().is_terminal();
-        let report = Report::of(&sweep, |progress| {
+        let on_progress = |progress| {
             if is_terminal {
                 print_progress(progress);
             }
-        });
+        };
+        let report = if self.overload { overload::report(&sweep, on_progress) } else { Report::of(&sweep, on_progress) };
         if is_terminal {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }

@@ -3,14 +3,16 @@
 //! The CLI's additions, such as other output formats, are not included.
 
 use crate::fault::Fault;
+use crate::kind::{Kind, StoreKind};
+use crate::overload;
 use crate::report::Report;
 use crate::schedule::Options;
 use crate::simulator::Simulator;
-use crate::sweep::{Progress, SweepConfig};
+use crate::sweep::{Sweep, SweepConfig};
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
+                     [--overload] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 /// Runs a sweep or replays one seed, depending on the flags, and prints the result. Returns 0 if every invariant held, 1 on a violation or
 /// insufficient coverage, 2 if a checker was inconclusive, and 64 if the flags are invalid.
@@ -46,19 +48,28 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
     if let Some(list) = text("--faults") {
         options.faults = Fault::parse(list).map_err(|_| "--faults")?;
     }
+    let is_overload = args.iter().any(|arg| arg == "--overload");
+    if is_overload && (simulator.kind.name() != StoreKind.name() || options.groups > 1) {
+        return Err("--overload runs one group of the key-value store".to_owned());
+    }
     if let Some(seed) = flag_number("--seed")? {
         if let Some(seeds) = flag_number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
         }
-        return Ok(print_report(&simulator.report_seed(&options, seed)));
+        return Ok(print_report(&if is_overload { overload::report_seed(&options, seed) } else { simulator.report_seed(&options, seed) }));
     }
     let mut config = SweepConfig::new(options, flag_number("--first")?.unwrap_or(0), flag_number("--seeds")?.unwrap_or(1_000));
     config.threads = flag_number("--threads")?.map_or(config.threads, |threads| threads as usize);
     if args.iter().any(|arg| arg == "--first-violation") {
-        return Ok(print_first_violation(simulator, &SweepConfig { failures_max: 1, ..config }));
+        let config = SweepConfig { failures_max: 1, ..config };
+        return Ok(print_first_violation(&if is_overload {
+            overload::report(&config, |_| {}).sweep
+        } else {
+            simulator.sweep(&config, |_| {})
+        }));
     }
     config.failures_max = flag_number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
-    Ok(print_report(&simulator.report(&config, |_: Progress| {})))
+    Ok(print_report(&if is_overload { overload::report(&config, |_| {}) } else { simulator.report(&config, |_| {}) }))
 }
 
 fn print_report(report: &Report) -> u8 {
@@ -66,9 +77,8 @@ fn print_report(report: &Report) -> u8 {
     report.exit_code
 }
 
-/// Runs a sweep and prints only its first violation.
-fn print_first_violation(simulator: Simulator<'_>, config: &SweepConfig) -> u8 {
-    let sweep = simulator.sweep(config, |_| {});
+/// Prints only the first violation of a sweep.
+fn print_first_violation(sweep: &Sweep) -> u8 {
     let Some(failure) = sweep.failures.first() else {
         println!("valid: {} seeds", sweep.coverage.seeds);
         return 0;

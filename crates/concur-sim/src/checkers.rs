@@ -7,5 +7,6 @@ pub(crate) mod instrumented_machine;
 mod leader_stability;
 pub(crate) mod ledger;
 mod liveness;
+mod overload;
 mod preferred_leader;
 mod watcher;

@@ -22,6 +22,8 @@
 //! measures commit latencies, which must equal closed forms. [`check_strategy!`] combines these with simulations of the protocol cores
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
+//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery.
+//!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
 //!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
@@ -52,6 +54,7 @@ mod nodes;
 mod observation;
 mod operator;
 mod outcome;
+pub mod overload;
 mod panic_guard;
 mod plan;
 mod recording;

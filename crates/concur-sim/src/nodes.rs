@@ -4,6 +4,7 @@
 mod disk;
 mod messages;
 mod requests;
+mod resources;
 mod step;
 
 use crate::checkers::instrumented_machine::InstrumentedMachine;
@@ -29,6 +30,9 @@ use std::time::Duration;
 
 /// The bytes of a checkpoint that are written at once, small enough that most checkpoints take several writes.
 pub(crate) const CHECKPOINT_STEP_BYTES: usize = 4096;
+/// The settings of a real node, which an overload run uses.
+const NODE_QUEUE_DELAY_TARGET: Duration = Duration::from_millis(100);
+const NODE_BUNDLE_COMMANDS_MIN: usize = 16;
 
 impl World<'_> {
     /// Starts a node's process.
@@ -225,7 +229,7 @@ impl World<'_> {
 
     /// The settings of a group's replica; `None` if the machine is not in that group.
     fn replica_settings(&mut self, group: usize, node_index: usize) -> Option<Settings> {
-        let Self { schedule, nodes, groups, .. } = &mut *self;
+        let Self { schedule, nodes, groups, overload, .. } = &mut *self;
         let (membership, node) = (&groups[group].membership, &mut nodes[node_index]);
         let local_group = &mut node.groups[group];
         let id = local_group.id.filter(|_| local_group.may_start)?;
@@ -269,6 +273,10 @@ impl World<'_> {
         settings.ack_before_apply = schedule.acks_before_apply();
         settings.bundle_commands_min = schedule.bundle_commands_min();
         settings.queue_delay_target = schedule.queue_delay_target();
+        if let Some(overload) = overload {
+            (settings.queue_delay_target, settings.bundle_commands_min) = (Some(NODE_QUEUE_DELAY_TARGET), Some(NODE_BUNDLE_COMMANDS_MIN));
+            (settings.batch_bytes_max, settings.detects_slow_members) = (overload.schedule.batch_bytes_max, true);
+        }
         settings.feature_level_max = node.feature_level;
         settings.is_recording_decisions = true;
         Some(settings)
@@ -326,7 +334,8 @@ impl World<'_> {
         let tuning = &self.schedule.tuning;
         let Some(driver) = self.nodes[node_index].driver(group) else { return Ok(()) };
         let exceeds_window = driver.replica.fullest_lane_batch_count() > tuning.batches_in_flight_max;
-        if exceeds_window || driver.pending_requests.len() > 2_000 {
+        let pending_requests_max = 2_000 + self.overload.as_ref().map_or(0, |_| driver.replica.settings().pending_commands_max);
+        if exceeds_window || driver.pending_requests.len() > pending_requests_max {
             return Err(Violation::new(
                 "bounds",
                 format!("r{node_index} exceeds its limit of in-flight batches or pending requests: {:?}", driver.replica.status()),

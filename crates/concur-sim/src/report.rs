@@ -14,7 +14,7 @@ use std::time::Duration;
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
 /// The most lines of a trace that are printed.
-const TRACE_LINES_MAX: usize = 160;
+pub(crate) const TRACE_LINES_MAX: usize = 160;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
@@ -39,6 +39,24 @@ impl Report {
     pub fn of_seed(options: &Options, seed: u64) -> Self {
         Simulator::STORE.report_seed(options, seed)
     }
+
+    /// Ends the text of a sweep's report with its verdict.
+    pub(crate) fn conclude(sweep: Sweep, lacks_coverage: bool, mut text: String) -> Self {
+        let is_violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
+        let exit_code = match (is_violated, sweep.failures.is_empty()) {
+            (true, _) => 1,
+            (false, false) => 2,
+            (false, true) => u8::from(lacks_coverage),
+        };
+        let verdict = match exit_code {
+            0 => "valid",
+            2 => "unknown: a checker ran out of budget",
+            _ if is_violated => "violated",
+            _ => "not covered: a required fault or transition occurred too rarely",
+        };
+        let _ = writeln!(text, "{verdict}");
+        Self { sweep, exit_code, verdict, text }
+    }
 }
 
 impl Simulator<'_> {
@@ -55,21 +73,7 @@ impl Simulator<'_> {
         if let Some(failure) = sweep.failures.first() {
             write_shrunk_failure(*self, &mut text, options, failure);
         }
-        let is_violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
-        let lacks_coverage = sweep.failures.is_empty() && !missing_coverage.is_empty();
-        let exit_code = match (is_violated, sweep.failures.is_empty()) {
-            (true, _) => 1,
-            (false, false) => 2,
-            (false, true) => u8::from(lacks_coverage),
-        };
-        let verdict = match exit_code {
-            0 => "valid",
-            2 => "unknown: a checker ran out of budget",
-            _ if is_violated => "violated",
-            _ => "not covered: a required fault or transition occurred too rarely",
-        };
-        let _ = writeln!(text, "{verdict}");
-        Report { sweep, exit_code, verdict, text }
+        Report::conclude(sweep, !missing_coverage.is_empty(), text)
     }
 
     /// Like [`Report::of_seed`], for this simulator's kind of state machine.
@@ -88,7 +92,7 @@ impl Simulator<'_> {
         let mut sweep = Sweep::default();
         sweep.coverage.add(&outcome);
         (sweep.completed, sweep.events, sweep.virtual_time, sweep.fingerprint) = (completed_count, events, duration, fingerprint);
-        sweep.failures.extend(Failure::of(*self, options, seed, outcome.verdict));
+        sweep.failures.extend(Failure::of(seed, outcome.verdict, replay_command(*self, options, seed)));
         let (exit_code, verdict) = match sweep.failures.first().map(|failure| failure.violation.is_some()) {
             None => (0, "valid"),
             Some(true) => (1, "violated"),
@@ -108,6 +112,12 @@ fn write_summary(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
     for line in sweep.coverage.lines(&options.strategy, &options.faults) {
         let _ = writeln!(text, "{line}");
     }
+    write_totals(text, config, sweep);
+}
+
+/// Writes the size and the speed of a sweep.
+pub(crate) fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
+    let options = &config.options;
     let replicas = options.replicas.map_or("3 to 7".to_owned(), |n| n.to_string());
     let group_suffix = if options.groups > 1 { format!(" in {} groups", options.groups) } else { String::new() };
     let _ = writeln!(

@@ -16,8 +16,10 @@ use crate::world::client::Client;
 use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::local_group::Requester;
+use crate::world::overload_state::OverloadState;
 use crate::world::trace::Trace;
 use crate::{Outcome, Verdict};
+use concur_core::Freshness;
 
 /// Runs a schedule.
 pub fn run(schedule: &Schedule) -> Outcome {
@@ -98,9 +100,11 @@ impl World<'_> {
         if let Err(violation) = ledger.decisions.check_conflicts_ordered().and_then(|()| ledger.check_arrival_order()) {
             return Verdict::Violated(violation);
         }
-        let clients =
-            clients.iter().map(|client| ClientHistory { weak_read_level: client.weak_read_level, entries: &client.history }).collect();
-        checker.check_history(&History { seed: self.schedule.seed, clients, ledger })
+        let open_loop_entries = self.overload.as_ref().map(OverloadState::history);
+        let open_loop_client = open_loop_entries.iter().map(|entries| ClientHistory { weak_read_level: Freshness::Eventual, entries });
+        let clients = clients.iter().map(|client| ClientHistory { weak_read_level: client.weak_read_level, entries: &client.history });
+        let (clients, is_searchable) = (clients.chain(open_loop_client).collect(), open_loop_entries.is_none());
+        checker.check_history(&History { seed: self.schedule.seed, clients, ledger, is_searchable })
     }
 
     pub(crate) fn run_events(&mut self) -> Result<(), Violation> {
@@ -172,6 +176,7 @@ impl World<'_> {
             Event::Reply { group, to: Requester::Operator(task), attempt, result, .. } => {
                 self.handle_operator_reply(group, task, attempt, result)
             }
+            Event::Reply { to: Requester::OpenLoop(index), result, .. } => self.handle_open_loop_reply(index, result),
             Event::ClientTimeout { group, client, attempt } => self.handle_client_timeout(group, client, attempt),
             Event::OperatorTimeout { group, task, attempt } => self.handle_operator_timeout(group, task, attempt),
             Event::ChangeDue { group, task } => self.try_planned_change(group, task),
@@ -194,6 +199,8 @@ impl World<'_> {
             Event::PeerHint { node, peer, health } => self.handle_peer_hint(node, peer, health),
             Event::Heal => self.heal_all_faults(),
             Event::PeriodicCheck => self.run_periodic_checks(),
+            Event::PacketSent { node, boot } => self.handle_packet_sent(node, boot),
+            Event::Overload(event) => self.handle_overload_event(event),
         }
     }
 
@@ -206,6 +213,7 @@ impl World<'_> {
                 let to = match to {
                     Requester::Client(client) => *client as u64,
                     Requester::Operator(task) => 1 << 16 | *task as u64,
+                    Requester::OpenLoop(index) => 1 << 17 | *index as u64,
                 } | (*group as u64) << 20;
                 mix(mix_u64(hash, to << 32 | u64::from(*attempt)), body)
             }

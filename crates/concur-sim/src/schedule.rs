@@ -170,7 +170,7 @@ pub struct Tuning {
 }
 
 /// The session time to live in runs without expiry; it exceeds the length of those runs.
-const NON_EXPIRING_SESSION_TTL: Duration = Duration::from_secs(600);
+pub(crate) const NON_EXPIRING_SESSION_TTL: Duration = Duration::from_secs(600);
 
 /// The network's delays and loss.
 #[derive(Debug, Clone)]

@@ -99,55 +99,70 @@ pub fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
 
 impl Simulator<'_> {
     /// Like [`sweep`], for this simulator's kind of state machine.
-    pub fn sweep(&self, config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
-        let started_at = Instant::now();
-        let (next_index, done_count, failure_count) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let should_stop = AtomicBool::new(false);
-        let total = Mutex::new(Sweep::default());
-        std::thread::scope(|scope| {
-            let run_worker = || {
-                let mut worker_sweep = Sweep::default();
-                while !should_stop.load(Ordering::Relaxed) {
-                    let index = next_index.fetch_add(1, Ordering::Relaxed);
-                    if index >= config.seeds {
-                        break;
-                    }
-                    let failures_before = worker_sweep.failures.len();
-                    worker_sweep.run_seed(*self, config, config.first + index);
-                    let new_failures = (worker_sweep.failures.len() - failures_before) as u64;
-                    let failures = failure_count.fetch_add(new_failures, Ordering::Relaxed) + new_failures;
-                    if failures >= config.failures_max as u64 {
-                        should_stop.store(true, Ordering::Relaxed);
-                    }
-                    done_count.fetch_add(1, Ordering::Relaxed);
-                }
-                total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).merge(worker_sweep);
-            };
-            let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(run_worker)).collect();
-            while workers.iter().any(|worker| !worker.is_finished()) {
-                let (done_count, failures) = (done_count.load(Ordering::Relaxed), failure_count.load(Ordering::Relaxed));
-                progress(Progress { done: done_count, seeds: config.seeds, failures, took: started_at.elapsed() });
-                std::thread::park_timeout(Duration::from_millis(if done_count < 50 { 20 } else { 200 }));
-            }
-        });
-        let mut sweep = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
-        sweep.took = started_at.elapsed();
-        sweep.failures.sort_by_key(|failure| failure.seed);
-        sweep
+    pub fn sweep(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
+        let run_seed = |seed| self.run(&self.generate(&config.options, seed));
+        sweep_with(config, &run_seed, &|seed| replay_command(*self, &config.options, seed), progress)
     }
 }
 
+/// Generates and runs the schedule of a seed.
+type SeedRunner<'a> = &'a (dyn Fn(u64) -> Outcome + Sync);
+/// Returns the command that replays a seed.
+type ReplayCommand<'a> = &'a (dyn Fn(u64) -> String + Sync);
+
+/// Runs the seeds of any family of schedules.
+pub(crate) fn sweep_with(
+    config: &SweepConfig,
+    run: SeedRunner<'_>,
+    replay: ReplayCommand<'_>,
+    mut progress: impl FnMut(Progress),
+) -> Sweep {
+    let started_at = Instant::now();
+    let (next_index, done_count, failure_count) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let should_stop = AtomicBool::new(false);
+    let total = Mutex::new(Sweep::default());
+    std::thread::scope(|scope| {
+        let run_worker = || {
+            let mut worker_sweep = Sweep::default();
+            while !should_stop.load(Ordering::Relaxed) {
+                let index = next_index.fetch_add(1, Ordering::Relaxed);
+                if index >= config.seeds {
+                    break;
+                }
+                let failures_before = worker_sweep.failures.len();
+                worker_sweep.run_seed(run, replay, config, config.first + index);
+                let new_failures = (worker_sweep.failures.len() - failures_before) as u64;
+                let failures = failure_count.fetch_add(new_failures, Ordering::Relaxed) + new_failures;
+                if failures >= config.failures_max as u64 {
+                    should_stop.store(true, Ordering::Relaxed);
+                }
+                done_count.fetch_add(1, Ordering::Relaxed);
+            }
+            total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).merge(worker_sweep);
+        };
+        let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(run_worker)).collect();
+        while workers.iter().any(|worker| !worker.is_finished()) {
+            let (done_count, failures) = (done_count.load(Ordering::Relaxed), failure_count.load(Ordering::Relaxed));
+            progress(Progress { done: done_count, seeds: config.seeds, failures, took: started_at.elapsed() });
+            std::thread::park_timeout(Duration::from_millis(if done_count < 50 { 20 } else { 200 }));
+        }
+    });
+    let mut sweep = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
+    sweep.took = started_at.elapsed();
+    sweep.failures.sort_by_key(|failure| failure.seed);
+    sweep
+}
+
 impl Sweep {
-    fn run_seed(&mut self, simulator: Simulator<'_>, config: &SweepConfig, seed: u64) {
-        let schedule = simulator.generate(&config.options, seed);
-        let outcome = simulator.run(&schedule);
+    fn run_seed(&mut self, run: SeedRunner<'_>, replay: ReplayCommand<'_>, config: &SweepConfig, seed: u64) {
+        let outcome = run(seed);
         let runs_twice = config.twice_every > 0 && seed.is_multiple_of(config.twice_every);
-        if runs_twice && simulator.run(&schedule).fingerprint != outcome.fingerprint {
+        if runs_twice && run(seed).fingerprint != outcome.fingerprint {
             let violation = Violation::new("determinism", "two runs of one seed differ");
-            self.record_verdict(simulator, config, seed, Verdict::Violated(violation));
+            self.failures.extend(Failure::of(seed, Verdict::Violated(violation), replay(seed)));
         }
         self.add(seed, &outcome);
-        self.record_verdict(simulator, config, seed, outcome.verdict);
+        self.failures.extend(Failure::of(seed, outcome.verdict, replay(seed)));
     }
 
     fn add(&mut self, seed: u64, outcome: &Outcome) {
@@ -156,10 +171,6 @@ impl Sweep {
         self.events += outcome.events;
         self.virtual_time += outcome.lasted;
         self.fingerprint = self.fingerprint.wrapping_add(outcome.fingerprint.rotate_left((seed % 64) as u32));
-    }
-
-    fn record_verdict(&mut self, simulator: Simulator<'_>, config: &SweepConfig, seed: u64, verdict: Verdict) {
-        self.failures.extend(Failure::of(simulator, &config.options, seed, verdict));
     }
 
     fn merge(&mut self, other: Sweep) {
@@ -179,8 +190,7 @@ impl Sweep {
 
 impl Failure {
     /// The failure for a verdict; `None` if the verdict is valid.
-    pub(crate) fn of(simulator: Simulator<'_>, options: &Options, seed: u64, verdict: Verdict) -> Option<Self> {
-        let replay = replay_command(simulator, options, seed);
+    pub(crate) fn of(seed: u64, verdict: Verdict, replay: String) -> Option<Self> {
         match verdict {
             Verdict::Valid => None,
             Verdict::Violated(violation) => Some(Self { seed, message: violation.to_string(), violation: Some(violation), replay }),

@@ -7,6 +7,7 @@ pub(crate) mod active_episode;
 pub(crate) mod chase;
 pub(crate) mod client;
 pub(crate) mod clock;
+pub(crate) mod egress;
 pub(crate) mod engine_state;
 pub(crate) mod events;
 pub(crate) mod group;
@@ -15,7 +16,9 @@ pub(crate) mod local_group;
 pub(crate) mod membership_history;
 pub(crate) mod node;
 pub(crate) mod operator;
+pub(crate) mod overload_state;
 pub(crate) mod recorder;
+pub(crate) mod resource_monitor;
 pub(crate) mod stable_leader;
 pub(crate) mod trace;
 
@@ -34,6 +37,7 @@ use crate::world::links::Links;
 use crate::world::local_group::{LocalGroup, Requester};
 use crate::world::membership_history::initial_incarnation;
 use crate::world::node::Node;
+use crate::world::overload_state::OverloadState;
 use crate::world::recorder::Recorder;
 use crate::world::trace::Trace;
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Rng, Time};
@@ -50,6 +54,8 @@ pub(crate) struct World<'a> {
     pub(crate) nodes: Vec<Node>,
     pub(crate) groups: Vec<Group>,
     pub(crate) links: Links,
+    /// Present in an overload run, which has exactly one group.
+    pub(crate) overload: Option<OverloadState<'a>>,
     /// Each episode of the schedule while it is active.
     pub(crate) active_episodes: Vec<Option<ActiveEpisode>>,
     /// The number of new disk incarnations.
@@ -101,6 +107,7 @@ impl<'a> World<'a> {
             nodes,
             groups,
             links,
+            overload: None,
             active_episodes: schedule.episodes.iter().map(|_| None).collect(),
             incarnation_count: 0,
             coverage,
@@ -121,6 +128,15 @@ impl<'a> World<'a> {
             converged_since: None,
             is_done: false,
         }
+    }
+
+    /// The state of an overload run.
+    pub(crate) fn overload(&self) -> &OverloadState<'a> {
+        self.overload.as_ref().expect("this is an overload run")
+    }
+
+    pub(crate) fn overload_mut(&mut self) -> &mut OverloadState<'a> {
+        self.overload.as_mut().expect("this is an overload run")
     }
 
     /// Prefixes a violation with the group's number, if there are several groups.

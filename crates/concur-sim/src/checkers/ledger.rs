@@ -99,6 +99,15 @@ impl Ledger {
         assert!(first_op == op, "the workload encodes {first_op} and {op} alike, but each command must have its own bytes");
     }
 
+    /// Forgets a command that was rejected without effect and is never sent again, so that applying it is a violation.
+    pub(crate) fn record_rejection(&mut self, body: &Bytes, op: OpId) -> Result<(), Violation> {
+        self.op_by_command.remove(body);
+        match self.applied_command(op) {
+            Some(_) => Err(Violation::new("refused", format!("{op} was rejected without effect, but was applied"))),
+            None => Ok(()),
+        }
+    }
+
     /// Records that a replica accepted a client's command. There is no token if other commands may overtake it.
     pub(crate) fn record_acceptance(&mut self, body: &Bytes, process: ProcessId, token: Option<RequestId>) {
         let Some(&op) = self.op_by_command.get(body) else { return };
@@ -189,7 +198,10 @@ impl Ledger {
 
     fn record_first_apply(&mut self, (replica, at): (ReplicaId, Time), record: ApplyRecord) -> Result<(), Violation> {
         let Some(&op) = self.op_by_command.get(&record.body) else {
-            return Err(Violation::new("invented", format!("{replica} applied a command that no client sent: {:?}", record.body)));
+            return Err(Violation::new(
+                "invented",
+                format!("{replica} applied a command that no client sent, or that was rejected: {:?}", record.body),
+            ));
         };
         if self.command_index_by_op.insert(op, self.applied_commands.len()).is_some() {
             return Err(Violation::new("exactly once", format!("{op} was applied twice; the duplicate was first seen at {replica}")));
@@ -275,6 +287,11 @@ impl Ledger {
         let ((first, boot), (replica, other_boot), (epoch, ballot, _)) = (first, process, term);
         let message = format!("{first} (boot {boot}) and {replica} (boot {other_boot}) both lead at ballot {ballot} of epoch {}", epoch.0);
         Err(Violation::new("two leaders", message))
+    }
+
+    /// The number of terms that have had a leader.
+    pub(crate) fn term_count(&self) -> usize {
+        self.leaders.len()
     }
 
     /// Whether these chains are as long as any replica's.

@@ -23,7 +23,7 @@ impl World<'_> {
         }
         (0..self.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
         self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
-        if !self.is_healed {
+        if !self.is_healed || self.awaits_recovery() {
             return Ok(());
         }
         (0..self.groups.len())
@@ -100,7 +100,7 @@ impl World<'_> {
     }
 
     /// Describes the state of every machine of the group in one line.
-    fn describe_replicas(&self, group: usize) -> String {
+    pub(crate) fn describe_replicas(&self, group: usize) -> String {
         let latest = self.groups[group].membership.latest();
         let mut text = format!(" the latest epoch is {} ({});", latest.epoch.0, latest.strategy);
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.groups[group].id.is_some()) {

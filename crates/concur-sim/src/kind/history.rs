@@ -18,6 +18,8 @@ pub struct History<'a> {
     /// The group's clients.
     pub clients: Vec<ClientHistory<'a>>,
     pub(crate) ledger: &'a Ledger,
+    /// Whether few enough operations overlap for a checker that searches for their order.
+    pub(crate) is_searchable: bool,
 }
 
 impl<'a> History<'a> {

@@ -36,6 +36,7 @@ impl World<'_> {
         let write_start = process.log.written_position().0;
         // A single-sector write cannot tear, so most of these power losses wait for a longer write.
         let may_crash = process.log.pending_bytes() > SECTOR_BYTES || self.rng.chance(150_000);
+        let pending_bytes = process.log.pending_bytes();
         let write_result = process.log.write();
         // A silent fault may have hit one part of the write before the next part failed.
         if let Some(SilentWriteFault { fault, start_position: fault_from @ None }) = &mut node.silent_fault
@@ -71,7 +72,7 @@ impl World<'_> {
         let (duration_min, duration_max) = self.schedule.tuning.sync;
         let duration = Duration::from_nanos(self.rng.between(duration_min.as_nanos() as u64, duration_max.as_nanos() as u64));
         let (boot, slowdown, stalled_until) = (node.boot_count, node.sync_slowdown, node.stalled_until);
-        let at = (self.now + duration * slowdown).max(stalled_until);
+        let at = (self.now + self.limit_sync(node_index, pending_bytes, duration * slowdown)).max(stalled_until);
         self.schedule_at(at, Event::Synced { node: node_index, boot });
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::local_group::{PendingRequest, Requester};
 use concur_core::{Frontier, ReplicaId, Time};
-use concur_replica::{Consistency, Event as ReplicaEvent, Refused, Reply, Request, RequestId};
+use concur_replica::{CommandOptions, Consistency, Event as ReplicaEvent, Priority, Refused, Reply, Request, RequestId};
 
 impl World<'_> {
     /// Handles a request that arrives at a node.
@@ -41,10 +41,14 @@ impl World<'_> {
         if let Request::Command { body, .. } | Request::CommandAfter { body, .. } = &request {
             // With per-key ordering, a command waits at the member until its required position is applied there.
             let may_be_overtaken = matches!(request, Request::CommandAfter { .. }) && self.groups[group].spec.ordering == Ordering::PerKey;
+            let options = match requester {
+                Requester::OpenLoop(index) => Some(self.overload().command_options(index)),
+                _ => self.schedule.executes_everywhere().then(|| CommandOptions { executes_everywhere: true, ..Default::default() }),
+            };
+            let is_ordered = !may_be_overtaken && options.is_none_or(|options| options.priority != Priority::High);
             let process_id = (ReplicaId(node_index as u8), self.nodes[node_index].boot_count);
-            self.groups[group].ledger.record_acceptance(body, process_id, (!may_be_overtaken).then_some(request_id));
-            if self.schedule.executes_everywhere() {
-                let options = concur_replica::CommandOptions { executes_everywhere: true, ..Default::default() };
+            self.groups[group].ledger.record_acceptance(body, process_id, is_ordered.then_some(request_id));
+            if let Some(options) = options {
                 return self.offer(group, node_index, ReplicaEvent::Command { request_id, request, options });
             }
         }
@@ -90,6 +94,7 @@ impl World<'_> {
                 }
             }
             Requester::Operator(_) => self.check_change_reply(group, node_index, requester, attempt, &result)?,
+            Requester::OpenLoop(_) => {}
         }
         self.send_reply(group, node_index, requester, attempt, result, applied_frontier);
         Ok(())

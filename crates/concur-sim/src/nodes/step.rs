@@ -88,7 +88,7 @@ impl World<'_> {
         self.record_step(group, node_index, out);
         self.check_step(group, node_index, out)?;
         for outgoing in out.sends.drain(..) {
-            self.send_message(group, node_index, outgoing);
+            self.queue_message(group, node_index, outgoing);
         }
         let Process { log, drivers, engine_queue, .. } =
             &mut **self.nodes[node_index].process.as_mut().expect("only a running process steps");

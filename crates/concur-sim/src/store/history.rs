@@ -43,7 +43,11 @@ pub(super) fn check(spec: &Group, history: &History<'_>) -> Verdict {
     if let Err(violation) = check_positions(spec, history, &entries).and_then(|positions| read_levels::check(history, &positions)) {
         return Verdict::Violated(violation);
     }
-    if history.seed.is_multiple_of(SEARCH_SEED_INTERVAL) { linearizability::check(spec, &entries) } else { Verdict::Valid }
+    if history.is_searchable && history.seed.is_multiple_of(SEARCH_SEED_INTERVAL) {
+        linearizability::check(spec, &entries)
+    } else {
+        Verdict::Valid
+    }
 }
 
 fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry]) -> Result<read_levels::OpPositions, Violation> {

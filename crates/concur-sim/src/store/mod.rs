@@ -10,7 +10,7 @@ mod watch;
 mod workload;
 
 pub use concur_kv::Ordering;
-pub(crate) use workload::value_read;
+pub(crate) use workload::{padded_put, value_read};
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};
@@ -18,6 +18,7 @@ use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
 use concur_core::Rng;
+use concur_kv::LeaseId;
 use machine::CheckedStore;
 use watch::WatchChecker;
 use workload::StoreWorkload;
@@ -50,6 +51,11 @@ impl Kind for StoreKind {
     fn checker(&self, group: &Group) -> Box<dyn Checker> {
         Box::new(StoreChecker { spec: group.clone(), watch_checker: (group.ordering == Ordering::Total).then(WatchChecker::new) })
     }
+}
+
+/// Whether a lease is past its deadline in a store.
+pub(crate) fn is_lease_due(machine: &dyn Machine, lease: LeaseId, wall_ms: u64) -> bool {
+    CheckedStore::downcast(machine).kv().expired(wall_ms, usize::MAX).iter().any(|due| due.id == lease)
 }
 
 struct StoreChecker {

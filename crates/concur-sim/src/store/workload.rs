@@ -102,6 +102,14 @@ fn encode_command(id: OpId, operation: &Operation, seen_revision: Revision) -> B
     command.to_bytes()
 }
 
+/// A put whose value is the operation's name, padded to `value_bytes`.
+pub(crate) fn padded_put(id: OpId, key_number: u8, value_bytes: usize) -> Command {
+    let name = id.to_string();
+    let mut value = vec![b'.'; value_bytes.max(name.len())];
+    value[..name.len()].copy_from_slice(name.as_bytes());
+    Command::Put(Put { key: key(key_number), value: value.into(), ..Put::default() })
+}
+
 /// The query of a read operation. Its limit is too large to take effect, and encodes the attempt.
 fn encode_query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
     let range_end = if operation.act == OperationKind::GetAll { Bytes::from_static(b"l") } else { Bytes::new() };

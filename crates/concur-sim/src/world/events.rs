@@ -3,6 +3,7 @@
 use crate::world::chase::Strike;
 use crate::world::client::InflightRequest;
 use crate::world::local_group::Requester;
+use crate::world::overload_state::Purpose;
 use bytes::Bytes;
 use concur_core::{Frontier, Health, ReplicaId, Time};
 use concur_peers::DiskReport;
@@ -110,6 +111,22 @@ pub(crate) enum Event {
     Heal,
     /// The periodic checks run.
     PeriodicCheck,
+    /// A machine whose rate is limited has sent a packet.
+    PacketSent { node: usize, boot: u64 },
+    /// An event of an overload run's phases or clients.
+    Overload(OverloadEvent),
+}
+
+/// An event of an overload run's phases or clients.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OverloadEvent {
+    BeginPlannedLoad,
+    BeginDisturbance,
+    EndDisturbance,
+    Tick { number: u32 },
+    PlannedWrite { number: u32 },
+    FloodWrite { number: u32, attempt: u32 },
+    QuietRequest { node: usize, purpose: Purpose },
 }
 
 /// A message in flight.
@@ -146,6 +163,7 @@ impl Event {
             | Self::ViewRead { node, .. }
             | Self::Request { node, .. }
             | Self::Exit { node, .. }
+            | Self::PacketSent { node, .. }
             | Self::PeerHint { node, .. } => Some(*node),
             _ => None,
         }

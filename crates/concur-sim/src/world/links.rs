@@ -85,6 +85,14 @@ impl Links {
         }
     }
 
+    /// Cuts or restores the link between two nodes, in both directions.
+    pub(crate) fn set_link_cut(&mut self, a: usize, b: usize, is_active: bool) {
+        for (from, to) in [(a, b), (b, a)] {
+            let cut_count = self.cut_count_mut(from, to);
+            *cut_count = if is_active { *cut_count + 1 } else { cut_count.saturating_sub(1) };
+        }
+    }
+
     /// Starts or heals a flapping partition.
     pub(crate) fn set_flapping_partition(&mut self, episode_index: usize, episode: &Episode, positions: &[usize], is_active: bool) {
         if is_active == self.flapping_episodes.contains(&episode_index) {

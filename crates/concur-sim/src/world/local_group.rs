@@ -156,6 +156,8 @@ pub(crate) enum Requester {
     Client(usize),
     /// The operator, with the index of its task.
     Operator(usize),
+    /// An open-loop client of an overload run, with the index of its request.
+    OpenLoop(usize),
 }
 
 /// The request that a token identifies.

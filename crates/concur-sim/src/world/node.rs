@@ -2,7 +2,9 @@
 
 use crate::fault::Fault;
 use crate::world::clock::Clock;
+use crate::world::egress::Egress;
 use crate::world::local_group::{EngineJob, LocalGroup, ReplicaDriver, StateEntries};
+use crate::world::resource_monitor::ResourceMonitor;
 use concur_core::{Epoch, Frontier, Time};
 use concur_peers::{DiskRecord, DiskReport};
 use concur_store::log::{Log, MemDisk};
@@ -118,6 +120,9 @@ pub(crate) struct Process {
     pub(crate) write_start: u64,
     pub(crate) engine_queue: VecDeque<EngineJob>,
     pub(crate) is_stopping: bool,
+    /// Only an overload run uses these two.
+    pub(crate) egress: Egress,
+    pub(crate) resource_monitor: ResourceMonitor,
 }
 
 impl Process {
@@ -134,6 +139,8 @@ impl Process {
             is_syncing: false,
             engine_queue: VecDeque::new(),
             is_stopping: false,
+            egress: Egress::default(),
+            resource_monitor: ResourceMonitor::default(),
         }
     }
 

@@ -1,0 +1,37 @@
+//! Runs with floods, slow links, slow disks and a follower that is cut off from its leader.
+//!
+//! An [`OverloadSchedule`] adds limited resources and open-loop clients to an ordinary [`Schedule`](crate::Schedule), with the timeouts
+//! and limits of a real node. All safety checkers of an ordinary run apply. Every run has the same phases:
+//!
+//! | time | phase |
+//! | --- | --- |
+//! | 3 s | a lease is granted, and is renewed from then on. A few *planned writes* measure the cost of a write without overload |
+//! | 6 s | the *disturbance*: a [`Flood`], a [`Degradation`], or both |
+//! | afterwards | recovery: the run continues until every member has served at normal latency for two seconds |
+//!
+//! Each member has a *quiet client*, which writes and reads five times per second. [`Measurements`] lists the limits that a run must meet.
+//!
+//! ```no_run
+//! use concur_sim::overload::{self, OverloadSchedule};
+//! use concur_sim::{Options, Verdict};
+//!
+//! let options = Options::new(concur_decision::find("raft").ok_or("no such strategy")?);
+//! let (outcome, measurements) = overload::run(&OverloadSchedule::generate(&options, 7));
+//! assert_eq!(outcome.verdict, Verdict::Valid, "{measurements}");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod analysis;
+mod clients;
+mod cut_link;
+mod generator;
+pub(crate) mod measurements;
+mod phases;
+mod report;
+mod run;
+pub(crate) mod schedule;
+
+pub use measurements::Measurements;
+pub use report::{report, report_seed};
+pub use run::run;
+pub use schedule::{Degradation, Flood, OverloadSchedule, Scope};

@@ -1,0 +1,85 @@
+//! The core of `concur check --overload`: runs a sweep or replays a seed, and reports the result as text.
+
+use crate::coverage::CoverageRow;
+use crate::outcome::Outcome;
+use crate::overload::measurements::Measurements;
+use crate::overload::run::{run, trace};
+use crate::overload::schedule::OverloadSchedule;
+use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_totals};
+use crate::schedule::Options;
+use crate::simulator::Simulator;
+use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
+use concur_core::Ordering;
+use std::fmt::Write;
+use std::sync::{Mutex, PoisonError};
+
+/// A sweep of at least this many seeds must cover every transition.
+const COVERING_SEEDS_MIN: u64 = 100;
+const TRANSITIONS: [&str; 2] = ["command rejected: overload", "speed probe sent"];
+const LEADER_TRANSITIONS: [&str; 3] = ["transfer from slow leader proposed", "relay to the leader chosen", "batch relayed to the leader"];
+
+/// Runs a sweep of overload schedules, and reports its coverage, the range of each measurement, and its failures.
+pub fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
+    let (sweep, measurements) = sweep(config, progress);
+    let traits = config.options.strategy.traits;
+    let has_leader = traits.has_leader && traits.order == Ordering::Total;
+    let least = u64::from(sweep.coverage.seeds >= COVERING_SEEDS_MIN && config.options.replicas.is_none_or(|count| count >= 3));
+    let names = TRANSITIONS.into_iter().chain(LEADER_TRANSITIONS.into_iter().filter(|_| has_leader));
+    let rows: Vec<_> = names.map(|name| CoverageRow { name, seeds: sweep.coverage.met.get(name).copied().unwrap_or(0), least }).collect();
+    let mut text = format!("coverage: in how many of {} seeds\n", sweep.coverage.seeds);
+    for row in &rows {
+        let _ = writeln!(text, "{row}");
+    }
+    write_ranges(&mut text, &measurements);
+    write_totals(&mut text, config, &sweep);
+    write_failures(&mut text, &sweep);
+    Report::conclude(sweep, rows.iter().any(|row| row.seeds < row.least), text)
+}
+
+/// Runs one overload schedule, and reports it with its measurements. A failure includes the end of its trace.
+pub fn report_seed(options: &Options, seed: u64) -> Report {
+    let (sweep, measurements) = sweep(&SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) }, |_| {});
+    let schedule = OverloadSchedule::generate(options, seed);
+    let mut text = schedule.to_string();
+    let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
+    let _ = writeln!(text, "measured: {}", measurements.first().cloned().unwrap_or_default());
+    if !sweep.failures.is_empty() {
+        text += &trace(&schedule).render_diagram(schedule.base.machine_count(), TRACE_LINES_MAX);
+    }
+    write_failures(&mut text, &sweep);
+    Report::conclude(sweep, false, text)
+}
+
+fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> (Sweep, Vec<Measurements>) {
+    let all_measurements = Mutex::new(Vec::new());
+    let run_seed = |seed: u64| -> Outcome {
+        let (outcome, measurements) = run(&OverloadSchedule::generate(&config.options, seed));
+        all_measurements.lock().unwrap_or_else(PoisonError::into_inner).push(measurements);
+        outcome
+    };
+    let sweep = sweep_with(config, &run_seed, &|seed| replay_command(Simulator::STORE, &config.options, seed) + " --overload", progress);
+    (sweep, all_measurements.into_inner().unwrap_or_else(PoisonError::into_inner))
+}
+
+fn write_ranges(text: &mut String, all_measurements: &[Measurements]) {
+    let _ = writeln!(text, "{:>9}{:>9}{:>9}", "minimum", "median", "maximum");
+    let mut write_range = |name: &str, figure: fn(&Measurements) -> Option<u128>| {
+        let mut values: Vec<u128> = all_measurements.iter().filter_map(figure).collect();
+        values.sort_unstable();
+        if let (Some(minimum), Some(maximum)) = (values.first(), values.last()) {
+            let _ = writeln!(text, "{minimum:>9}{:>9}{maximum:>9}  {name}", values[values.len() / 2]);
+        }
+    };
+    write_range("recovery time, ms", |run| Some(run.recovery_time?.as_millis()));
+    write_range("goodput, % of capacity", |run| Some(run.goodput_percent?.into()));
+    write_range("traffic, % of necessary", |run| Some(run.traffic_percent?.into()));
+    write_range("quiet successes, %", |run| Some(run.quiet_success_percent?.into()));
+    write_range("quiet median latency, ms", |run| Some(run.quiet_median_latency?.as_millis()));
+    write_range("slowest renewal, ms", |run| Some(run.renewal_latency_max?.as_millis()));
+}
+
+fn write_failures(text: &mut String, sweep: &Sweep) {
+    for failure in &sweep.failures {
+        let _ = writeln!(text, "seed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
+    }
+}

@@ -1,0 +1,134 @@
+//! Floods, bursts, slow members and a cut-off follower, for every registered protocol. The run's checkers enforce the limits.
+
+use concur_core::Strategy;
+use concur_sim::overload::{self, Degradation, Flood, Measurements, OverloadSchedule, Scope};
+use concur_sim::{Options, Outcome, Verdict};
+use std::time::Duration;
+
+const MBIT_BYTES: u64 = 125_000;
+const SLOW_SYNC: Duration = Duration::from_millis(200);
+
+fn strategies() -> impl Iterator<Item = Strategy> {
+    concur_decision::registry().iter().copied()
+}
+
+fn leader_strategies() -> impl Iterator<Item = Strategy> {
+    strategies().filter(|strategy| strategy.traits.has_leader)
+}
+
+/// Runs the schedule of each strategy, and reports all failures together.
+fn run_all(strategies: impl Iterator<Item = Strategy>, schedule: impl Fn(Strategy) -> OverloadSchedule) -> Vec<(Outcome, Measurements)> {
+    let run = |strategy: Strategy| {
+        let (outcome, measurements) = overload::run(&schedule(strategy));
+        println!("{}: {:?}, {measurements}", strategy.traits.name, outcome.verdict);
+        (outcome, measurements)
+    };
+    let runs: Vec<_> = strategies.map(run).collect();
+    assert!(runs.iter().all(|(outcome, _)| outcome.verdict == Verdict::Valid), "a run failed; the output lists them");
+    runs
+}
+
+/// A distant group that commits one small batch at a time, so that a light load at one follower is too much.
+fn flooded_slow_group(strategy: Strategy, write_count: u32, timeout: Duration) -> OverloadSchedule {
+    let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(12), 1);
+    schedule.set_one_way_delay(Duration::from_millis(30));
+    (schedule.batch_bytes_max, schedule.base.tuning.batches_in_flight_max) = (4 << 10, 1);
+    schedule.flood =
+        Some(Flood { write_count, value_bytes: 3_000, timeout, attempts_max: 2, client_count: 80, reaches_all_members: false });
+    schedule
+}
+
+/// Writes of 1 MB that arrive at all members at once.
+fn burst(strategy: Strategy, write_count: u32, link_bytes_per_s: u64) -> OverloadSchedule {
+    let (mut schedule, timeout) = (OverloadSchedule::new(strategy, 3, Duration::from_millis(18), 1), Duration::from_secs(7));
+    schedule.link_bytes_per_s = link_bytes_per_s;
+    schedule.flood =
+        Some(Flood { write_count, value_bytes: 1_000_000, timeout, attempts_max: 1, client_count: 18, reaches_all_members: true });
+    schedule
+}
+
+fn degraded_group(strategy: Strategy, duration_s: u64, degradation: Degradation) -> OverloadSchedule {
+    let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(duration_s), 1);
+    schedule.degradation = Some(degradation);
+    schedule
+}
+
+/// A flood that needs a link of 16 Mbit/s to each peer.
+fn link_flood(schedule: &OverloadSchedule, reaches_all_members: bool) -> Flood {
+    let write_count = 250 * schedule.disturbance_duration().as_secs() as u32;
+    Flood { write_count, value_bytes: 8_000, timeout: Duration::from_secs(1), attempts_max: 1, client_count: 16, reaches_all_members }
+}
+
+#[test]
+fn lease_survives_at_a_flooded_follower() {
+    run_all(strategies(), |strategy| flooded_slow_group(strategy, 2_400, Duration::from_secs(7)));
+}
+
+#[test]
+fn goodput_survives_clients_with_short_deadlines() {
+    for (outcome, _) in run_all(strategies(), |strategy| flooded_slow_group(strategy, 1_000, Duration::from_secs(1))) {
+        assert!(outcome.met.contains("command rejected: overload"));
+    }
+}
+
+#[test]
+fn burst_of_large_writes_does_not_outlast_its_data() {
+    run_all(strategies(), |strategy| burst(strategy, 18, 20 * MBIT_BYTES));
+}
+
+#[test]
+fn write_that_takes_longer_than_an_election_timeout_causes_no_election() {
+    run_all(leader_strategies(), |strategy| burst(strategy, 1, 5 * MBIT_BYTES));
+}
+
+#[test]
+fn flood_at_one_follower_fills_the_links_and_spares_quiet_clients() {
+    run_all(strategies(), |strategy| {
+        let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(6), 1);
+        (schedule.link_bytes_per_s, schedule.flood) = (10 * MBIT_BYTES, Some(link_flood(&schedule, false)));
+        schedule
+    });
+}
+
+#[test]
+fn leader_with_a_slow_disk_transfers_its_leadership_once() {
+    let schedule = |strategy| {
+        let mut schedule = degraded_group(strategy, 30, Degradation::SlowSyncs { scope: Scope::Leader, latency: SLOW_SYNC });
+        // The leader's own probe then returns before the others have reported anything to compare it with.
+        schedule.set_one_way_delay(Duration::from_millis(10));
+        schedule
+    };
+    for (outcome, measurements) in run_all(leader_strategies(), schedule) {
+        assert!(outcome.met.contains("speed probe sent") && outcome.met.contains("transfer from slow leader proposed"));
+        assert_eq!(measurements.transfer_count, Some(1));
+    }
+}
+
+#[test]
+fn equally_slow_members_keep_their_leader() {
+    let degradation = Degradation::SlowSyncs { scope: Scope::All, latency: SLOW_SYNC };
+    for (outcome, measurements) in run_all(leader_strategies(), |strategy| degraded_group(strategy, 30, degradation)) {
+        assert!(outcome.met.contains("speed probe sent"));
+        assert_eq!(measurements.transfer_count, Some(0));
+    }
+}
+
+#[test]
+fn follower_that_is_cut_off_from_the_leader_serves_writes_and_reads() {
+    let schedule = |strategy| {
+        let mut schedule = degraded_group(strategy, 12, Degradation::CutFromLeader);
+        schedule.lease_ttl = Duration::from_secs(5);
+        schedule
+    };
+    for (outcome, measurements) in run_all(leader_strategies(), schedule) {
+        assert!(outcome.met.contains("relay to the leader chosen") && outcome.met.contains("batch relayed to the leader"));
+        assert_eq!(measurements.quiet_success_percent, Some(100));
+    }
+}
+
+#[test]
+fn same_seed_gives_same_overload_run() {
+    let schedule = OverloadSchedule::generate(&Options::new(concur_decision::registry()[0]), 4);
+    let [(first, first_measurements), (second, second_measurements)] = [(); 2].map(|()| overload::run(&schedule));
+    assert_eq!((first.fingerprint, first_measurements), (second.fingerprint, second_measurements));
+}
