@@ -24,6 +24,7 @@
 //! and the response returns the level served in the same header. A member that ignores the header serves a strong read.
 
 mod access;
+mod directory;
 mod large_range;
 
 mod service;
@@ -75,6 +76,10 @@ pub struct NativeContext {
     pub identity: Identity,
     /// The node's primary namespace, if it is a store on this node. Its `root` user administers the others.
     pub primary_store: Option<String>,
+    /// The id of the primary namespace, even if it is not on this node.
+    pub primary_group: concur_core::GroupId,
+    /// The cluster's directory.
+    pub directory: concur_node::DirectoryHandle,
     /// The member's name.
     pub name: String,
     /// The member's region, or empty.
@@ -125,10 +130,18 @@ impl NativeFrontend {
         let name = if name.is_empty() { "default" } else { name };
         match self.shared.groups.get(name) {
             Some(group) => Ok(group),
-            None => Err(match self.shared.voter_names.get(name) {
+            None => Err(match self.members_elsewhere(name) {
                 Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
                 None => Status::not_found(format!("there is no namespace `{name}`")),
             }),
+        }
+    }
+
+    /// The members of a namespace that is not on this node. The directory supersedes the configuration file.
+    fn members_elsewhere(&self, name: &str) -> Option<String> {
+        match self.shared.directory.local_copy() {
+            Some(_) => self.holders_of(|_, namespace| namespace == name),
+            None => self.shared.voter_names.get(name).cloned(),
         }
     }
 
@@ -187,6 +200,11 @@ impl Concur for NativeFrontend {
         let (name, handle) = (group.name.as_str(), group.any_handle());
         self.authorize_admin(&group, &credentials).await?;
         let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
+        if group.is_planned() && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. }) {
+            return Err(Status::invalid_argument(format!(
+                "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
+            )));
+        }
         let reply = handle.change(change, self.timeout(request.deadline_ms)).await.map_err(rejection_status)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
@@ -401,6 +419,7 @@ fn group_to_proto(group: GroupStatus, unrestricted_namespaces: &BTreeSet<String>
         lead_waits: group.lead_waits.unwrap_or_default(),
         passage_us: group.passage.map_or(0, |duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
         follows: group.follows,
+        warnings: group.warnings,
         members: group.members.into_iter().map(member_to_proto).collect(),
     }
 }

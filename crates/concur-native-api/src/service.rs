@@ -5,6 +5,7 @@ use crate::{NativeContext, NativeFrontend};
 use concur_http::{RequestMemoryBudget, ResponseFuture};
 use concur_kv_service::auth::Authenticator;
 use concur_proto::concur::v1::concur_server::ConcurServer;
+use concur_proto::concur::v1::directory_server::DirectoryServer;
 use http::Request;
 use std::sync::Arc;
 use tonic::body::Body;
@@ -12,6 +13,8 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
 
 const PATH_PREFIX: &str = "/concur.v1.Concur/";
+const DIRECTORY_PATH_PREFIX: &str = "/concur.v1.Directory/";
+const DIRECTORY_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// How much a gRPC message may exceed the largest command.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
@@ -19,6 +22,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 #[derive(Debug, Clone)]
 pub struct NativeService {
     server: ConcurServer<NativeFrontend>,
+    directory_server: DirectoryServer<NativeFrontend>,
     request_budget: RequestMemoryBudget,
 }
 
@@ -26,13 +30,15 @@ impl NativeService {
     /// Creates the service. Other services of the listener may share `request_budget`.
     pub fn new(context: NativeContext, authenticator: Arc<Authenticator>, request_budget: RequestMemoryBudget) -> Self {
         let message_bytes_max = context.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
-        let server = ConcurServer::new(NativeFrontend::new(context, authenticator));
-        Self { server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip), request_budget }
+        let frontend = NativeFrontend::new(context, authenticator);
+        let directory_server = DirectoryServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX);
+        let server = ConcurServer::new(frontend);
+        Self { server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip), directory_server, request_budget }
     }
 
     /// Whether a request is for this API.
     pub fn accepts<B>(request: &Request<B>) -> bool {
-        request.uri().path().starts_with(PATH_PREFIX)
+        [PATH_PREFIX, DIRECTORY_PATH_PREFIX].into_iter().any(|prefix| request.uri().path().starts_with(prefix))
     }
 
     /// Handles a request that this API [accepts](Self::accepts).
@@ -40,6 +46,9 @@ impl NativeService {
         // A watch stream sends requests indefinitely, so it is exempt from the budget.
         let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch");
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });
+        if request.uri().path().starts_with(DIRECTORY_PATH_PREFIX) {
+            return self.directory_server.clone().call(request);
+        }
         let response = self.server.clone().call(request);
         Box::pin(async move { response.await.map(stream_range) })
     }

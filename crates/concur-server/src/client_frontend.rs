@@ -81,7 +81,7 @@ impl ClientFrontend {
 impl Frontend for ClientFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
         let (primary_store, etcd) = self.create_etcd_api(&context).unzip();
-        let FrontendContext { config, identity, name, groups, monitor, tasks, close_signal, .. } = context;
+        let FrontendContext { config, identity, name, groups, directory, monitor, tasks, close_signal, .. } = context;
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {
             if !listeners.is_empty() {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for {purpose}");
@@ -99,6 +99,8 @@ impl Frontend for ClientFrontend {
         let native_context = NativeContext {
             identity,
             primary_store,
+            primary_group: config.primary_group,
+            directory: directory.clone(),
             name: name.to_owned(),
             region: config.region().to_owned(),
             request_timeout: config.request_timeout,

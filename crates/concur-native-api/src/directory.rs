@@ -1,0 +1,93 @@
+//! The `Directory` service: operators' requests, and the lookup of a namespace's members.
+//!
+//! The directory has no users of its own. Its requests need `root` of the primary namespace, so only a member of that namespace can verify
+//! them. In a protected cluster, a new namespace begins with auth enabled and with the same `root` password.
+
+use crate::NativeFrontend;
+use crate::access::{self, Requirement, is_auth_enabled, store_of};
+use bytes::Bytes;
+use concur_core::Wire;
+use concur_directory::{AdminRequest, Holder, Lifecycle, Namespace, PRIMARY_ALIAS};
+use concur_node::handle::{MemberState, Refused};
+use concur_node::{AdminError, GroupEntry};
+use concur_proto::concur::v1 as pb;
+use concur_proto::concur::v1::directory_server::Directory;
+use std::sync::Arc;
+use std::time::Instant;
+use tonic::{Request, Response, Status};
+
+#[tonic::async_trait]
+impl Directory for NativeFrontend {
+    async fn administer(&self, request: Request<pb::AdministerRequest>) -> Result<Response<pb::AdministerReply>, Status> {
+        let credentials = access::credentials_of(&request);
+        let pb::AdministerRequest { request, dry_run } = request.into_inner();
+        let request =
+            AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
+        let primary = self.primary_member().await?;
+        self.authorize(&primary, &credentials, Requirement::Root).await?;
+        let mut initial_commands = Vec::new();
+        let is_creation = matches!(request, AdminRequest::CreateNamespace { .. });
+        let is_unverified_change = request != AdminRequest::List && !is_auth_enabled(&primary);
+        // A member that lags may not know yet that auth is enabled.
+        if let Some(store) = store_of(&primary).filter(|_| is_creation || is_unverified_change) {
+            let commands = store.protection_commands(Instant::now() + self.shared.request_timeout).await;
+            initial_commands = commands.map_err(|error| Status::unavailable(format!("cannot verify the caller: {error}")))?;
+            if is_unverified_change && !initial_commands.is_empty() {
+                return Err(Status::unavailable("auth was enabled meanwhile; retry"));
+            }
+        }
+        Ok(Response::new(match self.shared.directory.request(request, dry_run, initial_commands).await {
+            Ok(reply) => pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() },
+            Err(AdminError::Rejected(error)) => pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() },
+            Err(error @ AdminError::Unavailable(Refused::Unknown)) => return Err(Status::deadline_exceeded(error.to_string())),
+            Err(error) => return Err(Status::unavailable(error.to_string())),
+        }))
+    }
+
+    async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
+        let name = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
+        let directory = match self.shared.directory.local_copy() {
+            // The namespace may have been created a moment ago.
+            Some(copy) if find_ready(&copy, name).is_none() => self.shared.directory.newest_copy().await,
+            copy => copy,
+        };
+        let directory = directory.ok_or_else(|| Status::failed_precondition("this node has no directory; try the other endpoints"))?;
+        let namespace = find_ready(&directory, name).ok_or_else(|| Status::not_found(format!("there is no namespace `{name}`")))?;
+        let location = |member: &concur_peers::Member| {
+            let node = directory.nodes.get(&member.name)?;
+            let client_url = if node.client.is_empty() { String::new() } else { concur_tls::url(&node.client) };
+            Some(pb::MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url, is_voter: member.role.votes() })
+        };
+        Ok(Response::new(pb::LocateReply { members: namespace.configuration.members.iter().filter_map(location).collect() }))
+    }
+}
+
+impl NativeFrontend {
+    /// The primary group, if this node is a member that has its state, and therefore knows whether auth is enabled.
+    pub(crate) async fn primary_member(&self) -> Result<Arc<GroupEntry>, Status> {
+        if let Some(primary) = self.shared.directory.primary_entry() {
+            let state = primary.any_handle().status().await.map(|status| status.state);
+            if matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
+                return Ok(primary);
+            }
+        }
+        let primary_group = self.shared.directory.primary_group();
+        let members = self.holders_of(|id, _| id == primary_group).unwrap_or_else(|| "its members".into());
+        Err(Status::failed_precondition(format!(
+            "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
+        )))
+    }
+
+    /// The members of a namespace according to the directory, as a list for a message.
+    pub(crate) fn holders_of(&self, is_wanted: impl Fn(concur_core::GroupId, &str) -> bool) -> Option<String> {
+        let directory = self.shared.directory.local_copy()?;
+        let (_, namespace) = directory.live_namespaces().find(|(id, namespace)| is_wanted(*id, &namespace.name))?;
+        let members = namespace.holders.iter().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member));
+        Some(members.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
+    }
+}
+
+fn find_ready<'a>(directory: &'a concur_directory::Directory, name: &str) -> Option<&'a Namespace> {
+    let (_, namespace) = if name == PRIMARY_ALIAS { directory.primary_namespace() } else { directory.namespace(name) }?;
+    (namespace.lifecycle == Lifecycle::Ready).then_some(namespace)
+}
