@@ -117,6 +117,8 @@ pub enum Body {
         receiver_delay_ms: u32,
         /// How long it waits until a quorum has it.
         quorum_delay_ms: u32,
+        /// False if only the sender's congestion window keeps its links from saturating.
+        is_saturated: bool,
     },
     /// Measures the sender's links. The receiver responds with [`Body::SpeedProbeAck`], and measures its own.
     SpeedProbe {
@@ -373,7 +375,7 @@ wire_enum!(Body {
     14 => Coalesced(coalesced),
     15 => ConfirmationRequest { id, frontier },
     16 => Confirmation { id },
-    17 => Congestion { receiver_delay_ms, quorum_delay_ms },
+    17 => Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated },
     18 => SpeedProbe { id, padding },
     19 => SpeedProbeAck { id },
     20 => Speed(speed),

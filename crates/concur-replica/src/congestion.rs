@@ -63,8 +63,8 @@ impl Congestion {
         for peer in members.iter() {
             self.links.entry(peer).or_default().outbound_delay.record(delay_to(peer), cx);
             if cx.handles_gray_failures() {
-                let body = Body::Congestion { receiver_delay_ms: to_millis(delay_to(peer)), quorum_delay_ms: to_millis(self.quorum_delay) };
-                cx.send_body(ReplicaSet::one(peer), true, body, out);
+                let (receiver_delay_ms, quorum_delay_ms) = (to_millis(delay_to(peer)), to_millis(self.quorum_delay));
+                cx.send_body(ReplicaSet::one(peer), true, Body::Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated: true }, out);
             }
         }
     }
@@ -73,16 +73,23 @@ impl Congestion {
     pub(crate) fn report_window_bound(&mut self, cx: &Context, out: &mut Output) {
         self.group_delay.record(WINDOW_BOUND_DELAY, cx);
         if cx.handles_gray_failures() {
-            let body = Body::Congestion { receiver_delay_ms: 0, quorum_delay_ms: to_millis(WINDOW_BOUND_DELAY) };
+            let body = Body::Congestion { receiver_delay_ms: 0, quorum_delay_ms: to_millis(WINDOW_BOUND_DELAY), is_saturated: false };
             cx.send_body(cx.other_members(), true, body, out);
         }
     }
 
     /// Records a member's report of a saturated link or disk.
-    pub(crate) fn handle_report(&mut self, from: ReplicaId, receiver_delay_ms: u32, quorum_delay_ms: u32, cx: &Context) {
+    pub(crate) fn handle_report(
+        &mut self,
+        from: ReplicaId,
+        receiver_delay_ms: u32,
+        quorum_delay_ms: u32,
+        is_saturated: bool,
+        cx: &Context,
+    ) {
         if cx.other_members().contains(from) {
             // A window is no evidence of saturation. Two members would otherwise keep each other's windows limited for ever.
-            if quorum_delay_ms != to_millis(WINDOW_BOUND_DELAY) {
+            if is_saturated {
                 self.saturated_at = Some(cx.now);
             }
             self.links.entry(from).or_default().inbound_delay.record(Duration::from_millis(receiver_delay_ms.into()), cx);

@@ -64,10 +64,29 @@ struct Probe {
     sent_at: Time,
     /// The time that it waits behind data, which says nothing about the link.
     queue_delay: Duration,
-    /// The voters that have acknowledged it; `None` once they are a majority.
-    acknowledged_by: Option<ReplicaSet>,
+    acks: Acks,
+    /// An empty probe is sent just ahead. The time between the two is the transmission time, whatever was queued before (packet pair).
+    marker_acks: Acks,
     /// The latency of writes and syncs when it was sent.
     latency: Duration,
+}
+
+/// The voters that have acknowledged a probe, and when they became a majority.
+#[derive(Debug, Default)]
+struct Acks {
+    voters: ReplicaSet,
+    majority_at: Option<Time>,
+}
+
+impl Acks {
+    /// Returns whether this acknowledgement completes the majority.
+    fn record(&mut self, from: ReplicaId, cx: &Context) -> bool {
+        let voters = cx.settings.config.voters();
+        self.voters = self.voters.with(from).with(cx.me()).intersection(voters);
+        let is_complete = self.majority_at.is_none() && self.voters.len() > voters.len() / 2;
+        self.majority_at = self.majority_at.or(is_complete.then_some(cx.now));
+        is_complete
+    }
 }
 
 impl SlowMembers {
@@ -129,13 +148,15 @@ impl SlowMembers {
 
     /// Broadcasts this replica's speed once a majority has acknowledged its probe.
     pub(crate) fn handle_probe_ack(&mut self, from: ReplicaId, id: u64, congestion: &Congestion, cx: &Context, out: &mut Output) {
-        let voters = cx.settings.config.voters();
-        let Some(probe) = self.last_probe.as_mut().filter(|probe| probe.sent_at.0 == id) else { return };
-        probe.acknowledged_by = probe.acknowledged_by.map(|acknowledged_by| acknowledged_by.with(from).intersection(voters));
-        if probe.acknowledged_by.take_if(|acknowledged_by| acknowledged_by.len() > voters.len() / 2).is_none() {
+        let Some(probe) = &mut self.last_probe else { return };
+        if id == marker_id(probe.sent_at) {
+            probe.marker_acks.record(from, cx);
+        }
+        if id != probe.sent_at.0 || !probe.acks.record(from, cx) {
             return;
         }
-        let probe_time = cx.now.since(probe.sent_at).saturating_sub(probe.queue_delay);
+        let transmission_time = probe.marker_acks.majority_at.map_or(Duration::ZERO, |at| cx.now.since(at));
+        let probe_time = cx.now.since(probe.sent_at).saturating_sub(probe.queue_delay).max(transmission_time);
         let has_slowed_down = self.best_latency.is_some_and(|best_latency| self.recent_latency >= best_latency * SLOWDOWN_FACTOR);
         let is_degraded = has_slowed_down || !congestion.quorum_delay().is_zero();
         let speed = MemberSpeed { sync_ms: to_millis(self.sync_latency), probe_ms: to_millis(probe_time), is_degraded };
@@ -173,11 +194,13 @@ impl SlowMembers {
     }
 
     fn send_probe(&mut self, congestion: &Congestion, cx: &Context, out: &mut Output) {
-        let (acknowledged_by, queue_delay) = (Some(ReplicaSet::one(cx.me())), congestion.quorum_delay());
-        self.last_probe = Some(Probe { sent_at: cx.now, queue_delay, acknowledged_by, latency: self.latency() });
+        let (queue_delay, latency) = (congestion.quorum_delay(), self.latency());
+        self.last_probe = Some(Probe { sent_at: cx.now, queue_delay, acks: Acks::default(), marker_acks: Acks::default(), latency });
         self.backoff = (self.backoff * 2).clamp(ROUND_INTERVAL_STEADY, ROUND_INTERVAL_MAX);
         out.trace_notes.push(("speed probe sent", None));
-        cx.send_body(cx.settings.config.others(), false, Body::SpeedProbe { id: cx.now.0, padding: vec![0; PROBE_BYTES].into() }, out);
+        for (id, padding_bytes) in [(marker_id(cx.now), 0), (cx.now.0, PROBE_BYTES)] {
+            cx.send_body(cx.settings.config.others(), false, Body::SpeedProbe { id, padding: vec![0; padding_bytes].into() }, out);
+        }
     }
 
     fn latency(&self) -> Duration {
@@ -193,6 +216,10 @@ impl SlowMembers {
         let comparable = others.filter(|(other, _)| speed.is_degraded || region_of(**other) == region_of(id));
         is_outlier(speed.probe_ms, comparable.map(|(_, verdict)| verdict.speed.probe_ms), PROBE_MARGIN_MS).then_some(SlowResource::Link)
     }
+}
+
+fn marker_id(sent_at: Time) -> u64 {
+    !sent_at.0
 }
 
 fn is_enabled(cx: &Context) -> bool {

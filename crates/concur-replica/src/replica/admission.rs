@@ -149,8 +149,8 @@ impl<M: StateMachine> Replica<M> {
             Body::SnapshotRequired {} => self.handle_feed_gone(from, out),
             Body::ConfirmationRequest { id, frontier } => self.confirmations.responder.handle_request(from, id, frontier),
             Body::Confirmation { id } => self.confirmations.waiter.handle_confirmation(from, id, &self.cx),
-            Body::Congestion { receiver_delay_ms, quorum_delay_ms } => {
-                self.congestion.handle_report(from, receiver_delay_ms, quorum_delay_ms, &self.cx);
+            Body::Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated } => {
+                self.congestion.handle_report(from, receiver_delay_ms, quorum_delay_ms, is_saturated, &self.cx);
                 self.publish_congestion();
             }
             Body::SpeedProbe { id, .. } => self.slow_members.handle_probe(from, id, &self.congestion, &self.cx, out),
