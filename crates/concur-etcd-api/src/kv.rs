@@ -76,6 +76,7 @@ impl Etcd {
             Ok(answer) => answer,
             Err(status) => return Err(Box::pin(paced(status, context.deadline)).await),
         };
+        concur_http::scheduling::record_success();
         let answer = match LargeRange::try_new(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_response(header, answer)),
             Ok(large_range) => {

@@ -165,6 +165,7 @@ impl Etcd {
                 Ok(result) => result,
                 Err(rejection) => return Err(Box::pin(paced(rejection_status(rejection), context.deadline)).await),
             };
+            concur_http::scheduling::record_success();
             confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
             if is_auth_command {
                 Box::pin(self.refresh_auth_cache(context)).await;

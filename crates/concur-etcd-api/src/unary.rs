@@ -30,7 +30,7 @@ impl Http2Service for EtcdFrontend {
         let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
         let use_fast_path = is_plain && !self.etcd().store.serving_state().is_holding_clients();
         let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
-        if kv_method.is_some() && is_overdue(|| self.etcd().timeout(request.headers())) {
+        if kv_method.is_some() && is_overdue(self.etcd().timeout(request.headers())) {
             responder.send_error(overload_status(OverloadCause::Processor, TOO_MANY_REQUESTS));
             return None;
         }

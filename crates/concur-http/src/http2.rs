@@ -29,8 +29,8 @@ use super::write_coalescer::WriteCoalescer;
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
 use crate::pinger::Pinger;
-use crate::scheduling::{Class, ClientConnection, set_class};
-use crate::shedding::{Shedding, Verdict};
+use crate::scheduling::ClientConnection;
+use crate::shedding::Shedding;
 use crate::sliced_reader::SlicedReader;
 
 /// A call that runs inside its connection's task.
@@ -72,25 +72,22 @@ pub(super) async fn serve(
     })
     .await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
-    let (mut pinger, client_connection) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current());
+    let (mut pinger, mut shedding) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current().map(Shedding::new));
     let mut driver = ConnectionDriver { connection, transport: &transport, service, client, calls: FuturesUnordered::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
-    let mut shedding = Shedding::new(client_connection.as_ref().map_or(0, |connection| connection.id));
     let mut is_overloaded = false;
     let result = poll_fn(|cx| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {
             is_stopping = true;
             driver.connection.graceful_shutdown();
         }
-        if let Some(client_connection) = &client_connection {
-            client_connection.set_backlog_age(pinger.backlog.age(Instant::now));
-        }
+        let slice_bytes = shedding.as_mut().map_or(usize::MAX, |shedding| shedding.start_slice(cx, pinger.backlog.age(Instant::now)));
+        transport.with_stream(|reader| reader.limit_slice(slice_bytes));
         let Poll::Pending = driver.poll_connection(cx)? else { return Poll::Ready(Ok(())) };
-        let has_ping_timed_out = pinger.poll_timeout(cx, finish_slice(), || transport.idle_time()).is_ready();
-        let overdue_surplus = client_connection.as_ref().map_or(0, |connection| connection.take_overdue_surplus());
-        let verdict = shedding.judge(pinger.backlog.age(Instant::now), overdue_surplus, Instant::now);
-        set_class(if verdict == Verdict::Yield { Class::Backlog } else { Class::Request });
-        is_overloaded = verdict == Verdict::Close;
+        let has_backlog = finish_slice();
+        let has_ping_timed_out = pinger.poll_timeout(cx, has_backlog, || transport.idle_time()).is_ready();
+        let backlog_age = pinger.backlog.age(Instant::now);
+        is_overloaded = shedding.as_mut().is_some_and(|shedding| shedding.finish_slice(slice_bytes > 0, has_backlog, backlog_age));
         if !is_overloaded && !has_ping_timed_out {
             return Poll::Pending;
         }
@@ -105,6 +102,7 @@ pub(super) async fn serve(
     })
     .await;
     if is_overloaded {
+        drop(shedding);
         log_overload();
         sleep(LINGER_TIME).await;
     }

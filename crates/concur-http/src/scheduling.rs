@@ -3,23 +3,24 @@
 //! Tokio runs ready tasks in arrival order. The node's driver and its peer links would therefore wait behind every ready connection, and
 //! a quiet client behind every request of a busy one. On a client listener, all tasks of a connection pass through a fair queue instead
 //! (`fair_queue`), which admits a few milliseconds of work per turn of the event loop. `scheduler` connects that queue to Tokio.
+//! When the thread cannot even reject requests as fast as they arrive, `read_throttle` limits how many it reads.
 //!
 //! The functions here refer to the connection of the current task. On any other task, they behave as for an idle, anonymous connection.
 
 mod fair_queue;
+mod intake;
+mod read_throttle;
 mod scheduler;
 
 pub(crate) use fair_queue::Class;
+pub(crate) use intake::SliceRequests;
+pub(crate) use read_throttle::RETRY_INTERVAL;
 pub(crate) use scheduler::{ClientConnection, Scheduler};
 
+use read_throttle::ReadThrottle;
 use scheduler::with_current_task;
 use std::time::{Duration, Instant};
 
-/// A request that waited in its connection for less than this is never overdue.
-const BACKLOG_AGE_MIN: Duration = Duration::from_millis(100);
-
-/// A connection's rejections are delayed if they follow each other within this interval, which is the retry delay that clients are told.
-const REJECTION_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The delay of a repeated rejection, and its delay while tasks wait for the thread.
 const REJECTION_DELAY: Duration = Duration::from_millis(100);
 const CONTENDED_REJECTION_DELAY: Duration = Duration::from_secs(1);
@@ -51,14 +52,13 @@ pub fn mark_bulk() {
 
 /// Whether the requests that the connection delivers now have already waited in it for half of `timeout`. The caller must then reject
 /// its request: serving such requests in order would complete each of them after its client has given up.
-pub fn is_overdue(timeout: impl FnOnce() -> Duration) -> bool {
-    let is_overdue = with_current_task(|task| {
-        let age = task.connection.backlog_age();
-        let is_overdue = age >= BACKLOG_AGE_MIN && age >= timeout() / 2;
-        task.connection.record_request(is_overdue);
-        is_overdue
-    });
-    is_overdue.unwrap_or(false)
+pub fn is_overdue(timeout: Duration) -> bool {
+    with_current_task(|task| task.connection.record_request(timeout)).unwrap_or(false)
+}
+
+/// Reports that a request was served. An overloaded thread reads new requests only as fast as this is called.
+pub fn record_success() {
+    with_current_task(|task| task.connection.with_read_throttle(ReadThrottle::record_success));
 }
 
 /// Delays a rejection for overload if the connection had another one just before. This slows down a client that retries at once, and,
@@ -66,17 +66,16 @@ pub fn is_overdue(timeout: impl FnOnce() -> Duration) -> bool {
 pub async fn pace_rejection(deadline: Instant) {
     let now = Instant::now();
     let delay = with_current_task(|task| {
-        let since_previous = task.connection.record_rejection(now);
-        rejection_delay(since_previous, task.connection.is_thread_contended(), deadline.saturating_duration_since(now))
+        let is_repeated = task.connection.record_rejection(now);
+        is_repeated.then(|| rejection_delay(task.connection.is_thread_contended(), deadline.saturating_duration_since(now)))
     });
     if let Some(delay) = delay.flatten() {
         tokio::time::sleep(delay).await;
     }
 }
 
-fn rejection_delay(since_previous: Option<Duration>, is_contended: bool, time_left: Duration) -> Option<Duration> {
-    let delay = if is_contended { CONTENDED_REJECTION_DELAY } else { REJECTION_DELAY };
-    since_previous.filter(|interval| *interval < REJECTION_INTERVAL_MIN).map(|_| delay.min(time_left / 2))
+fn rejection_delay(is_contended: bool, time_left: Duration) -> Duration {
+    (if is_contended { CONTENDED_REJECTION_DELAY } else { REJECTION_DELAY }).min(time_left / 2)
 }
 
 pub(crate) fn set_class(class: Class) {
@@ -99,12 +98,11 @@ mod tests {
 
     #[test]
     fn only_repeated_rejections_are_delayed_and_never_past_the_deadline() {
-        let soon = Some(Duration::from_millis(1));
-        assert_eq!(rejection_delay(None, true, SECOND), None);
-        assert_eq!(rejection_delay(Some(REJECTION_INTERVAL_MIN), true, SECOND), None);
-        assert_eq!(rejection_delay(soon, false, SECOND), Some(REJECTION_DELAY));
-        assert_eq!(rejection_delay(soon, true, 5 * SECOND), Some(CONTENDED_REJECTION_DELAY));
-        assert_eq!(rejection_delay(soon, true, SECOND), Some(SECOND / 2));
+        let (connection, start) = (ClientConnection::new(Arc::default()), Instant::now());
+        assert_eq!([0, 199, 399].map(|ms| connection.record_rejection(start + Duration::from_millis(ms))), [false, true, false]);
+        assert_eq!(rejection_delay(false, SECOND), REJECTION_DELAY);
+        assert_eq!(rejection_delay(true, 5 * SECOND), CONTENDED_REJECTION_DELAY);
+        assert_eq!(rejection_delay(true, SECOND), SECOND / 2);
     }
 
     #[tokio::test]
@@ -121,10 +119,10 @@ mod tests {
     async fn request_is_overdue_after_half_of_its_timeout() {
         for (age_ms, timeout_ms, expected) in [(0, 0, false), (99, 10, false), (499, 1000, false), (500, 1000, true)] {
             let connection = ClientConnection::new(Arc::default());
-            connection.set_backlog_age(Duration::from_millis(age_ms));
-            let check = async { is_overdue(|| Duration::from_millis(timeout_ms)) };
+            connection.start_slice(Duration::from_millis(age_ms), 0, std::task::Waker::noop());
+            let check = async { is_overdue(Duration::from_millis(timeout_ms)) };
             assert_eq!(connection.clone().schedule(Class::Request, check).await, expected, "{age_ms} of {timeout_ms} ms");
-            assert_eq!(connection.take_overdue_surplus() > 0, expected);
+            assert_eq!(connection.finish_slice().count, 1);
         }
     }
 }

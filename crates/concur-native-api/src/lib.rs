@@ -38,7 +38,7 @@ use access::{Requirement, is_auth_enabled, store_of};
 use concur_kv_service::auth::Authenticator;
 
 use concur_http::overload::{OverloadCause, overload_status};
-use concur_http::scheduling::{connection_id, is_overdue};
+use concur_http::scheduling::{connection_id, is_overdue, record_success};
 use concur_kv_grpc::{paced, token_rejection_status};
 
 use bytes::Bytes;
@@ -265,7 +265,7 @@ impl Concur for NativeFrontend {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
         let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(|| timeout) && !is_lease_renewal(&group, &request.command) {
+        if is_overdue(timeout) && !is_lease_renewal(&group, &request.command) {
             return Err(overdue_status());
         }
         let deadline = Instant::now() + timeout;
@@ -288,6 +288,7 @@ impl Concur for NativeFrontend {
             Ok(result) => result,
             Err(status) => return Err(paced(status, deadline).await),
         };
+        record_success();
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
         let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp }))
@@ -310,7 +311,7 @@ impl Concur for NativeFrontend {
             Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
         let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(|| timeout) {
+        if is_overdue(timeout) {
             return Err(overdue_status());
         }
         let deadline = Instant::now() + timeout;
@@ -322,6 +323,7 @@ impl Concur for NativeFrontend {
             Ok(result) => result,
             Err(reason) => return Err(paced(token_rejection_status(reason, rejection_status), deadline).await),
         };
+        record_success();
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },

@@ -28,14 +28,12 @@ pub(crate) enum Class {
     Request,
     /// Producing long responses: watch events and large ranges.
     Bulk,
-    /// Reading a connection whose requests are overdue, only to reject them.
-    Backlog,
     /// TLS handshakes.
     Handshake,
 }
 
 impl Class {
-    const ALL: [Self; 4] = [Self::Request, Self::Bulk, Self::Backlog, Self::Handshake];
+    const ALL: [Self; 3] = [Self::Request, Self::Bulk, Self::Handshake];
 
     /// The budget of a turn. It grows with the time that more important work took in the previous turn, so that a class keeps its share
     /// beside a busy driver or a slow sync.
@@ -43,7 +41,6 @@ impl Class {
         let (budget_min_us, divisor) = match self {
             Self::Request => (5000, 1),
             Self::Bulk => (250, 2),
-            Self::Backlog => (250, 8),
             Self::Handshake => (250, 4),
         };
         (competing_time / divisor).clamp(Duration::from_micros(budget_min_us), BUDGET_MAX)

@@ -4,9 +4,11 @@
 //! so that Tokio polls the sockets and runs the other ready tasks, and then wakes the next tasks in the queue.
 
 use super::fair_queue::{Account, Class, FairQueue, Ticket};
+use super::intake::Intake;
+use super::read_throttle::ReadThrottle;
 use std::cell::Cell;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -17,7 +19,10 @@ tokio::task_local! {
 
 /// The scheduler of one thread's client connections.
 #[derive(Debug, Default)]
-pub(crate) struct Scheduler(Mutex<State>);
+pub(crate) struct Scheduler {
+    state: Mutex<State>,
+    read_throttle: Mutex<ReadThrottle<Waker>>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -33,9 +38,7 @@ pub(crate) struct ClientConnection {
     pub(crate) id: u64,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
-    backlog_age_ms: AtomicU64,
-    overdue_surplus: AtomicI64,
-    last_rejection_at: Mutex<Option<Instant>>,
+    intake: Mutex<Intake>,
 }
 
 /// The connection and the class of a scheduled task.
@@ -52,14 +55,7 @@ pub(super) fn with_current_task<T>(f: impl FnOnce(&TaskContext) -> T) -> Option<
 impl ClientConnection {
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-        Arc::new(Self {
-            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            scheduler,
-            account: Mutex::default(),
-            backlog_age_ms: AtomicU64::new(0),
-            overdue_surplus: AtomicI64::new(0),
-            last_rejection_at: Mutex::new(None),
-        })
+        Arc::new(Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), scheduler, account: Mutex::default(), intake: Mutex::default() })
     }
 
     /// The connection of the current task.
@@ -73,31 +69,21 @@ impl ClientConnection {
         CURRENT_TASK.scope(context, ScheduledFuture { future: Box::pin(future), connection: self, ticket: None })
     }
 
-    /// Records how long the requests that are read now have waited in the connection.
-    pub(crate) fn set_backlog_age(&self, age: Duration) {
-        self.backlog_age_ms.store(u64::try_from(age.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(super) fn intake(&self) -> MutexGuard<'_, Intake> {
+        lock(&self.intake)
     }
 
-    /// The number of overdue requests minus the number of timely ones, since the last call.
-    pub(crate) fn take_overdue_surplus(&self) -> i64 {
-        self.overdue_surplus.swap(0, Ordering::Relaxed)
-    }
-
-    pub(super) fn backlog_age(&self) -> Duration {
-        Duration::from_millis(self.backlog_age_ms.load(Ordering::Relaxed))
-    }
-
-    pub(super) fn record_request(&self, is_overdue: bool) {
-        self.overdue_surplus.fetch_add(if is_overdue { 1 } else { -1 }, Ordering::Relaxed);
-    }
-
-    /// Records a rejection, and returns the time since the previous one.
-    pub(super) fn record_rejection(&self, now: Instant) -> Option<Duration> {
-        lock(&self.last_rejection_at).replace(now).map(|previous| now.saturating_duration_since(previous))
+    /// Calls `f` with the thread's read throttle, and then wakes the connection that may read next.
+    pub(super) fn with_read_throttle<T>(&self, f: impl FnOnce(&mut ReadThrottle<Waker>) -> T) -> T {
+        let mut throttle = lock(&self.scheduler.read_throttle);
+        let (result, next_reader) = (f(&mut throttle), throttle.next_reader());
+        drop(throttle);
+        next_reader.into_iter().for_each(Waker::wake);
+        result
     }
 
     pub(super) fn is_thread_contended(&self) -> bool {
-        lock(&self.scheduler.0).is_counting_turns
+        lock(&self.scheduler.state).is_counting_turns
     }
 }
 
@@ -113,7 +99,7 @@ impl<F: Future> Future for ScheduledFuture<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let Self { future, connection, ticket } = self.get_mut();
         let (class, started_at) = (CURRENT_TASK.with(|task| task.class.get()), Instant::now());
-        let mut state = lock(&connection.scheduler.0);
+        let mut state = lock(&connection.scheduler.state);
         if let Some(ended_at) = state.last_poll_ended_at.take().filter(|_| !state.is_counting_turns) {
             state.queue.refill(started_at.saturating_duration_since(ended_at));
         }
@@ -126,7 +112,7 @@ impl<F: Future> Future for ScheduledFuture<F> {
         }
         drop(state);
         let result = future.as_mut().poll(cx);
-        let (ended_at, mut state) = (Instant::now(), lock(&connection.scheduler.0));
+        let (ended_at, mut state) = (Instant::now(), lock(&connection.scheduler.state));
         state.queue.charge(&mut lock(&connection.account), class, ended_at.saturating_duration_since(started_at));
         state.last_poll_ended_at = Some(ended_at);
         result
@@ -136,7 +122,7 @@ impl<F: Future> Future for ScheduledFuture<F> {
 impl<F> Drop for ScheduledFuture<F> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            lock(&self.connection.scheduler.0).queue.cancel(&mut lock(&self.connection.account), ticket);
+            lock(&self.connection.scheduler.state).queue.cancel(&mut lock(&self.connection.account), ticket);
         }
     }
 }
@@ -145,7 +131,7 @@ impl<F> Drop for ScheduledFuture<F> {
 async fn count_turns(scheduler: Arc<Scheduler>, mut turn_started_at: Instant) {
     loop {
         tokio::task::yield_now().await;
-        let (now, mut state) = (Instant::now(), lock(&scheduler.0));
+        let (now, mut state) = (Instant::now(), lock(&scheduler.state));
         let released = state.queue.start_turn(now.saturating_duration_since(std::mem::replace(&mut turn_started_at, now)));
         if released.is_empty() {
             state.is_counting_turns = false;
@@ -167,7 +153,7 @@ mod tests {
     #[tokio::test]
     async fn other_tasks_overtake_waiting_connections_which_then_run_in_order() {
         let connection = ClientConnection::new(Arc::default());
-        lock(&connection.scheduler.0).queue.charge(&mut lock(&connection.account), Class::Request, Duration::from_secs(1));
+        lock(&connection.scheduler.state).queue.charge(&mut lock(&connection.account), Class::Request, Duration::from_secs(1));
         let order = Arc::new(Mutex::new(Vec::new()));
         let record = |number| {
             let order = order.clone();

@@ -1,0 +1,80 @@
+//! Counts the requests and rejections of one connection, for its task and for the thread's read throttle.
+
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use super::ClientConnection;
+use super::read_throttle::Rank;
+
+/// A request is overdue after half of its timeout in its connection, but within these limits.
+const OVERDUE_AGE_MIN: Duration = Duration::from_millis(100);
+const OVERDUE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// A rejection counts as recent for this long, which is the retry delay that clients are told.
+const REJECTION_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Intake {
+    /// How long the requests that are read now have waited in the connection.
+    backlog_age: Duration,
+    slice: SliceRequests,
+    last_rejection_at: Option<Instant>,
+    /// The connection's entry in the read throttle, while it waits.
+    rank: Option<Rank>,
+}
+
+/// The requests of one slice that may be rejected for overload.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SliceRequests {
+    pub(crate) count: u64,
+    /// The backlog age at which all of them are overdue.
+    pub(crate) overdue_age: Duration,
+    pub(crate) was_rejected_recently: bool,
+}
+
+impl ClientConnection {
+    /// Returns how many bytes the connection may read now. If that is zero, `waker` is woken when it may ask again.
+    pub(crate) fn start_slice(&self, backlog_age: Duration, attained_service: u64, waker: &Waker) -> usize {
+        let (mut intake, rank) = (self.intake(), (attained_service, self.id));
+        let slice_bytes = self.with_read_throttle(|throttle| {
+            intake.rank.into_iter().for_each(|previous| throttle.remove(previous));
+            throttle.slice_bytes(rank, || waker.clone(), Instant::now)
+        });
+        (intake.backlog_age, intake.rank) = (backlog_age, (slice_bytes == 0).then_some(rank));
+        slice_bytes
+    }
+
+    pub(crate) fn finish_slice(&self) -> SliceRequests {
+        let mut intake = self.intake();
+        intake.last_rejection_at.take_if(|at| at.elapsed() >= REJECTION_INTERVAL_MIN);
+        SliceRequests { was_rejected_recently: intake.last_rejection_at.is_some(), ..std::mem::take(&mut intake.slice) }
+    }
+
+    /// Leaves the queue of the read throttle.
+    pub(crate) fn stop_reading(&self) {
+        if let Some(rank) = self.intake().rank.take() {
+            self.with_read_throttle(|throttle| throttle.remove(rank));
+        }
+    }
+
+    /// Records a request, and returns whether it is overdue.
+    pub(super) fn record_request(&self, timeout: Duration) -> bool {
+        let (mut intake, overdue_age) = (self.intake(), (timeout / 2).clamp(OVERDUE_AGE_MIN, OVERDUE_AGE_MAX));
+        intake.slice.count += 1;
+        intake.slice.overdue_age = intake.slice.overdue_age.max(overdue_age);
+        let is_overdue = intake.backlog_age >= overdue_age;
+        self.with_read_throttle(|throttle| {
+            if is_overdue {
+                throttle.record_rejection(Instant::now());
+            }
+            throttle.record_request(intake.backlog_age, Instant::now);
+        });
+        is_overdue
+    }
+
+    /// Records a rejection, and returns whether there was another one recently.
+    pub(super) fn record_rejection(&self, now: Instant) -> bool {
+        self.with_read_throttle(|throttle| throttle.record_rejection(now));
+        self.intake().last_rejection_at.replace(now).is_some_and(|previous| now < previous + REJECTION_INTERVAL_MIN)
+    }
+}
