@@ -15,10 +15,9 @@
 //! use concur_sim::overload::{self, OverloadSchedule};
 //! use concur_sim::{Options, Verdict};
 //!
-//! let options = Options::new(concur_decision::find("raft").ok_or("no such strategy")?);
+//! let options = Options::new(concur_decision::registry()[0]);
 //! let (outcome, measurements) = overload::run(&OverloadSchedule::generate(&options, 7));
 //! assert_eq!(outcome.verdict, Verdict::Valid, "{measurements}");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
 mod analysis;

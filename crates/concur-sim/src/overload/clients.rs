@@ -3,15 +3,14 @@
 use crate::checkers::ledger::Violation;
 use crate::kind::{HistoryEntry, OpId, ReadQuery};
 use crate::schedule::{CLIENTS_MAX, Operation, OperationKind};
-use crate::store::padded_put;
+use crate::store::{LeaseId, lease_grant, lease_renewal, padded_put};
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::{Event, OverloadEvent};
 use crate::world::local_group::Requester;
 use crate::world::overload_state::{OpenLoopRequest, Purpose};
 use bytes::Bytes;
-use concur_core::{Freshness, ReplicaId, Wire};
-use concur_kv::{Command, LeaseId};
+use concur_core::{Freshness, ReplicaId};
 use concur_replica::{Consistency, Refused, Reply, Request};
 use std::time::Duration;
 
@@ -65,12 +64,11 @@ impl World<'_> {
         let own_lease = lease_named_after(index);
         let command = match purpose {
             Purpose::QuietRead => None,
-            Purpose::LeaseGrant => Some(Command::LeaseGrant { id: own_lease, ttl_s: overload.schedule.lease_ttl.as_secs() as i64 }),
+            Purpose::LeaseGrant => Some(lease_grant(own_lease, overload.schedule.lease_ttl.as_secs())),
             // The second lease does not exist; it only makes the encoding unique.
-            Purpose::LeaseRenewal => Some(Command::LeaseRenew { ids: overload.lease.into_iter().chain([own_lease]).collect() }),
+            Purpose::LeaseRenewal => Some(lease_renewal(overload.lease.into_iter().chain([own_lease]).collect())),
             Purpose::PlannedWrite | Purpose::FloodWrite { .. } | Purpose::QuietWrite => Some(padded_put(id, key, value_bytes)),
         };
-        let command = command.map(|command| command.to_bytes());
         let act = if command.is_some() { OperationKind::Put } else { OperationKind::Get };
         let operation = Operation { number: id.number, act, key, think: Duration::ZERO, padding: 0 };
         let (request, query) = match command.clone() {

@@ -9,8 +9,9 @@ mod read_levels;
 mod watch;
 mod workload;
 
+pub(crate) use concur_kv::LeaseId;
 pub use concur_kv::Ordering;
-pub(crate) use workload::{padded_put, value_read};
+pub(crate) use workload::{lease_grant, lease_renewal, padded_put, value_read};
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};
@@ -18,7 +19,6 @@ use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
 use concur_core::Rng;
-use concur_kv::LeaseId;
 use machine::CheckedStore;
 use watch::WatchChecker;
 use workload::StoreWorkload;

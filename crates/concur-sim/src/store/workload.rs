@@ -5,7 +5,9 @@ use crate::kind::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
 use concur_core::{Footprint, Rng, Span, Wire};
-use concur_kv::{Answer, Command, Compare, DeleteRange, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, Target, Txn};
+use concur_kv::{
+    Answer, Command, Compare, DeleteRange, LeaseId, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, Target, Txn,
+};
 use std::collections::BTreeMap;
 
 /// The workload of one client.
@@ -103,11 +105,19 @@ fn encode_command(id: OpId, operation: &Operation, seen_revision: Revision) -> B
 }
 
 /// A put whose value is the operation's name, padded to `value_bytes`.
-pub(crate) fn padded_put(id: OpId, key_number: u8, value_bytes: usize) -> Command {
+pub(crate) fn padded_put(id: OpId, key_number: u8, value_bytes: usize) -> Bytes {
     let name = id.to_string();
     let mut value = vec![b'.'; value_bytes.max(name.len())];
     value[..name.len()].copy_from_slice(name.as_bytes());
-    Command::Put(Put { key: key(key_number), value: value.into(), ..Put::default() })
+    Command::Put(Put { key: key(key_number), value: value.into(), ..Put::default() }).to_bytes()
+}
+
+pub(crate) fn lease_grant(id: LeaseId, ttl_s: u64) -> Bytes {
+    Command::LeaseGrant { id, ttl_s: ttl_s as i64 }.to_bytes()
+}
+
+pub(crate) fn lease_renewal(ids: Vec<LeaseId>) -> Bytes {
+    Command::LeaseRenew { ids }.to_bytes()
 }
 
 /// The query of a read operation. Its limit is too large to take effect, and encodes the attempt.

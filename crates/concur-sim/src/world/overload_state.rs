@@ -3,9 +3,9 @@
 use crate::kind::HistoryEntry;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::{Degradation, OverloadSchedule, Scope};
+use crate::store::LeaseId;
 use bytes::Bytes;
 use concur_core::{Rng, Time};
-use concur_kv::LeaseId;
 use concur_replica::{ClientId, CommandOptions, Priority};
 use std::time::Duration;
 
