@@ -40,7 +40,7 @@ pub enum AdminRequest {
         /// Whether to remove it although namespaces list it. The planner replaces it first.
         force: bool,
     },
-    /// Declares this node's disk lost, so that the node can start again with an empty one.
+    /// Declares this node's disk lost, so that the node can start again with an empty one. It has no effect on a node that runs.
     RebuildNode(String),
     /// Creates a namespace.
     CreateNamespace {
@@ -137,7 +137,8 @@ impl Directory {
             AdminRequest::RemoveNode { name, force } => self.prepare_node_removal(name, force).map(Some),
             AdminRequest::RebuildNode(name) => {
                 let incarnation = self.require_node(&name)?.incarnation;
-                Ok(Some(Command::DeclareDiskLost { name, incarnation }))
+                // A connected node has its disk, or is about to register a new one.
+                Ok(environment.availability.unreachable.contains(&name).then_some(Command::DeclareDiskLost { name, incarnation }))
             }
             AdminRequest::CreateNamespace { id, name, .. } if self.namespace(&name).is_some_and(|(known_id, _)| known_id == id) => Ok(None),
             AdminRequest::CreateNamespace { id, name, strategy, is_per_key, spec, members } => {
@@ -220,6 +221,8 @@ impl Directory {
         if self.nodes.iter().all(|(other, node)| *other == name || node.state == NodeState::Leaving) {
             return Err(NotReady(format!("{name} is the last node of the cluster")));
         }
+        // A removal that has begun may be repeated without --force.
+        let force = force || self.nodes[&name].state == NodeState::Leaving;
         let blocks = |namespace: &&Namespace| !force || namespace.spec.placement == Placement::Pinned;
         let names: Vec<&str> = self.namespaces_on(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
         let remedy = match force {
@@ -321,7 +324,7 @@ impl Directory {
                     "is outside the allowed regions".into()
                 }
                 () if current.contains(name) => continue,
-                () if node.incarnation == 0 || node.lost_incarnation == Some(node.incarnation) => "has not started yet".into(),
+                () if !node.has_disk() => "has not started yet".into(),
                 () if node.state != NodeState::Active => format!("is {}", node.state.as_str()),
                 () if self.namespaces_on(name).count() >= NAMESPACES_PER_NODE_MAX => {
                     format!("has {NAMESPACES_PER_NODE_MAX} namespaces, the limit")
@@ -389,7 +392,18 @@ impl Directory {
             (None, Placement::Pinned) => self.check_members(&Vec::from_iter(voters.clone()), &spec, &voters).map(|_| None)?,
             (None, Placement::Planned { .. }) => {
                 // The planner moves it step by step. This only proves that a placement exists.
-                choose_voters(self, &spec, &voters, &environment.availability)?;
+                let mut configuration = namespace.configuration.clone();
+                let voter = |(id, name): (u8, String)| Member {
+                    id: ReplicaId(id),
+                    region: self.nodes[&name].region.clone(),
+                    name,
+                    weight: 1,
+                    ..Member::default()
+                };
+                configuration.members = (0..).zip(choose_voters(self, &spec, &voters, &environment.availability)?).map(voter).collect();
+                if let Some(strategy) = (environment.find_strategy)(&configuration.strategy) {
+                    configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
+                }
                 None
             }
         };
@@ -398,7 +412,7 @@ impl Directory {
 
     fn prepare_removal(&self, name: &str, force: bool, environment: &Environment) -> Result<Command, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
-        if id == environment.primary_group {
+        if id == self.primary_namespace().map_or(environment.primary_group, |(id, _)| id) {
             return Err(Invalid(format!("`{name}` is the cluster's primary namespace, and cannot be removed")));
         }
         let unreachable: Vec<String> =

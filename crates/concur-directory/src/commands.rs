@@ -156,6 +156,11 @@ impl Directory {
         }
         let client = newcomer.client.clone();
         let node = self.ensure_node(newcomer);
+        // A new disk implies that the previous one is lost. A disk that was declared lost and is running is not.
+        if ![0, incarnation].contains(&node.incarnation) {
+            node.lost_incarnation = Some(node.incarnation);
+        }
+        node.lost_incarnation.take_if(|lost| *lost == incarnation);
         node.incarnation = incarnation;
         if !client.is_empty() {
             node.client = client;

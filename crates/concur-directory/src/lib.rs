@@ -16,6 +16,7 @@
 //!
 //! - [`Directory`] is the state machine, and [`Command`] changes it.
 //! - [`AdminRequest`] is an operator's request. [`Directory::prepare`] validates it and turns it into a command.
+//! - [`DirectoryRequest`] and [`ClusterView`] are the forms of requests and replies in the public crates.
 //! - [`plan_step`] decides where namespaces should be.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
@@ -29,8 +30,10 @@ mod hosting;
 mod machine;
 mod planner;
 mod reconcile;
+mod request;
 mod spec;
 mod state;
+mod view;
 
 pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
 pub use commands::{Command, GroupReport};
@@ -38,11 +41,15 @@ pub use error::DirectoryError;
 pub use hosting::{HostingAction, LocalCopy, hosting_action};
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
+pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use state::{Directory, Holder, Lifecycle, Namespace, Node, NodeState, Region};
+pub use view::{ClusterView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.
 pub const DIRECTORY_NAME: &str = "@directory";
+/// The name under which clients locate the [primary namespace](Directory::primary_namespace). No namespace can have it.
+pub const PRIMARY_ALIAS: &str = "@primary";
 /// The maximum number of nodes, which is the maximum number of members of the directory.
 pub const NODES_MAX: usize = concur_core::REPLICAS_MAX;
 /// The maximum number of namespaces in a cluster, and on one node.

@@ -1,12 +1,18 @@
 //! The planner decides which nodes vote in each namespace. It is a pure function of the directory and of the nodes' availability.
 //!
-//! A step changes one member of one namespace. Broken rules come first, then absent nodes, then drains, then differences in load. No step
-//! lowers the number of region failures that a namespace survives. A node's load is the number of its namespaces.
+//! A step changes one member of one namespace. Broken rules come first, then absent nodes, then drains, then differences in load. A namespace
+//! that must survive the loss of a region is never moved to voters that would not, and balancing never concentrates voters in fewer regions.
+//! A node's load is the number of its namespaces.
+//!
+//! The planner runs on a node's main thread, so it numbers the nodes and works on bit sets.
 
 use crate::{
-    Directory, DirectoryError, Holder, Lifecycle, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState, Placement, Survival,
+    Directory, DirectoryError, Holder, Lifecycle, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState, Placement, RegionRule,
+    Survival,
 };
 use concur_core::{GroupId, wire_struct};
+use concur_peers::Role;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of namespaces that one node receives, or gives away, at a time.
@@ -51,40 +57,30 @@ pub struct Plan {
     pub blocked: Vec<(String, String)>,
 }
 
-/// Why a namespace needs a move, most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Need {
-    BrokenRule,
-    Absence,
-    Drain,
-}
-
 /// The next move that may start now.
 pub fn plan_step(directory: &Directory, availability: &Availability) -> Option<PlannedMove> {
-    let planner = Planner::new(directory, availability);
-    // So many nodes are more likely cut off than lost. An operator's explicit order still counts.
+    // So many nodes are more likely cut off than lost. Nodes that an operator has removed do not count.
     let expected_nodes = || directory.nodes.iter().filter(|(_, node)| node.incarnation != 0 && node.state != NodeState::Leaving);
     let unreachable_count = expected_nodes().filter(|(name, _)| availability.unreachable.contains(*name)).count();
     if unreachable_count > 1 && 3 * unreachable_count >= expected_nodes().count() {
         return None;
     }
-    planner.next_move(true)
+    let planner = Planner::new(directory, availability, true);
+    let step_in = |phase| planner.groups.iter().find_map(|group| Some(planner.describe(group, &planner.step(group, phase)?)));
+    PHASES.into_iter().find_map(step_in)
 }
 
 /// All moves until the placement is stable, if each of them succeeded.
 pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
-    let (mut planner, mut plan) = (Planner::new(directory, availability), Plan::default());
-    while let Some(next_move) = planner.next_move(false).filter(|_| plan.moves.len() < PLAN_STEPS_MAX) {
-        planner.assume(&next_move);
-        plan.moves.push(next_move);
-    }
-    for (id, namespace) in directory.live_namespaces() {
-        if let Some((_, _, reason)) = planner.need(id, namespace) {
-            let remedy = match namespace.spec.placement {
-                Placement::Pinned => "its members are pinned: change them, or let the planner choose with `--replicas`",
-                Placement::Planned { .. } => "no other node can take it: add one in an allowed region",
+    let (mut planner, mut plan) = (Planner::new(directory, availability, false), Plan::default());
+    while PHASES.into_iter().any(|phase| planner.run_phase(phase, &mut plan.moves)) {}
+    for group in &planner.groups {
+        if let Some(reason) = planner.unmet_need(group).filter(|_| plan.moves.len() < PLAN_STEPS_MAX || !group.is_planned()) {
+            let remedy = match group.is_planned() {
+                true => "no other node can take it: add one in an allowed region",
+                false => "its members are pinned: change them, or let the planner choose with `--replicas`",
             };
-            plan.blocked.push((namespace.name.clone(), format!("{reason}, and {remedy}")));
+            plan.blocked.push((group.namespace.name.clone(), format!("{}, and {remedy}", planner.explain(group, reason))));
         }
     }
     plan
@@ -98,211 +94,342 @@ pub(crate) fn choose_voters(
     availability: &Availability,
 ) -> Result<BTreeSet<String>, DirectoryError> {
     let Placement::Planned { replicas, survive } = spec.placement else { return Ok(current.clone()) };
-    let (planner, mut voters) = (Planner::new(directory, availability), BTreeSet::new());
-    let is_usable = |name: &&String| planner.is_allowed(name, spec) && (current.contains(*name) || planner.takes_namespaces(name));
-    let usable_nodes: Vec<&String> = directory.nodes.keys().filter(is_usable).collect();
-    while voters.len() < replicas as usize {
-        let key = |name: &&String| (planner.count_in_region_of(name, &voters), !current.contains(*name), planner.load_of(name));
-        let Some(next) = usable_nodes.iter().copied().filter(|name| !voters.contains(*name)).min_by_key(key) else {
-            let names = if voters.is_empty() { "none".to_owned() } else { Vec::from_iter(voters).join(", ") };
+    let planner = Planner::new(directory, availability, false);
+    let (current, mut voters) = (planner.set_of(current), NodeSet::MIN);
+    let usable = planner.allowed_nodes(&spec.regions) & (current | planner.receivers());
+    while voters.count_ones() < replicas {
+        let key = |&node: &usize| (planner.count_in_region_of(node, voters), current & bit(node) == 0, planner.loads[node]);
+        let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
+            let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(planner.names_of(voters)).join(", ") };
             return Err(DirectoryError::Impossible(format!(
                 "{replicas} replicas need as many nodes that are active, reachable, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
                  namespaces, and those are: {names}; add nodes, or ask for fewer replicas"
             )));
         };
-        voters.insert(next.clone());
+        voters |= bit(next);
     }
-    if survive == Survival::Region && !planner.survives_region(&voters) {
+    if survive == Survival::Region && !planner.survives_region(voters) {
         return Err(DirectoryError::Impossible(format!(
             "{replicas} replicas on the usable nodes cannot survive the loss of a region: that takes at least three replicas, in three regions"
         )));
     }
-    Ok(voters)
+    Ok(planner.names_of(voters))
 }
 
+/// A set of nodes, by their numbers. It has room for twice the limit, because members of pinned namespaces become nodes unconditionally.
+type NodeSet = u128;
+
+fn bit(node: usize) -> NodeSet {
+    1 << node
+}
+
+fn nodes_in(mut set: NodeSet) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let node = (set != 0).then(|| set.trailing_zeros() as usize)?;
+        set &= set - 1;
+        Some(node)
+    })
+}
+
+/// A kind of move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    BrokenRule,
+    Absence,
+    Drain,
+    /// Balancing that relieves only the nodes above the mean load. It goes first, so that few namespaces move twice.
+    Overload,
+    Balance,
+}
+
+/// The phases, most urgent first.
+const PHASES: [Phase; 5] = [Phase::BrokenRule, Phase::Absence, Phase::Drain, Phase::Overload, Phase::Balance];
+
+#[derive(Debug, Clone, Copy)]
+enum Reason {
+    ReplicaCount,
+    Survival,
+    /// This voter must leave.
+    Unfit(usize),
+    Load(usize, usize),
+}
+
+struct Step {
+    from: Option<usize>,
+    to: Option<usize>,
+    reason: Reason,
+}
+
+/// A live namespace.
+struct Group<'a> {
+    id: GroupId,
+    namespace: &'a Namespace,
+    /// The voters that it has or is moving to.
+    voters: NodeSet,
+    /// Those of `voters` that do not vote yet.
+    newcomers: NodeSet,
+    allowed: NodeSet,
+    diverged: NodeSet,
+}
+
+impl Group<'_> {
+    fn is_planned(&self) -> bool {
+        self.namespace.spec.placement != Placement::Pinned
+    }
+
+    fn voters_after(&self, from: Option<usize>, to: Option<usize>) -> NodeSet {
+        self.voters & !from.map_or(0, bit) | to.map_or(0, bit)
+    }
+}
+
+#[derive(Default)]
 struct Planner<'a> {
-    directory: &'a Directory,
-    availability: &'a Availability,
-    /// The voters that each live namespace has or is moving to.
-    voters: BTreeMap<GroupId, BTreeSet<String>>,
-    loads: BTreeMap<String, usize>,
-    /// The number of moves in progress to or from each node.
-    transfers: BTreeMap<String, usize>,
+    /// Whether only moves that can start now count.
+    is_paced: bool,
+    /// The nodes' names, sorted.
+    names: Vec<&'a str>,
+    /// For each node, the nodes of its region.
+    neighbours: Vec<NodeSet>,
+    loads: Vec<usize>,
+    nodes_by_region: BTreeMap<&'a str, NodeSet>,
+    nodes_by_jurisdiction: BTreeMap<&'a str, NodeSet>,
+    unreachable: NodeSet,
+    absent: NodeSet,
+    leaving: NodeSet,
+    draining: NodeSet,
+    without_disk: NodeSet,
+    full: NodeSet,
+    /// The nodes that have the maximum number of moves in progress.
+    busy: NodeSet,
+    /// The nodes that may receive a namespace, by rising load.
+    receivers_by_load: Vec<usize>,
+    mean_load: usize,
+    groups: Vec<Group<'a>>,
 }
 
 impl<'a> Planner<'a> {
-    fn new(directory: &'a Directory, availability: &'a Availability) -> Self {
-        let (voters, loads, transfers) = Default::default();
-        let mut planner = Self { directory, availability, voters, loads, transfers };
-        for (id, namespace) in directory.live_namespaces() {
-            let current = namespace.voters();
-            let voters = namespace.target.clone().unwrap_or_else(|| current.clone());
-            let is_joining = |name: &&String| namespace.configuration.member_by_name(name).is_none_or(|member| !member.role.votes());
-            let moving_nodes = voters.iter().filter(is_joining).chain(current.difference(&voters)).filter(|_| namespace.target.is_some());
-            moving_nodes.for_each(|name| *planner.transfers.entry(name.clone()).or_default() += 1);
-            voters.iter().for_each(|name| *planner.loads.entry(name.clone()).or_default() += 1);
-            planner.voters.insert(id, voters);
+    fn new(directory: &'a Directory, availability: &Availability, is_paced: bool) -> Self {
+        let mut planner = Self { is_paced, ..Self::default() };
+        let nodes = || directory.nodes.iter().take(NodeSet::BITS as usize);
+        for (index, (name, node)) in nodes().enumerate() {
+            let bit_if = |condition: bool| if condition { bit(index) } else { 0 };
+            planner.names.push(name);
+            planner.leaving |= bit_if(node.state == NodeState::Leaving);
+            planner.draining |= bit_if(node.state == NodeState::Draining);
+            planner.without_disk |= bit_if(!node.has_disk());
+            *planner.nodes_by_region.entry(&node.region).or_default() |= bit(index);
+            for jurisdiction in directory.regions.get(&node.region).into_iter().flat_map(|region| &region.jurisdictions) {
+                *planner.nodes_by_jurisdiction.entry(jurisdiction).or_default() |= bit(index);
+            }
         }
+        planner.neighbours = nodes().map(|(_, node)| planner.nodes_by_region[node.region.as_str()]).collect();
+        (planner.unreachable, planner.absent) = (planner.set_of(&availability.unreachable), planner.set_of(&availability.absent));
+        planner.loads = vec![0; planner.names.len()];
+        let mut transfers = planner.loads.clone();
+        for (id, namespace) in directory.live_namespaces() {
+            let members = |has_role: fn(Role) -> bool| {
+                planner.set_of(namespace.configuration.members.iter().filter(|member| has_role(member.role)).map(|member| &member.name))
+            };
+            let current = members(|role| role != Role::Observer);
+            let voters = namespace.target.as_ref().map_or(current, |target| planner.set_of(target));
+            let newcomers = if namespace.target.is_some() { voters & !members(Role::votes) } else { 0 };
+            let diverged =
+                planner.set_of(namespace.holders.iter().filter(|(_, holder)| **holder == Holder::Diverged).map(|(name, _)| name));
+            nodes_in(newcomers | current & !voters).for_each(|node| transfers[node] += 1);
+            nodes_in(voters).for_each(|node| planner.loads[node] += 1);
+            planner.groups.push(Group {
+                id,
+                namespace,
+                voters,
+                newcomers,
+                allowed: planner.allowed_nodes(&namespace.spec.regions),
+                diverged,
+            });
+        }
+        planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).map(bit).sum();
+        planner.rank_nodes();
         planner
     }
 
-    fn assume(&mut self, planned_move: &PlannedMove) {
-        planned_move.from.iter().for_each(|name| *self.loads.entry(name.clone()).or_insert(1) -= 1);
-        planned_move.to.iter().for_each(|name| *self.loads.entry(name.clone()).or_default() += 1);
-        self.voters.insert(planned_move.id, planned_move.target.clone());
+    fn rank_nodes(&mut self) {
+        self.full = (0..self.loads.len()).filter(|&node| self.loads[node] >= NAMESPACES_PER_NODE_MAX).map(bit).sum();
+        let mut receivers: Vec<usize> = nodes_in(self.receivers()).collect();
+        receivers.sort_by_key(|&node| self.loads[node]);
+        self.mean_load = self.loads.iter().sum::<usize>().div_ceil(receivers.len().max(1));
+        self.receivers_by_load = receivers;
     }
 
-    /// The most urgent move. With `is_paced`, only a move that can start now.
-    fn next_move(&self, is_paced: bool) -> Option<PlannedMove> {
-        let is_planned = |(_, namespace): &(GroupId, &Namespace)| namespace.spec.placement != Placement::Pinned;
-        let namespaces = self.directory.live_namespaces().filter(is_planned);
-        let namespaces: Vec<_> = namespaces.filter(|(_, namespace)| !is_paced || namespace.lifecycle == Lifecycle::Ready).collect();
-        let mut needs: Vec<_> = namespaces.iter().filter_map(|&(id, namespace)| Some((self.need(id, namespace)?, id, namespace))).collect();
-        needs.sort_by_key(|((need, _, _), _, _)| *need);
-        let repair = needs.into_iter().find_map(|((_, leaver, reason), id, namespace)| {
-            // A move in progress is changed only if its newcomer has become unusable.
-            let is_newcomer = |name: &String| namespace.configuration.member_by_name(name).is_none_or(|member| !member.role.votes());
-            let may_start = !is_paced || namespace.target.is_none() || leaver.as_ref().is_some_and(is_newcomer);
-            self.replace(id, namespace, leaver, reason, is_paced).filter(|_| may_start)
-        });
-        let mut settled = namespaces.iter().filter(|(_, namespace)| !is_paced || namespace.target.is_none());
-        repair.or_else(|| settled.find_map(|&(id, namespace)| self.balance(id, namespace, is_paced)))
-    }
-
-    /// Why a namespace needs a move, the voter that must leave, and a description.
-    fn need(&self, id: GroupId, namespace: &Namespace) -> Option<(Need, Option<String>, String)> {
-        let voters = &self.voters[&id];
-        let state_of = |name: &String| self.directory.nodes.get(name).map_or(NodeState::Leaving, |node| node.state);
-        let needs = voters.iter().filter_map(|name| {
-            let (need, reason) = match () {
-                () if !self.is_allowed(name, &namespace.spec) => (Need::BrokenRule, "is outside the allowed regions"),
-                () if self.availability.absent.contains(name) => (Need::Absence, "is absent"),
-                () if state_of(name) == NodeState::Leaving => (Need::Absence, "is leaving"),
-                () if state_of(name) == NodeState::Draining => (Need::Drain, "is draining"),
-                () => return None,
-            };
-            Some((need, Some(name.clone()), format!("{name} {reason}")))
-        });
-        let member_need = needs.min_by_key(|(need, _, _)| *need);
-        let Placement::Planned { replicas, survive } = namespace.spec.placement else { return member_need };
-        let most_crowded = || voters.iter().max_by_key(|name| (self.count_in_region_of(name, voters), self.load_of(name))).cloned();
-        let count_reason = || format!("it has {} of {replicas} replicas", voters.len());
-        match voters.len().cmp(&(replicas as usize)) {
-            std::cmp::Ordering::Less => Some((Need::BrokenRule, None, count_reason())),
-            std::cmp::Ordering::Greater => {
-                Some((Need::BrokenRule, member_need.and_then(|(_, leaver, _)| leaver).or_else(most_crowded), count_reason()))
-            }
-            std::cmp::Ordering::Equal if member_need.is_none() && survive == Survival::Region && !self.survives_region(voters) => {
-                Some((Need::BrokenRule, most_crowded(), "it would not survive the loss of a region".into()))
-            }
-            std::cmp::Ordering::Equal => member_need,
+    /// Gives every namespace one move of a phase, and assumes that it succeeds. Returns whether there was any.
+    fn run_phase(&mut self, phase: Phase, moves: &mut Vec<PlannedMove>) -> bool {
+        let initial_count = moves.len();
+        for index in 0..self.groups.len() {
+            let group = &self.groups[index];
+            let Some(step) = self.step(group, phase).filter(|_| moves.len() < PLAN_STEPS_MAX) else { continue };
+            moves.push(self.describe(group, &step));
+            self.groups[index].voters = group.voters_after(step.from, step.to);
+            step.from.into_iter().for_each(|node| self.loads[node] -= 1);
+            step.to.into_iter().for_each(|node| self.loads[node] += 1);
+            self.rank_nodes();
         }
+        moves.len() > initial_count
     }
 
-    /// Replaces `leaver` with the best node, or only adds or removes a voter if their number is wrong.
-    fn replace(&self, id: GroupId, namespace: &Namespace, leaver: Option<String>, reason: String, is_paced: bool) -> Option<PlannedMove> {
-        let Placement::Planned { replicas, survive } = namespace.spec.placement else { return None };
-        let voters = &self.voters[&id];
-        let mut target: BTreeSet<String> = voters.iter().filter(|name| Some(*name) != leaver.as_ref()).cloned().collect();
-        let mut newcomer = None;
-        if target.len() < replicas as usize {
-            let candidates = self.directory.nodes.keys().filter(|name| self.can_join(name, id, namespace));
-            let best = candidates.min_by_key(|name| (self.count_in_region_of(name, &target), self.load_of(name)))?;
-            // The best node is awaited, because a worse one would have to be replaced again.
-            if is_paced && self.is_busy(best) {
-                return None;
-            }
-            target.insert(best.clone());
-            newcomer = Some(best.clone());
-        }
-        let is_leaver_fit = leaver.as_ref().is_some_and(|name| self.is_allowed(name, &namespace.spec) && self.stays(name));
-        let (old_crowding, new_crowding) = (self.crowding(voters), self.crowding(&target));
-        let is_swap = leaver.is_some() && newcomer.is_some();
-        let breaks_survival = survive == Survival::Region && self.survives_region(voters) && !self.survives_region(&target);
-        let is_useless = is_swap && is_leaver_fit && new_crowding >= old_crowding;
-        (!(is_swap && breaks_survival) && !is_useless).then(|| PlannedMove {
-            id,
-            namespace: namespace.name.clone(),
-            from: leaver,
-            to: newcomer,
-            reason,
-            target,
-        })
-    }
-
-    /// Moves a voter to a node whose load is lower by more than a tenth, and by more than one namespace.
-    fn balance(&self, id: GroupId, namespace: &Namespace, is_paced: bool) -> Option<PlannedMove> {
-        let voters = &self.voters[&id];
-        // A move briefly needs every member, and balance is not worth the risk.
-        if voters.iter().any(|name| self.availability.unreachable.contains(name)) {
+    fn step(&self, group: &Group<'_>, phase: Phase) -> Option<Step> {
+        let Placement::Planned { replicas, survive } = group.namespace.spec.placement else { return None };
+        if self.is_paced && group.namespace.lifecycle != Lifecycle::Ready {
             return None;
         }
-        let candidates = || self.directory.nodes.keys().filter(|name| self.can_join(name, id, namespace));
-        let pairs = voters.iter().flat_map(|from| candidates().map(move |to| (from, to)));
-        let is_worthwhile = |(from, to): &(&String, &String)| {
-            let difference = self.load_of(from).saturating_sub(self.load_of(to));
-            difference > 1 && 10 * difference > self.load_of(from) && !(is_paced && (self.is_busy(from) || self.is_busy(to)))
+        // A move in progress is changed only if its newcomer has become unusable.
+        let is_moving = self.is_paced && group.namespace.target.is_some();
+        let replace_any = |unfit: NodeSet| {
+            let leavers = unfit & if is_moving { group.newcomers } else { group.voters };
+            nodes_in(leavers).find_map(|leaver| self.replace(group, leaver, survive, Reason::Unfit(leaver)))
         };
-        let swap = |from: &String, to: &String| voters.iter().filter(|name| *name != from).chain([to]).cloned().collect::<BTreeSet<_>>();
-        let keeps_spread = |(from, to): &(&String, &String)| self.crowding(&swap(from, to)) <= self.crowding(voters);
-        let (from, to) = pairs
-            .filter(is_worthwhile)
-            .filter(keeps_spread)
-            .min_by_key(|(from, to)| (self.load_of(to), usize::MAX - self.load_of(from)))?;
-        let reason = format!("{from} has {} namespaces, and {to} has {}", self.load_of(from), self.load_of(to));
-        Some(PlannedMove {
-            id,
-            namespace: namespace.name.clone(),
-            from: Some(from.clone()),
-            to: Some(to.clone()),
-            reason,
-            target: swap(from, to),
+        let count = group.voters.count_ones();
+        match phase {
+            Phase::BrokenRule if is_moving => replace_any(!group.allowed),
+            Phase::BrokenRule if count > replicas => Some(self.shrink(group, survive)),
+            Phase::BrokenRule if count < replicas => {
+                Some(Step { from: None, to: Some(self.best_newcomer(group, group.voters)?), reason: Reason::ReplicaCount })
+            }
+            Phase::BrokenRule => replace_any(!group.allowed).or_else(|| self.spread(group, survive)),
+            Phase::Absence => replace_any(self.absent | self.leaving),
+            Phase::Drain => replace_any(self.draining),
+            Phase::Overload | Phase::Balance if is_moving => None,
+            Phase::Overload => self.balance(group, self.mean_load + 1),
+            Phase::Balance => self.balance(group, 0),
+        }
+    }
+
+    fn unmet_need(&self, group: &Group<'_>) -> Option<Reason> {
+        let unfit_voter = nodes_in(group.voters & (!group.allowed | self.absent | self.leaving | self.draining)).next().map(Reason::Unfit);
+        unfit_voter.or(match group.namespace.spec.placement {
+            Placement::Planned { replicas, .. } if group.voters.count_ones() != replicas => Some(Reason::ReplicaCount),
+            Placement::Planned { survive: Survival::Region, .. } if !self.survives_region(group.voters) => Some(Reason::Survival),
+            Placement::Planned { .. } | Placement::Pinned => None,
         })
     }
 
-    fn can_join(&self, name: &String, id: GroupId, namespace: &Namespace) -> bool {
-        let has_diverged_copy = namespace.holders.get(name) == Some(&Holder::Diverged);
-        !self.voters[&id].contains(name) && !has_diverged_copy && self.takes_namespaces(name) && self.is_allowed(name, &namespace.spec)
+    fn replace(&self, group: &Group<'_>, leaver: usize, survive: Survival, reason: Reason) -> Option<Step> {
+        let (from, to) = (Some(leaver), Some(self.best_newcomer(group, group.voters & !bit(leaver))?));
+        let breaks_survival =
+            survive == Survival::Region && self.survives_region(group.voters) && !self.survives_region(group.voters_after(from, to));
+        (!breaks_survival).then_some(Step { from, to, reason })
     }
 
-    fn takes_namespaces(&self, name: &str) -> bool {
-        let has_disk =
-            self.directory.nodes.get(name).is_some_and(|node| node.incarnation != 0 && node.lost_incarnation != Some(node.incarnation));
-        has_disk && self.stays(name) && !self.availability.unreachable.contains(name) && self.load_of(name) < NAMESPACES_PER_NODE_MAX
+    /// Moves a voter out of the most crowded region, if the namespace would not survive the loss of that region.
+    fn spread(&self, group: &Group<'_>, survive: Survival) -> Option<Step> {
+        if survive != Survival::Region || self.survives_region(group.voters) {
+            return None;
+        }
+        let leaver = nodes_in(group.voters).max_by_key(|&node| (self.count_in_region_of(node, group.voters), self.loads[node]))?;
+        let step = self.replace(group, leaver, survive, Reason::Survival)?;
+        (self.crowding(group.voters_after(step.from, step.to)) < self.crowding(group.voters)).then_some(step)
     }
 
-    fn stays(&self, name: &str) -> bool {
-        self.directory.nodes.get(name).is_some_and(|node| node.state == NodeState::Active) && !self.availability.absent.contains(name)
+    /// Removes the voter that is least useful.
+    fn shrink(&self, group: &Group<'_>, survive: Survival) -> Step {
+        let key = |&node: &usize| {
+            let (is_in, crowding) = (|set: NodeSet| set & bit(node) != 0, self.count_in_region_of(node, group.voters));
+            let required_spread = if survive == Survival::Region { crowding } else { 0 };
+            let is_lost = is_in(!group.allowed | self.absent);
+            (is_lost, required_spread, is_in(self.unreachable), is_in(self.leaving | self.draining), crowding, self.loads[node])
+        };
+        Step { from: nodes_in(group.voters).max_by_key(key), to: None, reason: Reason::ReplicaCount }
     }
 
-    fn is_busy(&self, name: &str) -> bool {
-        self.transfers.get(name).is_some_and(|count| *count >= TRANSFERS_PER_NODE_MAX)
+    /// The best node to join the voters that stay. A busy one is awaited, because a worse one would have to be replaced again.
+    fn best_newcomer(&self, group: &Group<'_>, staying: NodeSet) -> Option<usize> {
+        let key = |&node: &usize| (self.count_in_region_of(node, staying), self.loads[node], self.busy & bit(node) != 0);
+        nodes_in(self.candidates(group)).min_by_key(key).filter(|&node| self.busy & bit(node) == 0)
     }
 
-    fn is_allowed(&self, name: &str, spec: &NamespaceSpec) -> bool {
-        self.directory.allowed_regions(&spec.regions).is_none_or(|regions| regions.contains(self.region_of(name)))
+    /// Moves a voter with at least `load_min` to a node whose load is lower by more than a tenth, and by more than one namespace.
+    fn balance(&self, group: &Group<'_>, load_min: usize) -> Option<Step> {
+        // A move briefly needs every member, and balance is not worth the risk.
+        if group.voters & self.unreachable != 0 {
+            return None;
+        }
+        let candidates = self.candidates(group) & !self.busy;
+        let best_pair = |from: usize| {
+            let is_worthwhile = |to: &usize| {
+                let difference = self.loads[from].saturating_sub(self.loads[*to]);
+                difference > 1 && 10 * difference > self.loads[from]
+            };
+            let staying = group.voters & !bit(from);
+            let keeps_spread = |to: &usize| self.count_in_region_of(*to, staying) <= self.count_in_region_of(from, staying);
+            let mut receivers = self.receivers_by_load.iter().copied().take_while(is_worthwhile);
+            receivers.find(|to| candidates & bit(*to) != 0 && keeps_spread(to)).map(|to| (from, to))
+        };
+        let pairs = nodes_in(group.voters & !self.busy).filter(|&from| self.loads[from] >= load_min).filter_map(best_pair);
+        let (from, to) = pairs.min_by_key(|&(from, to)| (self.loads[to], Reverse(self.loads[from])))?;
+        Some(Step { from: Some(from), to: Some(to), reason: Reason::Load(from, to) })
     }
 
-    fn load_of(&self, name: &str) -> usize {
-        self.loads.get(name).copied().unwrap_or(0)
+    fn describe(&self, group: &Group<'_>, step: &Step) -> PlannedMove {
+        let [from, to] = [step.from, step.to].map(|node| node.map(|node| self.names[node].to_owned()));
+        let (reason, target) = (self.explain(group, step.reason), self.names_of(group.voters_after(step.from, step.to)));
+        PlannedMove { id: group.id, namespace: group.namespace.name.clone(), from, to, reason, target }
     }
 
-    fn region_of(&self, name: &str) -> &str {
-        self.directory.nodes.get(name).map_or("", |node| &node.region)
+    fn explain(&self, group: &Group<'_>, reason: Reason) -> String {
+        match reason {
+            Reason::ReplicaCount => {
+                format!("it has {} voters, and should have {}", group.voters.count_ones(), group.namespace.spec.placement)
+            }
+            Reason::Survival => "it would not survive the loss of a region".into(),
+            Reason::Unfit(node) => {
+                let causes = [(!group.allowed, "outside the allowed regions"), (self.absent, "absent"), (self.leaving, "leaving")];
+                let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("draining", |(_, cause)| cause);
+                format!("{} is {cause}", self.names[node])
+            }
+            Reason::Load(from, to) => {
+                format!("{} has {} namespaces, and {} has {}", self.names[from], self.loads[from], self.names[to], self.loads[to])
+            }
+        }
     }
 
-    fn count_in_region_of(&self, name: &str, voters: &BTreeSet<String>) -> usize {
-        voters.iter().filter(|voter| self.region_of(voter) == self.region_of(name)).count()
+    fn all_nodes(&self) -> NodeSet {
+        NodeSet::MAX.checked_shr(NodeSet::BITS - self.names.len() as u32).unwrap_or(0)
+    }
+
+    fn receivers(&self) -> NodeSet {
+        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full)
+    }
+
+    fn candidates(&self, group: &Group<'_>) -> NodeSet {
+        self.receivers() & group.allowed & !group.voters & !group.diverged
+    }
+
+    fn allowed_nodes(&self, rule: &RegionRule) -> NodeSet {
+        match rule {
+            RegionRule::Anywhere => self.all_nodes(),
+            RegionRule::Regions(regions) => {
+                regions.iter().filter_map(|region| self.nodes_by_region.get(region.as_str())).fold(0, |all, nodes| all | nodes)
+            }
+            RegionRule::Jurisdiction(name) => self.nodes_by_jurisdiction.get(name.to_lowercase().as_str()).copied().unwrap_or(0),
+        }
+    }
+
+    fn set_of<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> NodeSet {
+        names.into_iter().filter_map(|name| self.names.binary_search(&name.as_str()).ok()).fold(0, |set, node| set | bit(node))
+    }
+
+    fn names_of(&self, set: NodeSet) -> BTreeSet<String> {
+        nodes_in(set).map(|node| self.names[node].to_owned()).collect()
+    }
+
+    fn count_in_region_of(&self, node: usize, voters: NodeSet) -> u32 {
+        (self.neighbours[node] & voters).count_ones()
     }
 
     /// The size of the largest region among the voters, and the number of pairs that share a region. Lower is better.
-    fn crowding(&self, voters: &BTreeSet<String>) -> (usize, usize) {
-        let counts = || voters.iter().map(|name| self.count_in_region_of(name, voters));
-        (counts().max().unwrap_or(0), counts().sum())
+    fn crowding(&self, voters: NodeSet) -> (u32, u32) {
+        nodes_in(voters).map(|node| self.count_in_region_of(node, voters)).fold((0, 0), |(max, sum), count| (max.max(count), sum + count))
     }
 
-    fn survives_region(&self, voters: &BTreeSet<String>) -> bool {
-        voters.len() - self.crowding(voters).0 > voters.len() / 2
+    fn survives_region(&self, voters: NodeSet) -> bool {
+        voters.count_ones() - self.crowding(voters).0 > voters.count_ones() / 2
     }
 }
 

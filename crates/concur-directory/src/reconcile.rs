@@ -70,8 +70,8 @@ pub fn next_directory_change(
     let has_left = |member: &&Member| {
         let is_leaving = directory.nodes.get(&member.name).is_some_and(|node| node.state == NodeState::Leaving);
         let has_copies =
-            directory.namespaces.values().any(|namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_))));
-        is_leaving && directory.namespaces_on(&member.name).next().is_none() && !(has_copies && reachable.contains(&member.name))
+            || directory.namespaces.values().any(|namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_))));
+        is_leaving && directory.namespaces_on(&member.name).next().is_none() && !(reachable.contains(&member.name) && has_copies())
     };
     let vote_change = rebalance_votes(directory, configuration, reachable, absent);
     // A departing voter's successor is promoted first.

@@ -1,6 +1,7 @@
 //! What an operator specifies about a namespace.
 
 use concur_core::{wire_enum, wire_struct};
+use std::fmt;
 
 /// The specification of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,6 +17,7 @@ pub struct NamespaceSpec {
 
 /// How a namespace's voters are chosen.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Placement {
     /// An operator names the members, and changes them with `concur member`.
     Pinned,
@@ -36,6 +38,7 @@ impl Default for Placement {
 
 /// The failure that a namespace must survive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Survival {
     /// The loss of a minority of its nodes. They are spread over regions as far as possible.
     #[default]
@@ -46,6 +49,7 @@ pub enum Survival {
 
 /// The regions in which a namespace may be.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RegionRule {
     /// Any region.
     #[default]
@@ -97,6 +101,27 @@ impl NamespaceSettings {
     /// The pause between two changes of the members. Two minutes is gRPC's longest backoff before it dials an endpoint again.
     pub fn move_interval(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.move_interval_ms.unwrap_or(if self.etcd_port().is_some() { 120_000 } else { 0 }))
+    }
+}
+
+impl fmt::Display for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pinned => f.write_str("pinned"),
+            Self::Planned { replicas: 1, .. } => f.write_str("1 replica"),
+            Self::Planned { replicas, survive: Survival::Node } => write!(f, "{replicas} replicas"),
+            Self::Planned { replicas, survive: Survival::Region } => write!(f, "{replicas} replicas that survive a region"),
+        }
+    }
+}
+
+impl fmt::Display for RegionRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anywhere => f.write_str("any"),
+            Self::Regions(regions) => f.write_str(&regions.join(",")),
+            Self::Jurisdiction(jurisdiction) => write!(f, "jurisdiction {jurisdiction}"),
+        }
     }
 }
 

@@ -44,7 +44,7 @@ pub struct Node {
     pub state: NodeState,
     /// The incarnation of its disk; 0 until it has started and reported its namespaces.
     pub incarnation: u64,
-    /// An incarnation that an operator has declared lost. Its votes are given up, and the node is rebuilt from its peers.
+    /// An incarnation that a new disk has replaced, or that an operator has declared lost. Its votes are given up, and the node is rebuilt from its peers.
     pub lost_incarnation: Option<u64>,
     /// Whether an operator added it as a node. Otherwise it came as a member of a namespace, and leaves with its last one.
     pub is_explicit: bool,
@@ -122,6 +122,11 @@ impl Directory {
         self.namespaces.iter().find(has_name).map(|(&id, namespace)| (id, namespace))
     }
 
+    /// The *primary* namespace, which founded the directory. Its `root` user administers the cluster.
+    pub fn primary_namespace(&self) -> Option<(GroupId, &Namespace)> {
+        self.live_namespaces().find(|(_, namespace)| !namespace.configuration.directory_founders.is_empty())
+    }
+
     /// The namespaces that are not being removed.
     pub fn live_namespaces(&self) -> impl Iterator<Item = (GroupId, &Namespace)> {
         self.namespaces.iter().filter(|(_, namespace)| namespace.is_live()).map(|(&id, namespace)| (id, namespace))
@@ -151,6 +156,13 @@ impl Directory {
     }
 }
 
+impl Node {
+    /// Whether it has started with a disk that is not lost.
+    pub fn has_disk(&self) -> bool {
+        self.incarnation != 0 && self.lost_incarnation != Some(self.incarnation)
+    }
+}
+
 impl Namespace {
     /// Whether it is not being removed.
     pub fn is_live(&self) -> bool {
@@ -160,16 +172,6 @@ impl Namespace {
     /// The members that vote, or will once they have caught up.
     pub fn voters(&self) -> BTreeSet<String> {
         self.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| member.name.clone()).collect()
-    }
-
-    /// Its state in listings: `creating`, `ready`, `moving` or `erasing`.
-    pub fn state_name(&self) -> &'static str {
-        match self.lifecycle {
-            Lifecycle::Creating(_) => "creating",
-            Lifecycle::Ready if self.target.is_some() => "moving",
-            Lifecycle::Ready => "ready",
-            Lifecycle::Erasing | Lifecycle::Abandoned => "erasing",
-        }
     }
 }
 

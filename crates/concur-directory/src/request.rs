@@ -1,0 +1,129 @@
+//! [`DirectoryRequest`] is the form in which programs build requests to the directory.
+
+use crate::{AdminRequest, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
+use concur_core::GroupId;
+use concur_peers::Newcomer;
+
+/// A request to list or change a cluster's regions, nodes and namespaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct DirectoryRequest {
+    request: AdminRequest,
+    is_dry_run: bool,
+}
+
+/// A namespace to create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewNamespace {
+    /// Its name: up to 64 letters, digits, `-`, `_` and `.`.
+    pub name: String,
+    /// The name of its strategy.
+    pub strategy: String,
+    /// Whether it is ordered per key, which needs a strategy such as EPaxos.
+    pub is_per_key: bool,
+    /// How the planner chooses its voters, unless `members` names them.
+    pub placement: Placement,
+    /// The nodes to which it is pinned, or empty.
+    pub members: Vec<String>,
+    /// The regions in which it may be.
+    pub regions: RegionRule,
+    /// Its settings.
+    pub settings: NamespaceSettings,
+}
+
+/// A node to add.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewNode {
+    /// Its name.
+    pub name: String,
+    /// Its address for peers: `host:port`, or `https://host:port` for TLS.
+    pub peer: String,
+    /// Its address for clients, in the same form. If it is empty, the node reports it when it starts.
+    pub client: String,
+    /// Its region, or empty.
+    pub region: String,
+}
+
+impl NewNamespace {
+    /// A Raft namespace with three replicas in any regions.
+    pub fn new(name: impl Into<String>) -> Self {
+        let (placement, members, regions, settings) = Default::default();
+        Self { name: name.into(), strategy: "raft".into(), is_per_key: false, placement, members, regions, settings }
+    }
+}
+
+impl NewNode {
+    /// A node without a region.
+    pub fn new(name: impl Into<String>, peer: impl Into<String>) -> Self {
+        Self { name: name.into(), peer: peer.into(), client: String::new(), region: String::new() }
+    }
+}
+
+impl DirectoryRequest {
+    /// Changes nothing.
+    pub fn list() -> Self {
+        Self::new(AdminRequest::List)
+    }
+
+    /// Adds a region, or sets the jurisdictions of a known one.
+    pub fn add_region(name: impl Into<String>, jurisdictions: Vec<String>) -> Self {
+        Self::new(AdminRequest::AddRegion { name: name.into(), jurisdictions })
+    }
+
+    /// Adds a node, which may then join. For a draining node, ends the drain.
+    pub fn add_node(NewNode { name, peer, client, region }: NewNode) -> Self {
+        Self::new(AdminRequest::AddNode(Newcomer { name, peer, client, region }))
+    }
+
+    /// Moves a node's namespaces elsewhere, except the pinned ones, and gives it no new ones.
+    pub fn drain_node(name: impl Into<String>) -> Self {
+        Self::new(AdminRequest::DrainNode(name.into()))
+    }
+
+    /// Removes a node that has no namespaces. With `force` it may have some, which the planner moves first.
+    pub fn remove_node(name: impl Into<String>, force: bool) -> Self {
+        Self::new(AdminRequest::RemoveNode { name: name.into(), force })
+    }
+
+    /// Declares the disk of a stopped node lost, so that the node can join again with an empty one.
+    pub fn rebuild_node(name: impl Into<String>) -> Self {
+        Self::new(AdminRequest::RebuildNode(name.into()))
+    }
+
+    /// Creates a namespace. It serves clients once its state is no longer [`Creating`](crate::NamespaceState::Creating).
+    pub fn create_namespace(namespace: NewNamespace) -> Self {
+        let NewNamespace { name, strategy, is_per_key, placement, members, regions, settings } = namespace;
+        let spec = NamespaceSpec { placement: if members.is_empty() { placement } else { Placement::Pinned }, regions, settings };
+        Self::new(AdminRequest::CreateNamespace { id: GroupId(0), name, strategy, is_per_key, spec, members })
+    }
+
+    /// Changes a namespace's placement or settings.
+    pub fn update_namespace(name: impl Into<String>, update: NamespaceUpdate) -> Self {
+        Self::new(AdminRequest::UpdateNamespace { name: name.into(), update })
+    }
+
+    /// Removes a namespace and erases its data. With `force`, its name is free at once, and unreachable nodes erase it when they return.
+    pub fn remove_namespace(name: impl Into<String>, force: bool) -> Self {
+        Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })
+    }
+
+    /// Makes this a dry run: the reply shows the result and the planner's moves, and nothing changes.
+    pub fn dry_run(self) -> Self {
+        Self { is_dry_run: true, ..self }
+    }
+
+    /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
+    #[doc(hidden)]
+    pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
+        if let AdminRequest::CreateNamespace { id, .. } = &mut self.request {
+            *id = GroupId(random_id);
+        }
+        (self.request, self.is_dry_run)
+    }
+
+    fn new(request: AdminRequest) -> Self {
+        Self { request, is_dry_run: false }
+    }
+}

@@ -1,0 +1,202 @@
+//! [`ClusterView`] is the form in which programs read the directory.
+
+use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState, PlannedMove};
+use concur_core::GroupId;
+use std::collections::BTreeMap;
+
+/// A cluster's regions, nodes and namespaces, each sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// Whether the cluster has a directory. If not, this view shows the namespaces of the responding node, and their members.
+    pub has_directory: bool,
+    /// Whether the directory has no quorum, so that this view may be old.
+    pub is_stale: bool,
+    /// The regions.
+    pub regions: Vec<RegionView>,
+    /// The nodes.
+    pub nodes: Vec<NodeView>,
+    /// The namespaces, including those that are being erased.
+    pub namespaces: Vec<NamespaceView>,
+    /// The moves that the planner has not started yet.
+    pub moves: Vec<PlannedMove>,
+}
+
+/// A region.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionView {
+    /// Its name.
+    pub name: String,
+    /// The jurisdictions that it belongs to, in lower case.
+    pub jurisdictions: Vec<String>,
+}
+
+/// A node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeView {
+    /// Its name.
+    pub name: String,
+    /// Its address for peers.
+    pub peer: String,
+    /// Its address for clients, or empty.
+    pub client: String,
+    /// Its region, or empty.
+    pub region: String,
+    /// Whether it takes namespaces.
+    pub state: NodeState,
+    /// Whether it has joined, with a disk that is not lost.
+    pub has_joined: bool,
+    /// Whether the responding node is connected to it.
+    pub is_reachable: bool,
+    /// Whether it votes in the directory.
+    pub is_directory_voter: bool,
+    /// The namespaces of which it is a member, or is about to become one.
+    pub namespaces: Vec<String>,
+}
+
+/// A namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceView {
+    /// Its name.
+    pub name: String,
+    /// Its id. A namespace that is removed and created again gets another.
+    pub id: GroupId,
+    /// Its stage of life.
+    pub state: NamespaceState,
+    /// Whether it is the primary namespace, whose `root` user administers the cluster.
+    pub is_primary: bool,
+    /// The name of its strategy.
+    pub strategy: String,
+    /// Whether it is ordered per key.
+    pub is_per_key: bool,
+    /// Its specification.
+    pub spec: NamespaceSpec,
+    /// The epoch that its leader last reported.
+    pub epoch: u64,
+    /// The members that vote.
+    pub voters: Vec<String>,
+    /// The members that do not vote, or not yet.
+    pub learners: Vec<String>,
+    /// The voters that it is moving to, or empty.
+    pub target: Vec<String>,
+    /// The former members that have not erased their copies yet.
+    pub leavers: Vec<String>,
+    /// Why it needs a move that the planner cannot make.
+    pub blocked: Option<String>,
+}
+
+/// A namespace's stage of life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NamespaceState {
+    /// It does not serve clients yet.
+    Creating,
+    /// It serves clients.
+    Ready,
+    /// It serves clients while its members change.
+    Moving,
+    /// It was removed. Its name is taken until every node has erased it.
+    Erasing,
+    /// It was removed by force, and its name is free. Some nodes have not erased it yet.
+    Abandoned,
+}
+
+impl ClusterView {
+    /// The node that has this name.
+    pub fn node(&self, name: &str) -> Option<&NodeView> {
+        self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The namespace that has this name, unless it is abandoned.
+    pub fn namespace(&self, name: &str) -> Option<&NamespaceView> {
+        self.namespaces.iter().find(|namespace| namespace.name == name && namespace.state != NamespaceState::Abandoned)
+    }
+
+    /// Whether a namespace is ready, and the planner has no move for it.
+    pub fn is_settled(&self, namespace: &str) -> bool {
+        let has_no_move = |id| self.moves.iter().all(|planned_move| planned_move.id != id);
+        self.namespace(namespace).is_some_and(|namespace| namespace.state == NamespaceState::Ready && has_no_move(namespace.id))
+    }
+}
+
+impl NamespaceState {
+    /// The name in listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Creating => "creating",
+            Self::Ready => "ready",
+            Self::Moving => "moving",
+            Self::Erasing => "erasing",
+            Self::Abandoned => "abandoned",
+        }
+    }
+}
+
+impl AdminReply {
+    /// The reply as programs see it.
+    pub fn into_view(self) -> ClusterView {
+        let Self { directory, directory_members, availability, plan, is_stale } = self;
+        let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked));
+        let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
+            let Namespace { name, configuration, holders, .. } = namespace;
+            let members = |votes: bool| {
+                let members = configuration.members.iter().filter(|member| namespace.is_live() && member.role.votes() == votes);
+                sorted(members.map(|member| &member.name))
+            };
+            NamespaceView {
+                name: name.clone(),
+                id,
+                state: match namespace.lifecycle {
+                    Lifecycle::Creating(_) => NamespaceState::Creating,
+                    Lifecycle::Ready if namespace.target.is_some() => NamespaceState::Moving,
+                    Lifecycle::Ready => NamespaceState::Ready,
+                    Lifecycle::Erasing => NamespaceState::Erasing,
+                    Lifecycle::Abandoned => NamespaceState::Abandoned,
+                },
+                is_primary: primary_id == Some(id),
+                strategy: configuration.strategy.clone(),
+                is_per_key: namespace.is_per_key,
+                spec: namespace.spec.clone(),
+                epoch: configuration.epoch.0,
+                voters: members(true),
+                learners: members(false),
+                target: sorted(namespace.target.iter().flatten()),
+                leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
+                blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
+            }
+        };
+        let mut namespaces: Vec<_> = directory.namespaces.iter().map(namespace_view).collect();
+        namespaces.sort_by(|a, b| a.name.cmp(&b.name));
+        let nodes = directory.nodes.iter().map(|(name, node)| NodeView {
+            name: name.clone(),
+            peer: node.peer.clone(),
+            client: node.client.clone(),
+            region: node.region.clone(),
+            state: node.state,
+            has_joined: node.has_disk(),
+            is_reachable: !availability.unreachable.contains(name),
+            is_directory_voter: directory_members.member_by_name(name).is_some_and(|member| member.role.votes()),
+            namespaces: sorted(directory.namespaces_on(name).map(|namespace| &namespace.name)),
+        });
+        let regions = directory.regions.iter();
+        ClusterView {
+            has_directory: !directory_members.members.is_empty(),
+            is_stale,
+            regions: regions
+                .map(|(name, region)| RegionView { name: name.clone(), jurisdictions: sorted(&region.jurisdictions) })
+                .collect(),
+            nodes: nodes.collect(),
+            namespaces,
+            moves: plan.moves,
+        }
+    }
+}
+
+fn sorted<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    let mut names: Vec<String> = names.into_iter().cloned().collect();
+    names.sort_unstable();
+    names
+}

@@ -1,0 +1,106 @@
+//! The commands of a namespace's life, and the hosting rules that follow from them.
+
+use crate::model::{Model, names};
+use concur_core::{Epoch, GroupId, Wire};
+use concur_directory::{
+    Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, LocalCopy, NamespaceUpdate, NewNamespace, hosting_action,
+    next_change,
+};
+use concur_peers::Change;
+
+fn move_to(model: &mut Model, id: GroupId, members: &[&str]) {
+    let mut update = NamespaceUpdate::default();
+    update.members = Some(names(members));
+    model.send(DirectoryRequest::update_namespace("orders", update)).unwrap();
+    model.reconfigure(id);
+}
+
+#[test]
+fn replayed_creation_does_not_revive_a_removed_namespace() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let request = DirectoryRequest::create_namespace(NewNamespace::new("orders")).into_parts(99).0;
+    let create = model.prepare(request.clone()).unwrap().unwrap();
+    model.directory.execute(create.clone()).unwrap();
+    assert_eq!(model.prepare(request.clone()), Ok(None));
+    assert_eq!(Directory::from_bytes(&model.directory.to_bytes()).as_ref(), Ok(&model.directory));
+    model.send(DirectoryRequest::remove_namespace("orders", false)).unwrap();
+    assert!(model.create("orders", |_| {}).unwrap_err().to_string().contains("still being erased"));
+    model.erase_copies(GroupId(99));
+    model.directory.execute(create).unwrap();
+    assert!(model.directory.namespaces.is_empty() && model.prepare(request).is_err());
+}
+
+#[test]
+fn forced_removal_frees_the_name_and_keeps_the_erase_order() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let old_id = model.create("orders", |_| {}).unwrap();
+    model.availability.unreachable = ["n0".into()].into();
+    assert!(model.send(DirectoryRequest::remove_namespace("orders", false)).is_err());
+    model.send(DirectoryRequest::remove_namespace("orders", true)).unwrap();
+    assert_ne!(model.create("orders", |_| {}).unwrap(), old_id);
+    let old = &model.directory.namespaces[&old_id];
+    let copy = LocalCopy { configuration: Some(&old.configuration), tombstone: None };
+    assert!(matches!(hosting_action(old, "n0", 1, copy), Some(HostingAction::Erase(_))));
+}
+
+#[test]
+fn only_the_named_disk_founds_and_only_once() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    model.create("orders", |_| {}).unwrap();
+    let orders = model.namespace("orders");
+    assert!(matches!(hosting_action(orders, "n0", 1, LocalCopy::default()), Some(HostingAction::Found(_))));
+    assert_eq!(hosting_action(orders, "n0", 2, LocalCopy::default()), None);
+    assert_eq!(hosting_action(orders, "n0", 1, LocalCopy { configuration: None, tombstone: Some(Epoch(3)) }), None);
+    assert_eq!(hosting_action(orders, "n3", 1, LocalCopy::default()), None);
+}
+
+#[test]
+fn leaver_returns_only_after_it_has_erased_its_copy() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("orders", |_| {}).unwrap();
+    move_to(&mut model, id, &["n1", "n2", "n3"]);
+    let with_erase_order = model.namespace("orders").clone();
+    let epoch = with_erase_order.configuration.epoch;
+    assert_eq!(with_erase_order.holders["n0"], Holder::Leaver(epoch));
+    move_to(&mut model, id, &["n0", "n1", "n2"]);
+    assert!(!model.namespace("orders").voters().contains("n0"));
+    model.erase_copies(id);
+    model.reconfigure(id);
+    let orders = model.namespace("orders");
+    assert!(orders.voters().contains("n0") && orders.target.is_none());
+    let copy = LocalCopy { configuration: Some(&orders.configuration), tombstone: Some(epoch) };
+    assert_eq!(hosting_action(&with_erase_order, "n0", 1, copy), Some(HostingAction::ConfirmOnly(epoch)), "a late order erases nothing");
+}
+
+#[test]
+fn outdated_plans_and_reports_have_no_effect() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("orders", |_| {}).unwrap();
+    let first = model.namespace("orders").clone();
+    move_to(&mut model, id, &["n1", "n2", "n3"]);
+    let moved = model.namespace("orders").clone();
+    let place = Command::Place { id, generation: first.generation, target: first.voters() };
+    assert_eq!(model.directory.execute(place), Err(DirectoryError::Conflict));
+    model.report(id, first.configuration);
+    assert_eq!(*model.namespace("orders"), moved);
+}
+
+#[test]
+fn voter_is_rebuilt_exactly_while_its_disk_is_lost() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let id = model.create("orders", |_| {}).unwrap();
+    let is_rebuilt = |model: &Model| {
+        matches!(next_change(&model.directory, model.namespace("orders"), &Default::default()), Some(Change::Rebuild { .. }))
+    };
+    model.send(DirectoryRequest::rebuild_node("n0")).unwrap();
+    assert!(!is_rebuilt(&model), "the node runs");
+    model.availability.unreachable = ["n0".into()].into();
+    model.send(DirectoryRequest::rebuild_node("n0")).unwrap();
+    assert!(is_rebuilt(&model));
+    model.register("n0", 1);
+    assert!(!is_rebuilt(&model), "the disk has returned");
+    model.register("n0", 2);
+    assert!(is_rebuilt(&model), "a new disk has replaced it");
+    model.reconfigure(id);
+    assert_eq!(model.namespace("orders").configuration.member_by_name("n0").unwrap().incarnation, 2);
+}

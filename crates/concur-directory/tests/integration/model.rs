@@ -1,0 +1,107 @@
+//! `Model` is a directory whose nodes and groups do at once what it says.
+
+use concur_core::GroupId;
+use concur_directory::{
+    AdminRequest, Availability, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,
+    NewNamespace, NewNode, PlannedMove, next_change, plan_step,
+};
+use concur_peers::{Change, Configuration, Newcomer, Role};
+use std::collections::BTreeSet;
+
+#[derive(Default)]
+pub(crate) struct Model {
+    pub(crate) directory: Directory,
+    pub(crate) availability: Availability,
+    last_id: u64,
+}
+
+impl Model {
+    /// The nodes n0, n1 and so on, in these regions. Each region is its own jurisdiction.
+    pub(crate) fn with_nodes(regions: &[&str]) -> Self {
+        let mut model = Self::default();
+        regions.iter().for_each(|region| model.add_node(region));
+        model
+    }
+
+    pub(crate) fn add_node(&mut self, region: &str) {
+        let name = format!("n{}", self.directory.nodes.len());
+        let mut node = NewNode::new(&name, format!("{name}:2380"));
+        node.region = region.into();
+        self.send(DirectoryRequest::add_region(region, vec![region.into()])).unwrap();
+        self.send(DirectoryRequest::add_node(node)).unwrap();
+        self.register(&name, 1);
+    }
+
+    pub(crate) fn register(&mut self, name: &str, incarnation: u64) {
+        let node = Newcomer { name: name.into(), ..Newcomer::default() };
+        self.directory.execute(Command::Register { node, incarnation, groups: Vec::new(), regions: Default::default() }).unwrap();
+    }
+
+    pub(crate) fn prepare(&self, request: AdminRequest) -> Result<Option<Command>, DirectoryError> {
+        let environment = Environment {
+            find_strategy: concur_decision::find,
+            availability: self.availability.clone(),
+            cluster_id: 7,
+            primary_group: GroupId(0),
+            initial_commands: Vec::new(),
+        };
+        self.directory.prepare(request, &environment)
+    }
+
+    pub(crate) fn send(&mut self, request: DirectoryRequest) -> Result<(), DirectoryError> {
+        self.last_id += 1;
+        self.prepare(request.into_parts(self.last_id).0)?.map_or(Ok(()), |command| self.directory.execute(command))
+    }
+
+    /// Creates a namespace, which becomes ready.
+    pub(crate) fn create(&mut self, name: &str, customise: impl FnOnce(&mut NewNamespace)) -> Result<GroupId, DirectoryError> {
+        let mut namespace = NewNamespace::new(name);
+        customise(&mut namespace);
+        self.send(DirectoryRequest::create_namespace(namespace))?;
+        let id = GroupId(self.last_id);
+        self.report(id, self.directory.namespaces[&id].configuration.clone());
+        Ok(id)
+    }
+
+    pub(crate) fn namespace(&self, name: &str) -> &Namespace {
+        self.directory.namespace(name).unwrap().1
+    }
+
+    /// Starts the planner's next move.
+    pub(crate) fn place(&mut self) -> Option<PlannedMove> {
+        let planned_move = plan_step(&self.directory, &self.availability)?;
+        let (id, target) = (planned_move.id, planned_move.target.clone());
+        self.directory.execute(Command::Place { id, generation: self.directory.namespaces[&id].generation, target }).unwrap();
+        Some(planned_move)
+    }
+
+    /// Changes a group's members until it has reached its target. Its leavers do not erase their copies.
+    pub(crate) fn reconfigure(&mut self, id: GroupId) {
+        let reachable: BTreeSet<String> = self.directory.nodes.keys().cloned().collect();
+        loop {
+            let namespace = &self.directory.namespaces[&id];
+            let learner = namespace.configuration.members.iter().find(|member| matches!(member.role, Role::Promised { .. }));
+            let promotion =
+                learner.map(|member| Change::Promote { id: member.id, incarnation: self.directory.nodes[&member.name].incarnation });
+            let Some(change) = promotion.or_else(|| next_change(&self.directory, namespace, &reachable)) else { return };
+            self.report(id, namespace.configuration.next(&change, concur_decision::find).unwrap());
+        }
+    }
+
+    pub(crate) fn erase_copies(&mut self, id: GroupId) {
+        for (node, holder) in self.directory.namespaces[&id].holders.clone() {
+            if let Holder::Leaver(epoch) = holder {
+                self.directory.execute(Command::ConfirmErase { id, node, epoch }).unwrap();
+            }
+        }
+    }
+
+    pub(crate) fn report(&mut self, id: GroupId, configuration: Configuration) {
+        let name = self.directory.namespaces[&id].name.clone();
+        self.directory.execute(Command::Report(GroupReport { id, name, is_per_key: false, configuration })).unwrap();
+    }
+}
+
+pub(crate) fn names(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
