@@ -40,7 +40,7 @@ pub use http2_stream::{RequestBody, Responder};
 pub use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;
 pub use listener::{Listener, SocketFile};
-pub use listeners::{ListenError, Listeners, client_limits};
+pub use listeners::{ListenError, ListenHosts, Listeners, client_limits};
 pub use message::{Encrypted, ResponseFuture, is_grpc, text_response};
 pub use metered_stream::TrafficCounters;
 pub use request_budget::{BudgetedBody, RequestMemoryBudget};

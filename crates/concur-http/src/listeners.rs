@@ -16,7 +16,7 @@ use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Resource, getrlimit};
 use std::convert::Infallible;
 use std::io::{Error, ErrorKind};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -63,6 +63,29 @@ enum BoundSocket {
     Unix(UnixListener, SocketFile),
 }
 
+/// The IP addresses and TLS settings of a set of listeners, on which further ports can be bound.
+#[derive(Debug, Clone)]
+pub struct ListenHosts(Vec<(IpAddr, Option<Arc<ServerTls>>)>);
+
+impl ListenHosts {
+    /// Binds `port` on every address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of them cannot be bound, or if there is none.
+    pub fn bind(&self, port: u16) -> Result<Listeners, ListenError> {
+        if self.0.is_empty() {
+            return Err(ListenError::Bind { address: format!("port {port}"), source: Error::other("no client listener uses TCP") });
+        }
+        let bind = |(host, tls): &(IpAddr, Option<Arc<ServerTls>>)| {
+            let address = SocketAddr::new(*host, port).to_string();
+            let socket = bind_port(&address).map_err(|source| ListenError::Bind { address, source })?;
+            Ok((BoundSocket::Tcp(socket), tls.clone()))
+        };
+        Ok(Listeners { sockets: self.0.iter().map(bind).collect::<Result<_, ListenError>>()?, dispatch: Dispatch::default() })
+    }
+}
+
 impl Listeners {
     /// Binds every address: `host:port` or `unix:PATH`, prefixed with `https://` for TLS.
     ///
@@ -98,6 +121,18 @@ impl Listeners {
             BoundSocket::Unix(..) => None,
         };
         self.sockets.iter().filter_map(local_address).collect()
+    }
+
+    /// The hosts of the TCP listeners. Of several listeners that would need the same address, one with TLS is preferred.
+    pub fn hosts(&self) -> ListenHosts {
+        let host = |(socket, tls): &(BoundSocket, Option<Arc<ServerTls>>)| match socket {
+            BoundSocket::Tcp(listener) => Some((listener.local_addr().ok()?.ip(), tls.clone())),
+            BoundSocket::Unix(..) => None,
+        };
+        let mut hosts: Vec<_> = self.sockets.iter().filter_map(host).collect();
+        hosts.sort_by_key(|(host, tls)| (!host.is_unspecified(), *host, tls.is_none()));
+        hosts.dedup_by(|(host, _), (kept_host, _)| host == kept_host || kept_host.is_unspecified());
+        ListenHosts(hosts)
     }
 
     /// Passes each connection to the interceptor before HTTP.

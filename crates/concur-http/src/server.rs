@@ -99,6 +99,12 @@ impl Dispatch {
             threads: Arc::new(ClientThreads::start(threads)?),
         })
     }
+
+    /// Dispatches to another service on the same threads.
+    #[must_use]
+    pub fn with_service(&self, service: impl Http2Service + 'static) -> Self {
+        Self { http2_service: Some(Arc::new(service)), ..self.clone() }
+    }
 }
 
 /// Serves connections until `stop` becomes true, then drains. Returns the number of connections aborted at the drain deadline.
