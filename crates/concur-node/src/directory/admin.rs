@@ -3,10 +3,11 @@
 use super::agent::{own_node, unreachable_nodes};
 use super::{DirectoryContext, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
-use crate::handle::Refused;
+use crate::group_table::GroupEntry;
+use crate::handle::{Level, Refused};
 use bytes::Bytes;
-use concur_core::Wire;
-use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment};
+use concur_core::{Footprint, GroupId, Wire};
+use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};
 use concur_peers::{Change, ChangeError, Outcome};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,9 @@ use std::time::{Duration, Instant};
 const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many request timeouts the founding may take. It includes an election, which has a random delay.
 const FOUNDING_TIMEOUTS: u32 = 3;
+
+/// How long a lookup or a listing waits for a quorum before it uses this node's copy.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The directory of a node's cluster.
 #[derive(Debug, Clone)]
@@ -38,6 +42,29 @@ impl DirectoryHandle {
         self.0.local_copy.borrow().clone()
     }
 
+    /// Returns a receiver that is notified when this node's copy changes.
+    pub fn subscribe(&self) -> tokio::sync::watch::Receiver<Option<Arc<Directory>>> {
+        self.0.local_copy.clone()
+    }
+
+    /// The current directory, or this node's copy if the directory has no quorum; `None` if the node has no copy.
+    pub async fn newest_copy(&self) -> Option<Arc<Directory>> {
+        let copy = self.local_copy()?;
+        Some(self.refresh(&copy).await.unwrap_or(copy))
+    }
+
+    /// The id of the primary namespace. The directory overrides this node's configuration, which for a joined node may lack it.
+    pub fn primary_group(&self) -> GroupId {
+        let listed_id = self.local_copy().and_then(|directory| Some(directory.primary_namespace()?.0));
+        listed_id.unwrap_or(self.0.node.config.primary_group)
+    }
+
+    /// The primary namespace, if it runs on this node.
+    pub fn primary_entry(&self) -> Option<Arc<GroupEntry>> {
+        let id = self.primary_group();
+        self.0.groups.all().into_iter().find(|entry| entry.id == id)
+    }
+
     /// Carries out a request, or with `is_dry_run` only computes its result. The reply comes once the directory has recorded the request;
     /// nodes and groups follow in the background. A new namespace executes `initial_commands` before any client's.
     ///
@@ -58,10 +85,16 @@ impl DirectoryHandle {
             }
             self.found_directory(&snapshot, deadline).await?;
         }
+        if request != AdminRequest::List {
+            self.await_registrations(deadline).await?;
+        }
         loop {
-            let (mut directory, is_stale) = match (context.read().await, self.local_copy()) {
-                (Err(_), Some(copy)) if request == AdminRequest::List => ((*copy).clone(), true),
-                (result, _) => (result?, false),
+            let (mut directory, is_stale) = match self.local_copy().filter(|_| request == AdminRequest::List) {
+                Some(copy) => {
+                    let (directory, is_stale) = self.refresh(&copy).await.map_or((copy, true), |current| (current, false));
+                    (Arc::unwrap_or_clone(directory), is_stale)
+                }
+                None => (context.read().await?, false),
             };
             let environment = self.environment(&directory, &self.snapshot().await?, initial_commands.clone());
             match self.prepare(&directory, request.clone(), &environment)? {
@@ -79,6 +112,13 @@ impl DirectoryHandle {
             reply.is_stale = is_stale;
             return Ok(reply);
         }
+    }
+
+    /// Reads the directory linearizably, and copies it only if it differs from `copy`.
+    async fn refresh(&self, copy: &Arc<Directory>) -> Result<Arc<Directory>, Refused> {
+        let copy = copy.clone();
+        let read = move |current: &Directory| if current.version == copy.version { copy } else { Arc::new(current.clone()) };
+        Ok(self.0.handle()?.read_with(Level::Strong, Footprint::Everything, LOOKUP_TIMEOUT, read).await?.0)
     }
 
     fn prepare(&self, directory: &Directory, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
@@ -112,7 +152,7 @@ impl DirectoryHandle {
             find_strategy: config.find_strategy,
             availability: self.availability(directory, snapshot),
             cluster_id: identifying_group.map_or(0, |group| group.configuration.cluster_id),
-            primary_group: config.primary_group,
+            primary_group: self.primary_group(),
             initial_commands,
         }
     }
@@ -128,7 +168,6 @@ impl DirectoryHandle {
         directory
     }
 
-    /// Founds the directory, and waits until the reachable nodes have reported their namespaces.
     async fn found_directory(&self, snapshot: &NodeSnapshot, deadline: Instant) -> Result<(), AdminError> {
         let context = &self.0;
         let not_ready =
@@ -138,7 +177,7 @@ impl DirectoryHandle {
         loop {
             let reply = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await?;
             match Outcome::from_bytes(&reply.body).map_err(|_| Refused::Unknown)? {
-                Outcome::Done(_) | Outcome::Refused(ChangeError::Same { .. }) => break,
+                Outcome::Done(_) | Outcome::Refused(ChangeError::Same { .. }) => return Ok(()),
                 // The voters of a new cluster have not exchanged their first reports yet, or another request is founding it.
                 Outcome::Refused(ChangeError::NotSeen { .. } | ChangeError::Superseded { .. } | ChangeError::UnderWay { .. })
                     if Instant::now() + context.timeout() * (FOUNDING_TIMEOUTS - 1) < deadline =>
@@ -148,15 +187,23 @@ impl DirectoryHandle {
                 Outcome::Refused(error) => return Err(not_ready(&error).into()),
             }
         }
-        while Instant::now() < deadline {
-            if let Some(directory) = self.local_copy().filter(|directory| !directory.nodes.is_empty()) {
-                let unreachable = unreachable_nodes(context, &directory, &self.snapshot().await?);
-                if directory.nodes.iter().all(|(name, node)| node.incarnation != 0 || unreachable.contains(name)) {
-                    break;
+    }
+
+    /// Waits until the directory has started, and the reachable nodes have reported their disks and namespaces. A request that came
+    /// earlier would be validated against a part of the cluster.
+    async fn await_registrations(&self, deadline: Instant) -> Result<(), Refused> {
+        loop {
+            let (copy, is_overdue) = (self.local_copy().filter(|directory| !directory.nodes.is_empty()), Instant::now() >= deadline);
+            if let Some(directory) = copy {
+                let unreachable = unreachable_nodes(&self.0, &directory, &self.snapshot().await?);
+                let has_reported = |(name, node): (&String, &Node)| node.incarnation != 0 || node.is_explicit || unreachable.contains(name);
+                if is_overdue || directory.nodes.iter().all(has_reported) {
+                    return Ok(());
                 }
+            } else if is_overdue {
+                return Err(Refused::Expired);
             }
             tokio::time::sleep(FOUNDING_POLL_INTERVAL).await;
         }
-        Ok(())
     }
 }

@@ -107,6 +107,8 @@ impl Agent {
     async fn run_pass(&mut self, directory: &Arc<Directory>, snapshot: &NodeSnapshot) -> Result<(), String> {
         let (now, mut hosted) = (Instant::now(), self.hosted.clone());
         let availability = self.update_availability(directory, snapshot, now);
+        let reachable: Arc<BTreeSet<String>> =
+            Arc::new(directory.nodes.keys().filter(|name| !availability.unreachable.contains(*name)).cloned().collect());
         self.register_if_needed(directory, snapshot);
         let mut actions = Vec::new();
         for (&id, namespace) in &directory.namespaces {
@@ -123,8 +125,9 @@ impl Agent {
                 self.apply_settings(namespace, group).await;
             }
             let voters_changed_at = self.track_voters(id, group, now);
-            let view = LeaderView { group: group.clone(), availability: availability.clone(), voters_changed_at };
-            if group.is_leader && leader_duties::has_work(directory, &view) {
+            let view =
+                LeaderView { group: group.clone(), availability: availability.clone(), reachable: reachable.clone(), voters_changed_at };
+            if group.is_leader && !self.running_jobs.contains(&Job::Lead(id)) && leader_duties::has_work(directory, &view) {
                 self.start_job(Job::Lead(id), leader_duties::run_step(self.context.clone(), view));
             }
         }
@@ -205,12 +208,12 @@ impl Agent {
     fn register_if_needed(&mut self, directory: &Directory, snapshot: &NodeSnapshot) {
         let (context, incarnation) = (self.context.clone(), self.context.node.local_identity.disk.incarnation);
         let namespaces = snapshot.groups.values().filter(|group| group.entry.id != directory_id() && !group.is_removed);
-        let groups: Vec<_> = namespaces.map(LocalGroup::report).filter(|group| directory.is_unknown(group)).collect();
+        let unlisted_groups = namespaces.filter(|group| !directory.namespaces.contains_key(&group.entry.id));
+        let groups: Vec<_> = unlisted_groups.map(LocalGroup::report).filter(|group| directory.is_unknown(group)).collect();
         let node = own_node(&context, snapshot);
-        let is_outdated = directory
-            .nodes
-            .get(&node.name)
-            .is_some_and(|known| known.incarnation != incarnation || (known.client != node.client && !node.client.is_empty()));
+        let is_outdated = directory.nodes.get(&node.name).is_some_and(|known| {
+            known.incarnation != incarnation || !known.has_disk() || (known.client != node.client && !node.client.is_empty())
+        });
         if is_outdated || !groups.is_empty() {
             let command = Command::Register { node, incarnation, groups, regions: context.node.config.jurisdictions.clone() };
             self.start_job(Job::Register, async move {

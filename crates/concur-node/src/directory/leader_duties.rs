@@ -20,6 +20,8 @@ use std::time::Instant;
 pub(super) struct LeaderView {
     pub(super) group: LocalGroup,
     pub(super) availability: Arc<Availability>,
+    /// The nodes to which this one is connected, and itself.
+    pub(super) reachable: Arc<BTreeSet<String>>,
     pub(super) voters_changed_at: Option<Instant>,
 }
 
@@ -51,8 +53,6 @@ pub(super) async fn run_step(context: Arc<DirectoryContext>, view: LeaderView) -
 
 fn next_steps(directory: &Directory, view: &LeaderView) -> Vec<Step> {
     let (id, configuration) = (view.group.entry.id, &view.group.configuration);
-    let reachable: BTreeSet<String> =
-        directory.nodes.keys().filter(|name| !view.availability.unreachable.contains(*name)).cloned().collect();
     if id == directory_id() {
         let has_left = |name: &&String| configuration.member_by_name(name).is_none() && directory.namespaces_on(name).next().is_none();
         let leaving_nodes = directory.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving).map(|(name, _)| name);
@@ -62,7 +62,7 @@ fn next_steps(directory: &Directory, view: &LeaderView) -> Vec<Step> {
             generation: directory.namespaces[&planned_move.id].generation,
             target: planned_move.target,
         });
-        let change = next_directory_change(directory, configuration, &reachable, &view.availability.absent);
+        let change = next_directory_change(directory, configuration, &view.reachable, &view.availability.absent);
         return forgetting.chain(placing).map(Step::Execute).chain(change.map(Step::Change)).collect();
     }
     let Some(namespace) = directory.namespaces.get(&id).filter(|namespace| namespace.is_live()) else { return Vec::new() };
@@ -71,7 +71,7 @@ fn next_steps(directory: &Directory, view: &LeaderView) -> Vec<Step> {
         Lifecycle::Creating(commands) => Some(Step::Report(commands.clone())),
         _ if configuration.epoch > namespace.configuration.epoch => Some(Step::Report(Vec::new())),
         _ if configuration.epoch < namespace.configuration.epoch => None,
-        _ => next_change(directory, namespace, &reachable)
+        _ => next_change(directory, namespace, &view.reachable)
             .filter(|change| !is_pausing || !matches!(change, Change::Replace { .. } | Change::Remove { .. }))
             .map(Step::Change),
     };

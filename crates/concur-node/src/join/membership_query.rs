@@ -64,6 +64,9 @@ impl JoinRecord {
         }
         // The directory tells the node to host its own namespaces.
         groups.retain(|group| !is_created_by_directory(group.id, &group.namespace));
+        if groups.is_empty() {
+            return Err(QueryError::Retryable(format!("the cluster's directory does not list {name} yet")));
+        }
         Ok(Self { link_cluster_id, requested_name: query.name.to_owned(), name, groups })
     }
 

@@ -5,6 +5,7 @@ use super::attributes::{self, AttributeStore};
 use super::decision_rules;
 use super::disk_history::DiskHistory;
 use super::reverse_connections::ReverseConnections;
+use crate::directory::directory_id;
 use crate::ids::member_id;
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
@@ -53,7 +54,8 @@ impl PeerDirectory {
 
     /// Rejects a node whose memberships have all ended. A node that has just been removed may still connect to finish its shutdown.
     ///
-    /// One ended membership is enough if a forced recovery ended it, because the peer would continue that group's old history.
+    /// One ended membership is enough if a forced recovery ended it, because the peer would continue that group's old history. So is that
+    /// of the cluster's directory, which a node leaves last: this node may host none of the peer's other groups.
     fn check_removed(&self, identity: &LocalIdentity, hello: &Hello, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
         let is_sender = |name: &str| member_id(identity.link_cluster_id, name) == hello.node;
         let has_ended = |membership: &Membership| {
@@ -72,7 +74,8 @@ impl PeerDirectory {
             has_ended(membership)
                 && self.groups.iter().any(|group| group.id.0 == membership.group && group.configuration.history.0 > membership.history)
         };
-        let has_left_all = !is_leaving && !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended);
+        let has_left_directory = hello.memberships.iter().any(|membership| membership.group == directory_id().0 && has_ended(membership));
+        let has_left_all = !is_leaving && (has_left_directory || !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended));
         if !is_own_cluster || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
