@@ -1,23 +1,25 @@
 //! [`Client`]: access to one namespace through any available member.
 
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
-use crate::members::{MemberChannels, MemberClient, MemberIndex};
+use crate::members::{MemberChannels, MemberClient, NodeChannel};
 use crate::retry::{RetryBudget, backoff, retry_pushback};
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 use concur_proto::concur::v1 as pb;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds.
+    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds. In a cluster with a
+    /// directory, they may be any nodes.
     pub endpoints: Vec<String>,
     /// The namespace; if empty, the default one.
     pub namespace: String,
@@ -151,7 +153,7 @@ impl Client {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
         let inner = ClientInner {
-            members: MemberChannels::new(&options.endpoints, &options.token, options.attempt_time_max, &options.dialer)?,
+            members: MemberChannels::new(&options)?,
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),
@@ -282,14 +284,15 @@ impl Client {
     pub async fn status(&self) -> Vec<(String, Result<pb::StatusReply, ClientError>)> {
         let mut statuses = Vec::new();
         let attempt_timeout = self.inner.options.attempt_time_max;
-        for (address, mut member) in self.inner.members.all_clients(self.inner.options.answer_bytes_max) {
+        for node in self.inner.members.candidates() {
+            let mut member = node.member_client();
             let response = tokio::time::timeout(attempt_timeout, member.status(pb::StatusRequest {})).await;
             let result = match response {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
                 Ok(Err(status)) => Err(ClientError::NotDone(root_cause_message(&status))),
                 Err(_) => Err(ClientError::NotDone("the request timed out".into())),
             };
-            statuses.push((address.to_owned(), result));
+            statuses.push((node.address.clone(), result));
         }
         statuses
     }
@@ -366,11 +369,12 @@ pub(crate) struct RetryState<'s> {
     /// Whether the request has side effects.
     has_effect: bool,
     /// Whether an attempt may have been applied.
-    may_be_applied: bool,
+    pub(crate) may_be_applied: bool,
     retry_count: u32,
     /// The number of members that reported that they do not host the namespace.
     redirect_count: usize,
-    member_index: Option<MemberIndex>,
+    /// The node of the current attempt.
+    node: Option<Arc<NodeChannel>>,
     last_error: String,
 }
 
@@ -378,22 +382,12 @@ impl<'s> RetryState<'s> {
     pub(crate) fn new(inner: &'s ClientInner, deadline: Instant, has_effect: bool) -> Self {
         inner.retry_budget.deposit();
         let last_error = "the timeout expired before the first attempt".to_owned();
-        Self {
-            client: inner,
-            deadline,
-            has_effect,
-            may_be_applied: false,
-            retry_count: 0,
-            redirect_count: 0,
-            member_index: None,
-            last_error,
-        }
+        Self { client: inner, deadline, has_effect, may_be_applied: false, retry_count: 0, redirect_count: 0, node: None, last_error }
     }
 
     /// The timeout of the next attempt; an error if the deadline has passed.
     fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
-        let remaining_time = self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max);
-        match u32::try_from(remaining_time.as_millis()) {
+        match u32::try_from(self.remaining_attempt_time().as_millis()) {
             Ok(0) => Err(self.final_error()),
             Ok(millis) => Ok(millis),
             Err(_) => Ok(u32::MAX),
@@ -405,30 +399,47 @@ impl<'s> RetryState<'s> {
         &mut self,
         call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
     ) -> Result<Response<T>, Status> {
-        let (member_index, member) = self.client.members.current(self.client.options.answer_bytes_max);
-        self.member_index = Some(member_index);
-        let attempt_timeout =
-            self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max) + TIMEOUT_GRACE;
-        match tokio::time::timeout(attempt_timeout, call(member)).await {
-            Ok(response) => response,
-            Err(_) => Err(Status::deadline_exceeded("the request timed out")),
-        }
+        let (node, timeout) = self.begin_attempt();
+        with_timeout(timeout, call(node.member_client())).await
+    }
+
+    /// Chooses the node and the timeout of the next attempt.
+    pub(crate) fn begin_attempt(&mut self) -> (Arc<NodeChannel>, Duration) {
+        (self.node.insert(self.client.members.current()).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
+    }
+
+    fn remaining_attempt_time(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max)
+    }
+
+    /// Asks a node for the namespace's members; `None` if it has no directory, or the directory has no such namespace.
+    async fn locate(&self, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
+        let request = pb::LocateRequest { namespace: self.client.options.namespace.clone() };
+        Some(with_timeout(self.remaining_attempt_time(), node.directory_client().locate(request)).await.ok()?.into_inner().members)
     }
 
     /// Classifies a failed attempt, then either backs off before the retry or returns the final error.
     pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
-        let class = classify(status);
-        let address = self.member_index.map_or("", |member_index| self.client.members.address(member_index));
-        self.last_error = format!("{address}: {}", root_cause_message(status));
+        let (class, node) = (classify(status), self.node.take().unwrap_or_else(|| self.client.members.current()));
+        self.last_error = format!("{}: {}", node.address, root_cause_message(status));
         self.may_be_applied |= self.has_effect && class == ErrorClass::Unknown;
-        self.redirect_count += usize::from(class == ErrorClass::WrongMember);
-        let have_all_members_redirected = self.redirect_count >= self.client.members.len();
-        if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
-            // This attempt was rejected, but an earlier one may still be applied.
-            return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
+        // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
+        let may_be_elsewhere =
+            status.source().is_none() && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound);
+        let members = if may_be_elsewhere { self.locate(&node).await } else { None };
+        if members.is_none() {
+            self.redirect_count += usize::from(class == ErrorClass::WrongMember);
+            let have_all_members_redirected = self.redirect_count >= self.client.members.candidates().len();
+            if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
+                // This attempt was rejected, but an earlier one may still be applied.
+                return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
+            }
         }
-        if let Some(member_index) = self.member_index.filter(|_| class != ErrorClass::Busy) {
-            self.client.members.fail_over(member_index);
+        if let Some(members) = &members {
+            self.client.members.set_members(members, &self.client.options);
+        }
+        if class != ErrorClass::Busy {
+            self.client.members.fail_over(&node);
         }
         let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
         let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
@@ -440,15 +451,14 @@ impl<'s> RetryState<'s> {
         Ok(())
     }
 
-    /// Records the member that the current attempt uses.
-    pub(crate) fn set_member(&mut self, member_index: MemberIndex) {
-        self.member_index = Some(member_index);
-    }
-
     fn final_error(&self) -> ClientError {
         let last_error = self.last_error.clone();
         if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
     }
+}
+
+pub(crate) async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
 }
 
 fn level_to_proto(level: Freshness) -> pb::Level {

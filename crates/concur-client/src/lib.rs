@@ -28,11 +28,15 @@
 //! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
 //! from local memory.
 //!
+//! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
+//! the namespace when it moves.
+//!
 //! The client does not select the nearest member.
 
 mod aliases;
 mod cache;
 mod client;
+pub mod directory;
 mod error;
 mod lease;
 mod lock;

@@ -1,8 +1,13 @@
-//! The client's connections to its endpoints, and the choice of the current member.
+//! The client's connections, and the choice of the current member.
+//!
+//! The client rotates through its *candidates*: the members that the cluster's directory last named, and then the other configured
+//! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off.
 
-use crate::ClientError;
+use crate::{ClientError, Options};
+use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use concur_proto::concur::v1::directory_client::DirectoryClient;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -10,8 +15,14 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
+/// The interval and timeout of HTTP/2 keep-alive pings.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+type AuthenticatedChannel = InterceptedService<Channel, TokenInterceptor>;
+
 /// A gRPC client of one member.
-pub(crate) type MemberClient = ConcurClient<InterceptedService<Channel, TokenInterceptor>>;
+pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 
 /// Adds the auth token, if there is one, to each request.
 #[derive(Debug, Clone)]
@@ -26,77 +37,131 @@ impl Interceptor for TokenInterceptor {
     }
 }
 
-/// A member's index in the endpoint list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MemberIndex(usize);
+/// The channel to one node. It connects lazily, and reconnects after a failure.
+#[derive(Debug)]
+pub(crate) struct NodeChannel {
+    pub(crate) address: String,
+    channel: AuthenticatedChannel,
+    response_bytes_max: usize,
+}
 
-/// The channels to the members. Each connects lazily, and reconnects after a failure.
+impl NodeChannel {
+    fn new(endpoint: &str, interceptor: &TokenInterceptor, options: &Options) -> Result<Arc<Self>, ClientError> {
+        let address = concur_tls::address(endpoint);
+        let invalid_endpoint = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
+        if concur_tls::host_port(&address).contains("://") {
+            return Err(invalid_endpoint(&"expected host:port, http://host:port or https://host:port"));
+        }
+        let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
+        let builder =
+            builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        let channel = InterceptedService::new(builder.connect_with_connector_lazy(options.dialer.connector()), interceptor.clone());
+        Ok(Arc::new(Self { address, channel, response_bytes_max: options.answer_bytes_max }))
+    }
+
+    pub(crate) fn member_client(&self) -> MemberClient {
+        ConcurClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    }
+
+    pub(crate) fn directory_client(&self) -> DirectoryClient<AuthenticatedChannel> {
+        DirectoryClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    }
+}
+
+/// The channels to the candidates.
 #[derive(Debug)]
 pub(crate) struct MemberChannels {
-    channels: Vec<(String, Channel)>,
-    current: AtomicUsize,
+    endpoints: Vec<Arc<NodeChannel>>,
+    rotation: Mutex<Rotation>,
     interceptor: TokenInterceptor,
 }
 
-/// The interval and timeout of HTTP/2 keep-alive pings.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIMEOUT: Duration = Duration::from_secs(3);
+#[derive(Debug)]
+struct Rotation {
+    candidates: Vec<Arc<NodeChannel>>,
+    current: usize,
+    /// The addresses that the directory last named.
+    located_addresses: Vec<String>,
+}
 
 impl MemberChannels {
-    pub(crate) fn new(
-        endpoints: &[String],
-        token: &str,
-        connect_timeout: Duration,
-        dialer: &concur_tls::Dialer,
-    ) -> Result<Self, ClientError> {
-        if endpoints.is_empty() {
+    pub(crate) fn new(options: &Options) -> Result<Self, ClientError> {
+        if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
-        let channel = |endpoint: &String| {
-            let address = concur_tls::address(endpoint);
-            let invalid_endpoint =
-                |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
-            if concur_tls::host_port(&address).contains("://") {
-                return Err(invalid_endpoint(&"expected host:port, http://host:port or https://host:port"));
-            }
-            let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
-            let builder =
-                builder.connect_timeout(connect_timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-            Ok((address, builder.connect_with_connector_lazy(dialer.connector())))
-        };
-        let channels = endpoints.iter().map(channel).collect::<Result<_, _>>()?;
-        let token = Some(token).filter(|token| !token.is_empty()).map(str::parse).transpose();
+        let token = Some(&options.token).filter(|token| !token.is_empty()).map(|token| token.parse()).transpose();
         let interceptor = TokenInterceptor(token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))?);
-        Ok(Self { channels, current: AtomicUsize::new(0), interceptor })
+        let endpoints: Vec<_> =
+            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
+        let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
+        Ok(Self { endpoints, rotation, interceptor })
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.channels.len()
+    pub(crate) fn candidates(&self) -> Vec<Arc<NodeChannel>> {
+        self.lock().candidates.clone()
     }
 
-    /// The current member.
-    pub(crate) fn current(&self, bytes_max: usize) -> (MemberIndex, MemberClient) {
-        let index = self.current.load(Ordering::Relaxed) % self.channels.len();
-        (MemberIndex(index), self.client(&self.channels[index].1, bytes_max))
+    pub(crate) fn current(&self) -> Arc<NodeChannel> {
+        let rotation = self.lock();
+        rotation.candidates[rotation.current].clone()
     }
 
-    fn client(&self, channel: &Channel, bytes_max: usize) -> MemberClient {
-        ConcurClient::with_interceptor(channel.clone(), self.interceptor.clone()).max_decoding_message_size(bytes_max)
+    /// Switches to the next candidate, unless a concurrent request has already switched away from this one.
+    pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
+        let mut rotation = self.lock();
+        if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {
+            rotation.current = (rotation.current + 1) % rotation.candidates.len();
+        }
     }
 
-    /// A member's address.
-    pub(crate) fn address(&self, member_index: MemberIndex) -> &str {
-        &self.channels[member_index.0].0
+    /// Makes a namespace's voters the first candidates, and switches to one, unless they are the known ones.
+    pub(crate) fn set_members(&self, members: &[pb::MemberLocation], options: &Options) {
+        // A client that was given only TLS endpoints must not send its token in the clear.
+        let requires_tls = self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&endpoint.address));
+        let is_usable = |url: &&String| !url.is_empty() && (concur_tls::is_tls(url) || !requires_tls);
+        let voter_urls = members.iter().filter(|member| member.is_voter).map(|member| &member.client_url);
+        let mut addresses: Vec<String> = voter_urls.filter(is_usable).map(|url| concur_tls::address(url)).collect();
+        addresses.sort_unstable();
+        let mut rotation = self.lock();
+        if rotation.located_addresses == addresses {
+            return;
+        }
+        let (mut candidates, other_endpoints): (Vec<_>, Vec<_>) =
+            self.endpoints.iter().cloned().partition(|endpoint| addresses.contains(&endpoint.address));
+        for address in addresses.iter().filter(|address| self.endpoints.iter().all(|endpoint| endpoint.address != **address)) {
+            let known_node = rotation.candidates.iter().find(|node| node.address == *address).cloned();
+            candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.interceptor, options).ok()));
+        }
+        candidates.extend(other_endpoints);
+        *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
     }
 
-    /// The address and client of every member.
-    pub(crate) fn all_clients(&self, bytes_max: usize) -> impl Iterator<Item = (&str, MemberClient)> {
-        self.channels.iter().map(move |(address, channel)| (address.as_str(), self.client(channel, bytes_max)))
+    fn lock(&self) -> MutexGuard<'_, Rotation> {
+        self.rotation.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidates_after(endpoints: &[&str], member_urls: &[&str]) -> Vec<String> {
+        let options = Options::new(endpoints.iter().copied());
+        let location = |url: &&str| pb::MemberLocation { client_url: (*url).into(), is_voter: true, ..Default::default() };
+        let channels = MemberChannels::new(&options).unwrap();
+        channels.set_members(&member_urls.iter().map(location).collect::<Vec<_>>(), &options);
+        channels.candidates().iter().map(|node| node.address.clone()).collect()
     }
 
-    /// Switches to the next member, unless a concurrent request has already switched away from this one.
-    pub(crate) fn fail_over(&self, member_index: MemberIndex) {
-        let next_index = (member_index.0 + 1) % self.channels.len();
-        let _ = self.current.compare_exchange(member_index.0, next_index, Ordering::Relaxed, Ordering::Relaxed);
+    #[tokio::test]
+    async fn members_come_first_and_endpoints_stay() {
+        let candidates = candidates_after(&["127.0.0.1:1", "127.0.0.1:3"], &["http://127.0.0.1:2", "http://127.0.0.1:3", ""]);
+        assert_eq!(candidates, ["127.0.0.1:3", "127.0.0.1:2", "127.0.0.1:1"]);
+    }
+
+    #[tokio::test]
+    async fn tls_client_ignores_members_without_tls() {
+        let candidates = candidates_after(&["https://127.0.0.1:1"], &["http://127.0.0.1:2", "https://127.0.0.1:3"]);
+        assert_eq!(candidates, ["https://127.0.0.1:3", "https://127.0.0.1:1"]);
     }
 }

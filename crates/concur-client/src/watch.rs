@@ -50,6 +50,8 @@ pub struct Watcher {
 
 /// The id of the only watch on a stream.
 const WATCH_ID: u64 = 1;
+/// The start of the reason with which a node ends a watch of a namespace that it does not know.
+const NO_NAMESPACE_PREFIX: &str = "there is no namespace";
 
 #[derive(Debug)]
 struct WatchStream {
@@ -127,8 +129,7 @@ impl Watcher {
     /// Creates the watch at the current member. The first reply confirms it.
     async fn create_watch(&mut self, retry_state: &mut RetryState<'_>) -> Result<Result<(), Status>, ClientError> {
         let options = &self.client.inner.options;
-        let (member_index, mut member) = self.client.inner.members.current(options.answer_bytes_max);
-        retry_state.set_member(member_index);
+        let mut member = retry_state.begin_attempt().0.member_client();
         let Watch { key, range_end, revision, previous } = self.watch.clone();
         let create_request = pb::WatchCreate { id: WATCH_ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
         let open_stream = async {
@@ -149,6 +150,9 @@ impl Watcher {
         };
         if first_reply.elsewhere {
             return Ok(Err(Status::unavailable(first_reply.ended)));
+        }
+        if first_reply.ended.starts_with(NO_NAMESPACE_PREFIX) {
+            return Ok(Err(Status::not_found(first_reply.ended)));
         }
         self.stream = Some(stream);
         self.buffered_changes = self.handle_reply(first_reply)?.unwrap_or_default();

@@ -6,7 +6,7 @@ use concur_core::{Freshness, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
-use concur_node::{GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
+use concur_node::{DirectoryHandle, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
 
 use concur_server::NodeOptions;
 use std::collections::BTreeMap;
@@ -65,6 +65,7 @@ pub(crate) struct MemberTransport {
 #[derive(Debug)]
 struct NodeHandles {
     groups: Groups,
+    directory: DirectoryHandle,
     #[cfg(feature = "serve")]
     client_addresses: Vec<SocketAddr>,
     readiness: watch::Receiver<bool>,
@@ -97,6 +98,7 @@ pub(crate) async fn start_member<M: StateMachine>(
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
         let handles = NodeHandles {
             groups: node.groups().clone(),
+            directory: node.directory(),
             #[cfg(feature = "serve")]
             client_addresses,
             readiness: node.ready_sender(),
@@ -212,6 +214,15 @@ impl<M: StateMachine> RunningMember<M> {
 }
 
 impl<M> RunningMember<M> {
+    pub(crate) fn directory_handle(&self) -> DirectoryHandle {
+        self.node.directory.clone()
+    }
+
+    /// The default read level in a namespace's settings, which overrides the system's.
+    pub(crate) fn own_read_level(&self, namespace: &str) -> Option<Freshness> {
+        self.node.groups.get(namespace)?.settings().reads?.parse().ok()
+    }
+
     pub(crate) fn store_handle(&self, namespace: &str) -> Option<StoreHandle> {
         self.node.groups.get(namespace)?.service().cloned()
     }

@@ -34,6 +34,7 @@ mod aliases;
 #[cfg(feature = "serve")]
 mod certificates;
 mod cluster;
+pub mod directory;
 mod explanations;
 mod finding;
 mod group_spec;

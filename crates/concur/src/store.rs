@@ -10,7 +10,7 @@ use concur_node::handle::{Consistency, Handle, Level, ReadOptions, Refused, Toke
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A key-value store, accessed through one member.
 ///
@@ -110,7 +110,7 @@ pub enum WatchError {
 impl RunningMember<Kv> {
     /// Returns the store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
-        let default_read_level = self.default_read_levels.get(namespace).copied().unwrap_or_default();
+        let default_read_level = self.own_read_level(namespace).or(self.default_read_levels.get(namespace).copied()).unwrap_or_default();
         Some(Store {
             handle: self.handle(namespace)?,
             store_handle: self.store_handle(namespace),

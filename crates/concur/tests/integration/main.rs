@@ -1,4 +1,5 @@
 //! Integration tests of the public API: running systems, and diagnostics for invalid files.
 
+mod directory;
 mod embedded_cluster;
 mod golden_diagnostics;

@@ -1,0 +1,61 @@
+//! The cluster's directory, which lists and changes regions, nodes and namespaces while the cluster runs.
+
+use crate::RunningMember;
+use concur_directory::AdminRequest;
+use concur_kv_service::StoreHandle;
+use concur_node::DirectoryHandle;
+use concur_node::handle::Refused;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Instant;
+
+pub use concur_directory::{
+    ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
+    NewNamespace, NewNode, NodeState, NodeView, Placement, PlannedMove, RegionRule, RegionView, Survival,
+};
+pub use concur_node::AdminError;
+
+/// The cluster's directory, as one member reaches it. Like a [`Handle`](crate::Handle), it needs no user.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(member: &concur::RunningMember<concur::Kv>) -> Result<(), Box<dyn std::error::Error>> {
+/// use concur::directory::{DirectoryRequest, NewNamespace};
+///
+/// let view = member.directory().send(DirectoryRequest::create_namespace(NewNamespace::new("orders"))).await?;
+/// println!("{:?}", view.namespace("orders").map(|orders| &orders.voters));
+/// // Once it is ready, `store("orders")` returns it at each of these members.
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Directory(DirectoryHandle);
+
+impl<M> RunningMember<M> {
+    /// Returns the cluster's directory. The first request that changes something founds it, which needs
+    /// [`PeerManagement::Dynamic`](crate::PeerManagement::Dynamic).
+    pub fn directory(&self) -> Directory {
+        Directory(self.directory_handle())
+    }
+}
+
+impl Directory {
+    /// Carries out a request, and returns the cluster's state once the directory has recorded it. Nodes and namespaces follow in the
+    /// background. Only a member of the primary namespace can create a namespace, because the new one inherits its `root` user.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
+    pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
+        let (request, is_dry_run) = request.into_parts(RandomState::new().hash_one(std::time::SystemTime::now()).max(1));
+        let mut initial_commands = Vec::new();
+        if matches!(request, AdminRequest::CreateNamespace { .. }) {
+            let not_a_member = || DirectoryError::NotReady("only a member of the primary namespace can create a namespace".into());
+            if let Some(store) = self.0.primary_entry().ok_or_else(not_a_member)?.service::<StoreHandle>() {
+                let deadline = Instant::now() + crate::store::REQUEST_TIMEOUT;
+                initial_commands = store.protection_commands(deadline).await.map_err(|_| Refused::Expired)?;
+            }
+        }
+        Ok(self.0.request(request, is_dry_run, initial_commands).await?.into_view())
+    }
+}

@@ -1,0 +1,44 @@
+//! The directory of an embedded cluster.
+
+use concur::directory::{AdminError, DirectoryError, DirectoryRequest, NamespaceUpdate, NewNamespace};
+use concur::{Network, PeerManagement, System};
+use concur_testkit::{POLL_INTERVAL, TIMEOUT};
+
+async fn wait_for<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let poll = async {
+        loop {
+            match attempt().await {
+                Some(value) => return value,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, poll).await.expect("the condition holds in time")
+}
+
+#[tokio::test]
+async fn namespace_is_created_moved_and_removed() {
+    let system = System { network: Network::InProcess, peer_management: PeerManagement::Dynamic, ..System::default() };
+    let cluster = system.concur().await.unwrap();
+    cluster.ready().await.unwrap();
+    let [first, middle, last] = cluster.members() else { panic!("the default system has three members") };
+    let directory = middle.directory();
+    let rejection = directory.send(DirectoryRequest::create_namespace(NewNamespace::new("a/b"))).await;
+    assert!(matches!(rejection, Err(AdminError::Rejected(DirectoryError::Invalid(_)))), "{rejection:?}");
+
+    let mut orders = NewNamespace::new("orders");
+    orders.members = vec![first.name().into()];
+    directory.send(DirectoryRequest::create_namespace(orders)).await.unwrap();
+    wait_for(async || first.store("orders")).await.put("key", "value").await.unwrap();
+
+    let mut update = NamespaceUpdate::default();
+    update.members = Some(vec![last.name().into()]);
+    directory.send(DirectoryRequest::update_namespace("orders", update)).await.unwrap();
+    wait_for(async || first.store("orders").is_none().then_some(())).await;
+    assert_eq!(wait_for(async || last.store("orders")).await.get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
+
+    directory.send(DirectoryRequest::remove_namespace("orders", false)).await.unwrap();
+    wait_for(async || directory.send(DirectoryRequest::list()).await.ok().filter(|view| view.namespace("orders").is_none())).await;
+    assert!(last.store("orders").is_none());
+    cluster.stop().await.unwrap();
+}
