@@ -250,8 +250,8 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C050",
         "etcd API on a per-key namespace",
-        "The etcd API has one revision for the whole store, and every write increments it. In a namespace ordered per key, writes to \
-       different keys are not ordered, so there is no such revision.",
+        "In a namespace ordered per key, writes to different keys are not ordered, so each key has its own revisions. etcd's clients can \
+         get, put, delete and run transactions there. Watches, past revisions, compaction, locks and elections are refused.",
     ),
     entry(
         "C051",
@@ -267,6 +267,12 @@ const EXPLANATIONS: &[Explanation] = &[
         "C053",
         "preferred leader has no effect",
         "`lead` lists the preferred leaders. It has no effect with a leaderless strategy, or for a region without members.",
+    ),
+    entry(
+        "C054",
+        "invalid namespace setting",
+        "A namespace's `quota_bytes` must be positive. Its `etcd_port` must differ from those of other namespaces, and from the client and \
+         peer ports of its members.",
     ),
     entry(
         "C055",

@@ -15,6 +15,8 @@ pub(crate) struct GroupSpec {
     pub(crate) execution: Execution,
     pub(crate) quorums: Quorums,
     pub(crate) share: u32,
+    quota_bytes: Option<u64>,
+    etcd_port: Option<u16>,
     /// The voters, as indexes into [`System::numbered_members`].
     pub(crate) voters: ReplicaSet,
 }
@@ -23,7 +25,7 @@ impl GroupSpec {
     /// The settings that the directory may override.
     pub(crate) fn settings(&self) -> NamespaceSettings {
         let mut settings = NamespaceSettings::default();
-        settings.share = Some(self.share);
+        (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
         settings
     }
 
@@ -66,6 +68,8 @@ impl System {
             execution: self.execution,
             quorums: self.quorums,
             share: self.share,
+            quota_bytes: None,
+            etcd_port: None,
             voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)),
         }
     }
@@ -83,6 +87,8 @@ impl System {
             execution: namespace.execution.unwrap_or(default.execution),
             quorums: namespace.quorums.unwrap_or(if inherits_quorums { default.quorums } else { Quorums::Majority }),
             share: namespace.share,
+            quota_bytes: namespace.quota_bytes,
+            etcd_port: namespace.etcd_port,
             voters: default.voters.iter().filter(is_voter).collect(),
         }
     }

@@ -146,6 +146,8 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("members", Texts, Namespace.members, "The names of the voters"),
     key!("reads", ReadLevel, Namespace::read_level, set_namespace_read_level, "The default read level"),
     key!("share", Count, Namespace.share, "The namespace's weight under overload"),
+    key!("quota_bytes", Size, Namespace.quota_bytes, "The maximum size of the namespace's store"),
+    key!("etcd_port", Count, Namespace.etcd_port, "A port that serves only this namespace to etcd's clients"),
     key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
 ];
 

@@ -184,6 +184,10 @@ pub struct Namespace {
     pub quorums: Option<Quorums>,
     /// The namespace's weight under overload: namespaces that saturate a node together get its capacity in the ratio of their shares.
     pub share: u32,
+    /// The maximum size of its store; if `None`, [`Limits::quota_bytes`].
+    pub quota_bytes: Option<u64>,
+    /// A port on which its members serve only this namespace to etcd's clients, on the hosts of their client addresses.
+    pub etcd_port: Option<u16>,
 }
 
 /// The timeouts of a system.
@@ -312,6 +316,8 @@ impl Namespace {
             volume: None,
             execution: None,
             share: 1,
+            quota_bytes: None,
+            etcd_port: None,
             quorums: None,
         }
     }

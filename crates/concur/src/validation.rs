@@ -539,10 +539,29 @@ fn check_namespaces(system: &System, findings: &mut Vec<Finding>) {
             findings.push(Finding::error("C016", field("name"), what, why, "choose another name; `default` always exists"));
         }
         check_namespace_voters(system, i, findings);
+        check_namespace_settings(system, i, findings);
         let traits = namespace.decision_making.unwrap_or(system.decision_making).0.traits;
         check_order(namespace.order, traits, field("order"), findings);
     }
     check_order(system.order, system.decision_making.0.traits, "system.order".into(), findings);
+}
+
+fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Finding>) {
+    let namespace = &system.namespaces[i];
+    if namespace.quota_bytes == Some(0) {
+        let (what, fix) = ("the quota is 0".to_owned(), "set a size, or remove the key to use `limits.quota_bytes`");
+        findings.push(Finding::error("C054", format!("namespace[{i}].quota_bytes"), what, "the namespace would reject every write", fix));
+    }
+    let Some(port) = namespace.etcd_port.filter(|&port| port != 0) else { return };
+    let has_port = |address: &str| address.rsplit_once(':').is_some_and(|(_, text)| text.parse() == Ok(port));
+    let is_host = |member: &&crate::Member| namespace.members.is_empty() || namespace.members.contains(&member.name);
+    let member = system.members.iter().filter(is_host).find(|member| has_port(&member.client) || has_port(&member.peer));
+    let other_namespace = system.namespaces[..i].iter().find(|other| other.etcd_port == Some(port));
+    let owner = member.map(|member| format!("member `{}`", member.name));
+    if let Some(owner) = owner.or_else(|| other_namespace.map(|other| format!("namespace `{}`", other.name))) {
+        let (what, why) = (format!("port {port} is already used by {owner}"), "a port serves one namespace, on all of its members");
+        findings.push(Finding::error("C054", format!("namespace[{i}].etcd_port"), what, why, "choose another port"));
+    }
 }
 
 fn check_order(order: Order, traits: &concur_core::Traits, field: String, findings: &mut Vec<Finding>) {
@@ -624,10 +643,10 @@ fn check_etcd_namespace(system: &System, findings: &mut Vec<Finding>) {
     };
     if order == Order::PerKey && matches!(system.network, Network::Stream { .. }) {
         let field = if name.is_empty() || name == "default" { "system.order" } else { "etcd.namespace" };
-        let what = "the etcd API cannot serve a namespace with `order = \"per-key\"`".to_string();
-        let why = "every etcd response carries the revision of the whole store, which a namespace ordered per key does not have";
-        let fix = "set `order = \"total\"`, and move per-key data to another namespace, served by the native API";
-        findings.push(Finding::error("C050", field, what, why, fix));
+        let what = "etcd's clients get a namespace with `order = \"per-key\"` by default".to_string();
+        let why = "it refuses watches, past revisions, compaction, locks and elections, which many of them need";
+        let fix = "if they do, select a totally ordered namespace under `[etcd]`";
+        findings.push(Finding::warning("C050", field, what, why, fix));
     }
 }
 

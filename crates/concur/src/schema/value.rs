@@ -106,7 +106,7 @@ macro_rules! convertible_fields {
     )+};
 }
 
-convertible_fields!(bool => Boolean, u32 => Integer, u64 => Integer, usize => Integer);
+convertible_fields!(bool => Boolean, u16 => Integer, u32 => Integer, u64 => Integer, usize => Integer);
 convertible_fields!(Duration => Duration, String => Text, Vec<String> => Texts);
 
 impl<F: Field> Field for Option<F> {
