@@ -3,8 +3,10 @@
 //! The store checks most calls, against the users and roles at the time that it applies the command or serves the read. Calls that bypass
 //! the store (membership, leadership, disk maintenance) are checked here against this node's applied state, as in etcd. The match is
 //! exhaustive, so a new call must be classified, and a handler cannot reach the store without a [`RequestContext`].
+//!
+//! Administrative calls also follow the cluster's rules, which may demand the `root` of the primary namespace ([`AdminScope`]).
 
-use concur_kv_grpc::auth_status;
+use concur_kv_grpc::{AdminScope, auth_status};
 use std::future::Future;
 use std::time::Instant;
 
@@ -56,6 +58,17 @@ fn requirement_of(call: Call) -> Requirement {
     }
 }
 
+/// What a call affects, if it is administrative.
+fn admin_scope_of(call: Call) -> Option<AdminScope> {
+    match call {
+        Call::MemberAdd | Call::MemberRemove | Call::MemberUpdate | Call::MemberPromote | Call::Defragment => Some(AdminScope::Node),
+        Call::MoveLeader => Some(AdminScope::Consensus),
+        // These change nothing, so an open namespace serves them to all clients.
+        Call::UserList | Call::RoleList | Call::Downgrade => None,
+        call => (requirement_of(call) == Requirement::Root).then_some(AdminScope::Data),
+    }
+}
+
 impl Etcd {
     /// Identifies the client's user, and checks the call's requirement.
     pub(super) fn authorize_request<R>(
@@ -65,15 +78,37 @@ impl Etcd {
     ) -> impl Future<Output = Result<RequestContext, Status>> + Send {
         // While auth is disabled, credentials are neither parsed nor copied.
         let needs_auth = requirement_of(call) != Requirement::Public && self.store.serving_state().auth().is_enabled();
-        let credentials = needs_auth.then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
+        let admin_scope = admin_scope_of(call).filter(|_| self.hosting.is_some());
+        let credentials =
+            (needs_auth || admin_scope.is_some()).then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
         let deadline = self.deadline(request.metadata());
         async move {
             let deadline = deadline?;
             match credentials {
                 None => Ok(RequestContext::new(deadline, Account::Nobody)),
                 // Boxed, so that the future of every call stays small.
-                Some(credentials) => Box::pin(self.authorize(call, &credentials, deadline)).await,
+                Some(credentials) => Box::pin(self.authorize_with_scope(call, admin_scope, &credentials, deadline)).await,
             }
+        }
+    }
+
+    async fn authorize_with_scope(
+        &self,
+        call: Call,
+        admin_scope: Option<AdminScope>,
+        credentials: &Credentials,
+        deadline: Instant,
+    ) -> Result<RequestContext, Status> {
+        match (admin_scope, &self.hosting) {
+            // The store checks the user of an auth command again.
+            (Some(AdminScope::Data), _) if self.store.serving_state().auth().is_enabled() => {
+                self.authorize(call, credentials, deadline).await
+            }
+            (Some(scope), Some(hosting)) => {
+                hosting.access.authorize_admin(&hosting.group, credentials, scope).await?;
+                Ok(RequestContext::new(deadline, Account::Nobody))
+            }
+            _ => self.authorize(call, credentials, deadline).await,
         }
     }
 
@@ -87,7 +122,7 @@ impl Etcd {
     }
 
     async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {
-        let account = self.authenticator.identify(&self.store, credentials, deadline).await.map_err(auth_status)?;
+        let account = self.authenticator.identify(&self.store, self.token_scope(), credentials, deadline).await.map_err(auth_status)?;
         let context = RequestContext::new(deadline, account);
         let user = context.account.clone();
         match requirement_of(call) {

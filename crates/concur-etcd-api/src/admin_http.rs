@@ -4,11 +4,9 @@
 //! linearizable read completes. `/livez` reports that the node responds, and `/readyz` that it can serve. Both list their checks with
 //! `?verbose` and skip those named in `?exclude`. Each check also has its own path (`/readyz/linearizable_read`).
 //!
-//! These endpoints check the namespace that the etcd API serves. With `?namespace=NAME` the node's monitor checks the named namespace
+//! These endpoints check the namespace that the request addresses. With `?namespace=NAME` the node's monitor checks the named namespace
 //! instead.
 
-use std::convert::Infallible;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT, checks_response};
@@ -16,7 +14,6 @@ use concur_kv::{AlarmKind, Answer, Query, Status as StoreStatus};
 
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use tonic::body::Body;
-use tower_service::Service;
 
 use crate::{ETCD_VERSION, Etcd, alarm_name, full_read_footprint};
 use concur_kv_service::StoreRequestError;
@@ -25,24 +22,6 @@ use concur_node::handle::Level;
 use concur_http::{ResponseFuture, text_response};
 
 const JSON: &str = "application/json";
-
-/// The service of a listener that serves only the admin endpoints.
-#[derive(Debug, Clone)]
-pub struct AdminService(pub Etcd);
-
-impl<B> Service<Request<B>> for AdminService {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ResponseFuture;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<B>) -> ResponseFuture {
-        handle_request(self.0.clone(), request)
-    }
-}
 
 /// Handles a request that is not a gRPC call. The body is ignored.
 pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFuture {
@@ -96,8 +75,11 @@ async fn handle_health(etcd: &Etcd, params: &HealthQuery) -> Response<Body> {
     probe::health_response(is_healthy, &reason)
 }
 
-/// The first `NOSPACE` alarm of another namespace.
+/// The first `NOSPACE` alarm of another namespace. Only the primary namespace reports these, because it stands for the node.
 async fn other_namespace_alarm(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
+    if !etcd.token_scope().is_primary {
+        return None;
+    }
     for group in etcd.monitor.groups().all().iter().filter(|group| group.name != *etcd.namespace && !params.excludes("NOSPACE")) {
         if group.any_handle().status().await.is_ok_and(|status| status.alarms.contains(&alarm_name(AlarmKind::NoSpace))) {
             return Some(format!("ALARM NOSPACE in namespace {}", group.name));
@@ -134,7 +116,7 @@ async fn unhealthy_reason(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
     if let Some(stall) = write_stall(etcd).await {
         return Some(stall);
     }
-    let read_result = etcd.store.read(Level::Strong, full_read_footprint(), deadline, |_| ()).await;
+    let read_result = etcd.store.read(Level::Strong, etcd.store.metadata_footprint(), deadline, |_| ()).await;
     read_result.err().map(|rejection| format!("RANGE ERROR:{rejection}"))
 }
 
@@ -159,7 +141,7 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
             (_, Some(stall)) => Err(stall),
             _ => etcd
                 .store
-                .read(Level::Strong, full_read_footprint(), deadline, |_| ())
+                .read(Level::Strong, etcd.store.metadata_footprint(), deadline, |_| ())
                 .await
                 .map(drop)
                 .map_err(|rejection| rejection.to_string()),
@@ -171,7 +153,7 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
         checks.push(("non_learner".into(), if is_learner { Err("not supported for learner".into()) } else { Ok(()) }));
     }
     if etcd.store.serving_state().is_removed() {
-        checks.push(("membership".into(), Err("this node was removed from the etcd API's namespace".into())));
+        checks.push(("membership".into(), Err(format!("this node was removed from the etcd API's namespace, `{}`", etcd.namespace))));
     }
     checks.retain(|(name, _)| !params.excludes(name));
     checks

@@ -16,7 +16,7 @@ use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use super::{Etcd, RequestContext, errors, full_read_footprint, kv_error_status, unexpected_reply};
+use super::{Etcd, RequestContext, errors, kv_error_status, unexpected_reply};
 use crate::metrics::Call;
 use concur_kv_service::auth::IssuedToken;
 use concur_node::handle::Level;
@@ -121,12 +121,13 @@ impl Etcd {
         loop {
             let user = name.clone();
             let read_password = move |kv: &concur_kv::Kv| (kv.auth().password_of(&user), kv.revision());
-            let (stored_hash, mut revision) = self.read(Level::Strong, full_read_footprint(), &context, read_password).await?;
+            let (stored_hash, mut revision) = self.read(Level::Strong, self.store.metadata_footprint(), &context, read_password).await?;
             let (hash, auth_revision) = stored_hash.map_err(kv_error_status)?;
             if !self.authenticator.password_hasher().verify_password(password.clone(), hash).await.map_err(auth_status)? {
                 return Err(errors::AUTH_FAILED.into());
             }
-            let IssuedToken { token, token_digest } = self.authenticator.issue_token(&name, auth_revision).await.map_err(auth_status)?;
+            let IssuedToken { token, token_digest } =
+                self.authenticator.issue_token(&name, auth_revision, self.token_scope().group).await.map_err(auth_status)?;
             if let Some(digest) = token_digest {
                 let assign_token =
                     AuthCommand::Authenticate { user: name.clone(), token: Bytes::copy_from_slice(&digest), revision: auth_revision };

@@ -11,6 +11,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{Etcd, RequestContext, errors, rejection_status};
 use crate::metrics::Call;
 use concur_core::Wire;
+use concur_kv_grpc::planned_members_message;
 use concur_kv_service::Member;
 use concur_node::handle::Level;
 use std::time::{Duration, Instant};
@@ -47,7 +48,7 @@ impl Etcd {
     async fn handle_member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
         let context = self.authorize_request(Call::MemberList, &request).await?;
         if request.get_ref().linearizable {
-            self.read(Level::Strong, super::full_read_footprint(), &context, |_| ()).await?;
+            self.read(Level::Strong, self.store.metadata_footprint(), &context, |_| ()).await?;
         }
         Ok(Response::new(pb::MemberListResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
     }
@@ -110,6 +111,10 @@ impl Etcd {
     /// Commits a membership change. etcd's clients send changes back to back and expect each to succeed, so a change is retried until the
     /// previous one has completed.
     async fn change_membership(&self, context: &RequestContext, change: Change) -> Result<Configuration, Status> {
+        let is_planned = self.hosting.as_ref().is_some_and(|hosting| hosting.group.is_planned());
+        if is_planned && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Promote { .. }) {
+            return Err(Status::failed_precondition(format!("concur: {}", planned_members_message(&self.namespace))));
+        }
         let start = Instant::now();
         loop {
             let body = self.store.change_membership(change.clone(), context.deadline).await.map_err(rejection_status)?;
@@ -138,11 +143,28 @@ impl Etcd {
             id: member.id,
             name: if has_started(&member) { member.name } else { String::new() },
             peer_ur_ls: member.peer_urls,
-            client_ur_ls: member.client_urls,
+            client_ur_ls: match self.advertised_port {
+                Some(port) => with_port(&member.client_urls, port),
+                None => member.client_urls,
+            },
             is_learner: member.is_observer,
         };
         Ok(status.members.into_iter().map(member).collect())
     }
+}
+
+/// The URLs of a namespace's port on a member with these client URLs. A host that has several gets one, with TLS if any has it.
+fn with_port(client_urls: &[String], port: u16) -> Vec<String> {
+    let mut urls: Vec<String> = Vec::new();
+    for scheme in ["https://", "http://"] {
+        for (host, _) in client_urls.iter().filter_map(|url| url.strip_prefix(scheme)?.rsplit_once(':')) {
+            let address = format!("//{host}:{port}");
+            if !urls.iter().any(|url| url.ends_with(&address)) {
+                urls.push(format!("{scheme}{host}:{port}"));
+            }
+        }
+    }
+    urls
 }
 
 /// Whether a member that was added without a name has started. Until then, etcd's clients see an empty name.
@@ -193,4 +215,13 @@ fn change_error_status(error: &ChangeError) -> Status {
         other => return Status::new(Code::FailedPrecondition, format!("concur: {other}")),
     };
     etcd_error.into()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn namespace_port_has_one_url_per_tcp_host() {
+        let urls = ["http://a:2378", "https://a:2379", "http://[::1]:2379", "unix://socket:1"].map(String::from);
+        assert_eq!(super::with_port(&urls, 2479), ["https://a:2479", "http://[::1]:2479"]);
+    }
 }

@@ -25,7 +25,7 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use super::{admin_http, gateway};
+use super::{admin_http, gateway, per_key};
 use crate::errors::translate_decode_error;
 use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
@@ -168,6 +168,9 @@ impl EtcdFrontend {
             Some("etcdserverpb.Maintenance") => services.maintenance.clone().call(request),
             Some("etcdserverpb.Cluster") => services.cluster.clone().call(request),
             Some("etcdserverpb.Auth") => services.auth.clone().call(request),
+            Some("v3lockpb.Lock" | "v3electionpb.Election") if state.is_per_key() => {
+                Box::pin(std::future::ready(Ok(per_key::refusal("locks and elections").into_http())))
+            }
             Some("v3lockpb.Lock") => services.lock.clone().call(request),
             Some("v3electionpb.Election") => services.election.clone().call(request),
             Some("grpc.health.v1.Health") => services.health.clone().call(request),

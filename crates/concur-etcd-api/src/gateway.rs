@@ -251,7 +251,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
 }
 
 /// An error as a complete HTTP response.
-fn error_response(status: &Status) -> Response<Body> {
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let message = status.message();
     let body = serde_json::json!({ "error": message, "code": status.code() as i32, "message": message });
     let mut response = text_response(http_status(status.code()), JSON, body.to_string());

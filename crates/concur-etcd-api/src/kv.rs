@@ -2,7 +2,8 @@
 
 use super::read_levels::ReadMetadata;
 use super::{
-    Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, paced, split_txn, unexpected_reply,
+    Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, paced, per_key, split_txn,
+    unexpected_reply,
 };
 use crate::metrics::Call;
 use concur_core::Freshness;
@@ -71,24 +72,31 @@ impl Etcd {
         if let Some(read_metadata) = &read_metadata {
             self.wait_for_level(read_metadata, freshness, &context).await?;
         }
-        let reader = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline };
-        let answer = match reader.read(query, level).await {
+        let answer = match self.read_range(query, level, &context).await {
             Ok(answer) => answer,
             Err(status) => return Err(Box::pin(paced(status, context.deadline)).await),
         };
         concur_http::scheduling::record_success();
-        let answer = match LargeRange::try_new(self.header(answer.answer.revision), answer) {
+        match read_metadata {
+            Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
+            None => Ok(answer),
+        }
+    }
+
+    async fn read_range(&self, query: RangeQuery, level: Level, context: &RequestContext) -> Result<Response<pb::RangeResponse>, Status> {
+        if self.is_per_key() {
+            let answer = Box::pin(self.read_range_per_key(query, level, context)).await?;
+            return Ok(Response::new(convert::range_response(self.header(answer.revision), answer)));
+        }
+        let answer = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).await?;
+        Ok(match LargeRange::try_new(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_response(header, answer)),
             Ok(large_range) => {
                 let mut response = Response::new(pb::RangeResponse::default());
                 response.extensions_mut().insert(large_range);
                 response
             }
-        };
-        match read_metadata {
-            Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
-            None => Ok(answer),
-        }
+        })
     }
 
     pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
@@ -148,6 +156,9 @@ impl Etcd {
         let is_serializable = is_all_serializable(&request);
         convert::check_txn(&request, self.limits.txn_ops_max).map_err(kv_error_status)?;
         let txn = convert::txn(request).map_err(kv_error_status)?;
+        if self.is_per_key() {
+            per_key::check_txn(&txn)?;
+        }
         let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
             match self.query(Query::Txn(txn), read_level(is_serializable), context).await? {
@@ -160,7 +171,11 @@ impl Etcd {
                 _ => return Err(unexpected_reply()),
             }
         };
-        Ok(convert::txn_response(self.header(reply.revision), split_txn::flatten_reply(reply, split_lists)))
+        let mut response = convert::txn_response(self.header(reply.revision), split_txn::flatten_reply(reply, split_lists));
+        if self.is_per_key() {
+            per_key::set_txn_revision(&mut response);
+        }
+        Ok(response)
     }
 
     async fn handle_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
@@ -196,7 +211,11 @@ impl Etcd {
         let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_MAX);
         // With a sort target but no sort order, etcd sorts after applying the limit. That requires a single chunk.
         let keys_max = if query.sort_target == SortTarget::Key { FIRST_CHUNK_KEYS } else { i64::MAX };
-        let first_chunk = self.read_chunk(&query, query.limit, keys_max, level, &context).await?;
+        let first_chunk = match self.is_per_key() {
+            // No revision would keep further chunks consistent with the first.
+            true => self.read_range_per_key(query.clone(), level, &context).await?,
+            false => self.read_chunk(&query, query.limit, keys_max, level, &context).await?,
+        };
         let streamer = RangeStreamer {
             etcd: self.clone(),
             account: context.account,

@@ -12,6 +12,8 @@
 //! cannot be reached without the `RequestContext` that it returns. The store checks key permissions when it applies the command or serves
 //! the read.
 //!
+//! [`EtcdNamespaces`] has one such value for each namespace of a node. `per_key` lists what a namespace that is ordered per key refuses.
+//!
 //! A downgrade is validated as in etcd and then rejected, because there is no older version to downgrade to.
 
 mod access;
@@ -33,6 +35,8 @@ mod lease;
 mod lock;
 mod maintenance;
 pub mod metrics;
+mod namespaces;
+mod per_key;
 mod read_levels;
 mod request_context;
 mod snapshot;
@@ -42,25 +46,25 @@ mod unary;
 mod wait_queue;
 mod watch;
 
-pub use admin_http::AdminService;
-use concur_kv_grpc::{RangeReader, paced};
+use concur_kv_grpc::{AccessControl, RangeReader, paced};
 use concur_kv_service::ETCD_VERSION;
 use concur_kv_service::{alarm_name, full_read_footprint};
-use concur_node::Identity;
 use concur_node::monitor::Monitor;
+use concur_node::{GroupEntry, Identity};
 pub(crate) use convert::key_value;
 pub(crate) use errors::{kv_error_status, oversized_status, rejection_status};
 pub(crate) use large_range::LargeRange;
+pub use namespaces::{EtcdNamespaces, NAMESPACE_HEADER, PortFrontend};
 pub use split_txn::SPLIT_TXN_OPS_MAX;
 pub(crate) use watch::serve_watch;
 
 use crate::metrics::Metrics;
 use bytes::Bytes;
-use concur_core::{Footprint, Wire};
+use concur_core::{Footprint, GroupId, Wire};
 use concur_http::scheduling::connection_id;
 use concur_kv::{Answer, Command, Oversized, Query, RESPONSE_BYTES_MAX, Reply, Revision};
 use concur_kv_service::StoreHandle;
-use concur_kv_service::auth::Authenticator;
+use concur_kv_service::auth::{Authenticator, TokenScope};
 use concur_node::handle::{ClientId, Level};
 use concur_proto::etcdserverpb::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
@@ -116,6 +120,17 @@ pub struct Etcd {
     /// Limits concurrent snapshot streams.
     snapshot_permits: Arc<Semaphore>,
     pub(crate) authenticator: Arc<Authenticator>,
+    /// `None` for a store that no node hosts, which counts as a primary namespace.
+    hosting: Option<Hosting>,
+    /// The port that member lists show, if this value serves the namespace's own port.
+    advertised_port: Option<u16>,
+}
+
+/// A namespace's group, and the rules of the node that hosts it.
+#[derive(Debug, Clone)]
+struct Hosting {
+    group: Arc<GroupEntry>,
+    access: Arc<AccessControl>,
 }
 
 /// The maximum number of concurrent snapshot streams. Each takes a thread, and keeps the engine from reusing its pages.
@@ -130,9 +145,11 @@ impl Etcd {
             monitor,
             identity,
             limits,
-            metrics: Arc::new(Metrics::new(identity)),
+            metrics: Arc::new(Metrics::new(identity, Arc::default())),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             authenticator: Arc::default(),
+            hosting: None,
+            advertised_port: None,
         }
     }
 
@@ -149,6 +166,15 @@ impl Etcd {
     /// The ids of the cluster and of this member.
     pub(crate) fn identity(&self) -> Identity {
         self.store.serving_state().identity().unwrap_or(self.identity)
+    }
+
+    fn token_scope(&self) -> TokenScope {
+        let unhosted_scope = TokenScope { group: GroupId(0), is_primary: true };
+        self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
+    }
+
+    fn is_per_key(&self) -> bool {
+        self.store.serving_state().is_per_key()
     }
 
     /// The largest message accepted from a client.
@@ -204,6 +230,9 @@ impl Etcd {
         level: Level,
         context: &RequestContext,
     ) -> Result<Result<Answer, Oversized>, Status> {
+        if level == Level::Strong && self.is_per_key() {
+            return Box::pin(self.query_per_key(query, context)).await;
+        }
         let account = context.account.clone();
         match self.read(level, full_read_footprint(), context, move |kv| kv.serve_query_with_limit(&account, &query, bytes_max)).await? {
             Ok(Answer::Refused(error)) => Err(kv_error_status(error)),

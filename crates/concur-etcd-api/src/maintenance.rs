@@ -68,8 +68,14 @@ impl Maintenance for Etcd {
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let snapshot = async {
+            let was_protected = self.store.serving_state().auth().is_enabled();
             self.authorize_request(Call::Snapshot, &request).await?;
-            self.handle_snapshot().await
+            let response = self.handle_snapshot().await?;
+            // The member may have learnt only while it caught up that auth is enabled.
+            if !was_protected && self.store.serving_state().auth().is_enabled() {
+                self.authorize_request(Call::Snapshot, &request).await?;
+            }
+            Ok(response)
         };
         self.metrics.record_call(Call::Snapshot, snapshot).await
     }
@@ -138,7 +144,7 @@ impl Etcd {
             DowngradeAction::Cancel => None,
             _ => Some(parse_major_minor(&request.version).ok_or(errors::BAD_DOWNGRADE_FORMAT)?),
         };
-        let revision = self.read(Level::Strong, full_read_footprint(), &context, concur_kv::Kv::revision).await?;
+        let revision = self.read(Level::Strong, self.store.metadata_footprint(), &context, concur_kv::Kv::revision).await?;
         let (major, minor) = parse_major_minor(ETCD_VERSION).unwrap_or_default();
         match (action, target_version) {
             (_, Some(target_version)) if target_version != (major, minor - 1) => Err(errors::INVALID_DOWNGRADE_TARGET.into()),

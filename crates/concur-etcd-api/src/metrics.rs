@@ -107,7 +107,7 @@ struct HandledLabels {
     grpc_code: &'static str,
 }
 
-/// The metrics of the etcd API on one node.
+/// The metrics of the etcd API for one namespace on one node.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -160,7 +160,7 @@ struct ScrapedMetrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(identity: Identity) -> Self {
+    pub(crate) fn new(identity: Identity, traffic: Arc<TrafficCounters>) -> Self {
         let mut registry = Registry::default();
         let started_family = Family::<StartedLabels, Counter>::default();
         let handled_family = Family::<HandledLabels, Counter>::default();
@@ -178,7 +178,7 @@ impl Metrics {
             epoch_totals: Mutex::default(),
 
             member_id: identity.member,
-            traffic: Arc::default(),
+            traffic,
             health_successes: Gauge::default(),
             health_failures: Gauge::default(),
             registry,

@@ -10,6 +10,7 @@
 //! A key-value call that has waited too long in its connection is rejected before it is decoded.
 
 use std::future::poll_fn;
+use std::ops::Deref;
 use std::pin::pin;
 
 use concur_proto::etcdserverpb as pb;
@@ -27,27 +28,39 @@ use concur_http::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
 
 impl Http2Service for EtcdFrontend {
     fn start_call(&self, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
-        let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
-        let use_fast_path = is_plain && !self.etcd().store.serving_state().is_holding_clients();
-        let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
-        if kv_method.is_some() && is_overdue(self.etcd().timeout(request.headers())) {
-            responder.send_error(overload_status(OverloadCause::Processor, TOO_MANY_REQUESTS));
-            return None;
-        }
-        match kv_method.filter(|_| use_fast_path) {
-            Some("Range") => Some(serve_unary::<pb::RangeRequest>(self, request, responder)),
-            Some("Put") => Some(serve_unary::<pb::PutRequest>(self, request, responder)),
-            Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(self, request, responder)),
-            Some("Txn") => Some(serve_unary::<pb::TxnRequest>(self, request, responder)),
-            _ => {
-                responder.spawn(self.route(request.map(Body::new)));
-                None
-            }
+        start_call(self, request, responder)
+    }
+}
+
+/// Starts a call at a borrowed or a shared frontend.
+pub(crate) fn start_call<'f, F>(frontend: F, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'f>>
+where
+    F: Deref<Target = EtcdFrontend> + Send + 'f,
+{
+    let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
+    let use_fast_path = is_plain && !frontend.etcd().store.serving_state().is_holding_clients();
+    let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
+    if kv_method.is_some() && is_overdue(frontend.etcd().timeout(request.headers())) {
+        responder.send_error(overload_status(OverloadCause::Processor, TOO_MANY_REQUESTS));
+        return None;
+    }
+    match kv_method.filter(|_| use_fast_path) {
+        Some("Range") => Some(serve_unary::<pb::RangeRequest>(frontend, request, responder)),
+        Some("Put") => Some(serve_unary::<pb::PutRequest>(frontend, request, responder)),
+        Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(frontend, request, responder)),
+        Some("Txn") => Some(serve_unary::<pb::TxnRequest>(frontend, request, responder)),
+        _ => {
+            responder.spawn(frontend.route(request.map(Body::new)));
+            None
         }
     }
 }
 
-fn serve_unary<Q: Unary>(frontend: &EtcdFrontend, mut request: http::Request<RequestBody>, mut responder: Responder) -> CallFuture<'_> {
+fn serve_unary<'f, Q: Unary>(
+    frontend: impl Deref<Target = EtcdFrontend> + Send + 'f,
+    mut request: http::Request<RequestBody>,
+    mut responder: Responder,
+) -> CallFuture<'f> {
     Box::pin(async move {
         let etcd = frontend.etcd();
         let message = poll_fn(|cx| request.body_mut().poll_message(cx, etcd.message_bytes_max())).await;

@@ -28,7 +28,9 @@ impl RangeReader<'_> {
     /// Long ranges take turns for their batches, so that many of them delay other requests no more than a few.
     pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
         let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
-        if !is_in_key_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
+        // With per-key ordering, no revision keeps the batches consistent.
+        if !is_in_key_order || self.store.serving_state().is_per_key() || query.count_only || query.limit > 0 || query.range_end.is_empty()
+        {
             return self.read_batch(query, None, level).await;
         }
         let mut range = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level).await?;
@@ -40,7 +42,7 @@ impl RangeReader<'_> {
             match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual).await {
                 Ok(batch) => batches.push(batch),
                 Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => return Err(status),
-                // The revision was compacted meanwhile, or revisions are per key. Fall back to a single read.
+                // The revision was compacted meanwhile. Fall back to a single read.
                 Err(_) => return self.read_batch(query, None, level).await,
             }
         }

@@ -126,6 +126,18 @@ impl StoreHandle {
         result.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection))
     }
 
+    /// The footprint for reading users, alarms or the membership. With per-key ordering a linearizable read through a callback covers one
+    /// key. Any key will do, because the commands that change this state conflict with all of them.
+    pub fn metadata_footprint(&self) -> Footprint {
+        if self.serving_state.is_per_key() { Footprint::read(Bytes::from_static(b"\0")) } else { full_read_footprint() }
+    }
+
+    /// Runs an encoded query linearizably, and returns the encoded reply. With per-key ordering, only this can read several keys.
+    pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+        let result = self.group.query(Level::Strong, query, deadline.saturating_duration_since(Instant::now())).await;
+        result.map(|reply| reply.body).map_err(|rejection| self.to_store_error(rejection))
+    }
+
     /// Waits for permission to scan many keys, in arrival order. The driver serves all queued reads before it handles other events, so
     /// only a few of them may be long.
     pub async fn scan_permit(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, StoreRequestError> {
@@ -138,11 +150,6 @@ impl StoreHandle {
     /// Sends a request with the client's read token; see [`Handle::with_token`].
     pub async fn with_token(&self, token: ReadToken, request: TokenRequest, timeout: Duration) -> TokenResult {
         self.group.with_token(token, request, timeout).await
-    }
-
-    /// The group's handle, with its commands attributed to `client`.
-    pub fn group_for_client(&self, client: ClientId) -> Handle<Kv> {
-        self.group.for_client(client)
     }
 
     /// Passes a request to the store's watch hub, waiting for capacity in its queue.

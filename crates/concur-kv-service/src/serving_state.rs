@@ -1,12 +1,14 @@
 //! `ServingState` holds what every request needs without a round trip to the driver: the leader, and whether requests are being served.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::auth_cache::AuthCache;
 use concur_node::Identity;
+use concur_node::handle::MemberState;
 
 /// The state that requests read without a round trip to the driver, which keeps it up to date.
 #[derive(Debug, Default)]
@@ -18,6 +20,11 @@ pub struct ServingState {
     member_id: AtomicU64,
     is_stopping: AtomicBool,
     is_removed: AtomicBool,
+    is_per_key: AtomicBool,
+    /// Whether this node is a current member and has the state.
+    is_member: watch::Sender<bool>,
+    /// Why the namespace's own port is closed.
+    port_error: Mutex<Option<String>>,
     /// Whether client requests are held back because the node has just started.
     is_holding_clients: watch::Sender<bool>,
     /// Whether there has been no leader for so long that streams that require one must end.
@@ -92,6 +99,42 @@ impl ServingState {
     /// Sets whether the node has been removed.
     pub fn set_removed(&self, is_removed: bool) {
         self.is_removed.store(is_removed, Ordering::Relaxed);
+    }
+
+    /// Whether the store is ordered per key, and so has no global revision.
+    pub fn is_per_key(&self) -> bool {
+        self.is_per_key.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_per_key(&self, is_per_key: bool) {
+        self.is_per_key.store(is_per_key, Ordering::Relaxed);
+    }
+
+    /// Whether this node is a current member and has the state. A joining node is not, nor is a removed one.
+    pub fn is_member(&self) -> bool {
+        *self.is_member.borrow()
+    }
+
+    /// Returns a receiver of [`ServingState::is_member`].
+    pub fn subscribe_to_membership(&self) -> watch::Receiver<bool> {
+        self.is_member.subscribe()
+    }
+
+    pub(crate) fn set_member_state(&self, state: MemberState) {
+        let is_member = matches!(state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
+        if is_member != self.is_member() {
+            self.is_member.send_replace(is_member);
+        }
+    }
+
+    /// Why the namespace's own port is closed. The group's status reports it as a warning.
+    pub fn port_error(&self) -> Option<String> {
+        self.port_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Sets or clears [`ServingState::port_error`].
+    pub fn set_port_error(&self, error: Option<String>) {
+        *self.port_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }
 
     /// Whether client requests are held back: a node that has just started may not yet have applied all writes that it acknowledged

@@ -150,6 +150,8 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.set_identity(local.identity());
         serving_state.set_removed(local.is_removed());
         serving_state.auth().update_from(local.replica().machine().auth());
+        // After the auth cache: frontends trust a member to know whether auth is enabled.
+        serving_state.set_member_state(local.replica().member_state());
         self.options.watch_hub.advance(local.replica().machine());
         let is_leader_known_or_lost = local.leader().is_some() || serving_state.is_leader_lost();
         if is_leader_known_or_lost && !local.replica().is_holding_reads() {
@@ -195,6 +197,8 @@ impl GroupTasks<Kv> for StoreTasks {
         let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
         status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name).collect();
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
+        status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(machine.auth().is_enabled()));
+        status.warnings.extend(self.options.serving_state.port_error());
         // Applied changes may not have reached the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);
     }

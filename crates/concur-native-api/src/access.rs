@@ -1,31 +1,22 @@
 //! Authentication and authorisation for the native API.
 //!
 //! A store checks its calls once its auth is enabled. Other state machines accept all clients. A request cannot specify its own user: it
-//! runs as the user that its token identifies.
+//! runs as the user that its token identifies. [`AccessControl`](concur_kv_grpc::AccessControl) has the rules for administrative calls.
 
-use std::time::Instant;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::{Account, Command, KvError};
+use concur_kv::Command;
+use concur_peers::Change;
 use tonic::{Request, Status};
 
 use super::NativeFrontend;
-use concur_kv_grpc::{auth_status, kv_error_status, rejection_status};
+use concur_kv_grpc::{AdminScope, Protection};
+pub(super) use concur_kv_grpc::{Requirement, is_auth_enabled};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
-use concur_kv_service::full_read_footprint;
 use concur_node::GroupEntry;
-use concur_node::handle::Level;
-
-/// The permission that a call requires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Requirement {
-    /// Any authenticated user.
-    User,
-    /// A user with the role `root`.
-    Root,
-}
 
 pub(super) fn credentials_of<R>(request: &Request<R>) -> Credentials {
     concur_kv_grpc::credentials_from(request.metadata(), request.extensions())
@@ -36,39 +27,57 @@ pub(super) fn store_of(group: &GroupEntry) -> Option<&StoreHandle> {
     group.service()
 }
 
-pub(super) fn is_auth_enabled(group: &GroupEntry) -> bool {
-    store_of(group).is_some_and(|store| store.serving_state().auth().is_enabled())
+/// What a change affects. A change that is not listed needs the operator.
+pub(super) fn scope_of(change: &Change) -> AdminScope {
+    match change {
+        Change::Lead { .. } | Change::Switch { .. } | Change::Quorums { .. } | Change::Weigh { .. } => AdminScope::Consensus,
+        _ => AdminScope::Node,
+    }
 }
 
 impl NativeFrontend {
-    /// Identifies the client's user in a namespace.
-    pub(super) async fn identify(&self, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
-        match self.store_with_auth(group).await {
-            Some(store) => self.shared.authenticator.identify(store, credentials, self.auth_deadline()).await.map_err(auth_status),
-            None => Ok(Account::Nobody),
-        }
-    }
-
     /// Checks the permission for a call that the store does not check itself.
     pub(super) async fn authorize(&self, group: &GroupEntry, credentials: &Credentials, requirement: Requirement) -> Result<(), Status> {
-        let protected_store = match requirement {
-            // Do not wait for startup: a starting node still reports its status.
-            Requirement::User => store_of(group).filter(|store| store.serving_state().auth().is_enabled()),
-            Requirement::Root => self.store_with_auth(group).await,
-        };
-        let Some(store) = protected_store else { return Ok(()) };
-        let account = self.shared.authenticator.identify(store, credentials, self.auth_deadline()).await.map_err(auth_status)?;
-        check_requirement(store, account, requirement, self.auth_deadline()).await
+        self.shared.access.authorize(group, credentials, requirement).await
     }
 
-    /// Authorises a call that can affect the whole node. It requires `root` in the primary namespace if auth is enabled there, and otherwise in
-    /// its own namespace.
-    pub(super) async fn authorize_admin(&self, group: &GroupEntry, credentials: &Credentials) -> Result<(), Status> {
-        match self.primary_store() {
-            Some(primary) if self.store_with_auth(&primary).await.is_some() => {
-                self.authorize(&primary, credentials, Requirement::Root).await
+    /// The namespaces whose status the client may see. The users of a protected primary namespace see all. Other clients see the protected
+    /// namespaces of which they are users, and the open ones unless the cluster is known to be protected.
+    pub(super) async fn visible_groups(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Status> {
+        let (access, entries) = (&self.shared.access, self.shared.access.namespaces.groups.all());
+        let is_user = async |group: &GroupEntry| self.authorize(group, credentials, Requirement::User).await;
+        let has_known_user = entries.iter().any(|group| access.recognizes(group, credentials));
+        // Checking an unknown token takes a quorum, so it is skipped if the token is another namespace's.
+        let may_be_user = |group: &GroupEntry| !has_known_user || access.recognizes(group, credentials);
+        let mut first_error = None;
+        if let Protection::Local(primary) = protection
+            && may_be_user(primary)
+        {
+            match is_user(primary).await {
+                Ok(()) => return Ok(entries),
+                Err(status) => first_error = Some(status),
             }
-            _ => self.authorize(group, credentials, Requirement::Root).await,
+        }
+        let is_protected_cluster = matches!(protection, Protection::Local(_) | Protection::Remote);
+        let mut visible_groups = Vec::new();
+        for group in &entries {
+            if !is_auth_enabled(group) {
+                visible_groups.extend((!is_protected_cluster).then(|| group.clone()));
+            } else if may_be_user(group) && !(first_error.is_some() && access.namespaces.is_primary(group.id)) {
+                match is_user(group).await {
+                    Ok(()) => visible_groups.push(group.clone()),
+                    Err(status) => drop(first_error.get_or_insert(status)),
+                }
+            }
+        }
+        match (protection, first_error) {
+            _ if !visible_groups.is_empty() => Ok(visible_groups),
+            (Protection::Remote, _) => Err(Status::failed_precondition(format!(
+                "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {}",
+                access.namespaces.primary_members()
+            ))),
+            (_, Some(status)) => Err(status),
+            (_, None) => Ok(visible_groups),
         }
     }
 
@@ -82,11 +91,11 @@ impl NativeFrontend {
         if store_of(group).is_none() {
             return Ok(command);
         }
-        let relies_on_primary_auth = !is_auth_enabled(group) && self.primary_store().is_some_and(|primary| is_auth_enabled(&primary));
-        if relies_on_primary_auth && matches!(Command::from_bytes(&command), Ok(Command::Auth(_) | Command::SetQuota { .. })) {
-            self.authorize_admin(group, credentials).await?;
+        // An open store accepts these commands from all clients.
+        if !is_auth_enabled(group) && is_administrative(&command) {
+            Box::pin(self.shared.access.authorize_admin(group, credentials, AdminScope::Data)).await?;
         }
-        concur_kv::command_with_account(&self.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
+        concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
     }
 
     /// Attaches the user's identity to a client's query.
@@ -94,30 +103,13 @@ impl NativeFrontend {
         if store_of(group).is_none() {
             return Ok(query);
         }
-        concur_kv::query_with_account(&self.identify(group, credentials).await?, &query).ok_or_else(embedded_user_error)
-    }
-
-    /// Returns a namespace's store if it has auth enabled. Waits for startup first, because a starting node may not yet have applied the
-    /// command that enabled auth.
-    async fn store_with_auth<'g>(&self, group: &'g GroupEntry) -> Option<&'g StoreHandle> {
-        let store = store_of(group)?;
-        let _ = tokio::time::timeout(self.shared.request_timeout, store.serving_state().wait_until_serving()).await;
-        store.serving_state().auth().is_enabled().then_some(store)
-    }
-
-    fn auth_deadline(&self) -> Instant {
-        Instant::now() + self.shared.request_timeout
+        concur_kv::query_with_account(&self.shared.access.identify(group, credentials).await?, &query).ok_or_else(embedded_user_error)
     }
 }
 
-async fn check_requirement(store: &StoreHandle, account: Account, requirement: Requirement, deadline: Instant) -> Result<(), Status> {
-    let check = move |kv: &concur_kv::Kv| match requirement {
-        Requirement::User => kv.auth().check_user(&account),
-        Requirement::Root => kv.auth().check_root(&account),
-    };
-    let result: Result<(), KvError> =
-        store.read(Level::Eventual, full_read_footprint(), deadline, check).await.map_err(rejection_status)?;
-    result.map_err(kv_error_status)
+/// Whether a command changes a store's users or its quota.
+fn is_administrative(command: &Bytes) -> bool {
+    !Command::is_encoded_key_write(command) && matches!(Command::from_bytes(command), Ok(Command::Auth(_) | Command::SetQuota { .. }))
 }
 
 fn embedded_user_error() -> Status {

@@ -7,7 +7,7 @@ use crate::NativeFrontend;
 use crate::access::{self, Requirement, is_auth_enabled, store_of};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_directory::{AdminRequest, Holder, Lifecycle, Namespace, PRIMARY_ALIAS};
+use concur_directory::{AdminRequest, Lifecycle, Namespace, PRIMARY_ALIAS};
 use concur_node::handle::{MemberState, Refused};
 use concur_node::{AdminError, GroupEntry};
 use concur_proto::concur::v1 as pb;
@@ -65,25 +65,20 @@ impl Directory for NativeFrontend {
 impl NativeFrontend {
     /// The primary group, if this node is a member that has its state, and therefore knows whether auth is enabled.
     pub(crate) async fn primary_member(&self) -> Result<Arc<GroupEntry>, Status> {
-        if let Some(primary) = self.shared.directory.primary_entry() {
+        // A former member that restarts with an empty disk and its original flags bootstraps an empty copy, which has no users.
+        let is_former_member = self.shared.directory.local_copy().is_some_and(|directory| {
+            directory.primary_namespace().is_some_and(|(_, namespace)| !namespace.holders.contains_key(&self.shared.name))
+        });
+        if let Some(primary) = self.shared.directory.primary_entry().filter(|_| !is_former_member) {
             let state = primary.any_handle().status().await.map(|status| status.state);
             if matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
                 return Ok(primary);
             }
         }
-        let primary_group = self.shared.directory.primary_group();
-        let members = self.holders_of(|id, _| id == primary_group).unwrap_or_else(|| "its members".into());
+        let members = self.shared.access.namespaces.primary_members();
         Err(Status::failed_precondition(format!(
             "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
         )))
-    }
-
-    /// The members of a namespace according to the directory, as a list for a message.
-    pub(crate) fn holders_of(&self, is_wanted: impl Fn(concur_core::GroupId, &str) -> bool) -> Option<String> {
-        let directory = self.shared.directory.local_copy()?;
-        let (_, namespace) = directory.live_namespaces().find(|(id, namespace)| is_wanted(*id, &namespace.name))?;
-        let members = namespace.holders.iter().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member));
-        Some(members.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
     }
 }
 

@@ -15,7 +15,7 @@
 //!
 //! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
 //! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
-//! disk, so while auth is enabled in the primary namespace, administering any other namespace requires that `root` too.
+//! disk, so in a protected cluster some calls require the `root` of the primary namespace ([`AdminScope`]).
 //!
 //! A read specifies its level, and a [`ReadToken`] if the level needs one. The response's stamp has the level served, which is weaker only
 //! if the request allows degrading, and a token that also covers this response.
@@ -35,17 +35,15 @@ pub use service::NativeService;
 
 use access::{Requirement, is_auth_enabled, store_of};
 
-use concur_kv_service::auth::Authenticator;
-
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{connection_id, is_overdue, record_success};
-use concur_kv_grpc::{paced, token_rejection_status};
+use concur_kv_grpc::{AccessControl, AdminScope, Protection, paced, planned_members_message, token_rejection_status};
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_kv::Command;
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
-use concur_node::{GroupEntry, Groups, Identity};
+use concur_node::{GroupEntry, Identity};
 use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_server::Concur;
@@ -74,10 +72,8 @@ pub(crate) struct NativeFrontend {
 pub struct NativeContext {
     /// The client-visible ids at startup.
     pub identity: Identity,
-    /// The node's primary namespace, if it is a store on this node. Its `root` user administers the others.
-    pub primary_store: Option<String>,
-    /// The id of the primary namespace, even if it is not on this node.
-    pub primary_group: concur_core::GroupId,
+    /// The node's namespaces and their access rules.
+    pub access: Arc<AccessControl>,
     /// The cluster's directory.
     pub directory: concur_node::DirectoryHandle,
     /// The member's name.
@@ -88,20 +84,14 @@ pub struct NativeContext {
     pub request_timeout: Duration,
     /// The largest command.
     pub request_bytes_max: usize,
-    /// The groups on this node.
-    pub groups: Groups,
-    /// The default read level, by namespace. Unlisted namespaces use `strong`.
+    /// The default read level, by namespace, unless the namespace's settings have one. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that any member may host.
     pub unrestricted_namespaces: BTreeSet<String>,
-    /// The voters of each configured namespace, for redirecting clients if it is not on this node.
-    pub voter_names: BTreeMap<String, String>,
 }
 
 struct Shared {
     context: NativeContext,
-    /// Authenticates clients.
-    authenticator: Arc<Authenticator>,
     /// Allows one snapshot at a time, because each is a copy of the state.
     snapshot_permits: Arc<Semaphore>,
 }
@@ -121,36 +111,27 @@ impl std::fmt::Debug for NativeFrontend {
 }
 
 impl NativeFrontend {
-    pub(crate) fn new(context: NativeContext, authenticator: Arc<Authenticator>) -> Self {
-        Self { shared: Arc::new(Shared { context, authenticator, snapshot_permits: Arc::new(Semaphore::new(1)) }) }
+    pub(crate) fn new(context: NativeContext) -> Self {
+        Self { shared: Arc::new(Shared { context, snapshot_permits: Arc::new(Semaphore::new(1)) }) }
     }
 
     #[allow(clippy::result_large_err)]
     fn find_group(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
-        let name = if name.is_empty() { "default" } else { name };
-        match self.shared.groups.get(name) {
-            Some(group) => Ok(group),
-            None => Err(match self.members_elsewhere(name) {
-                Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
-                None => Status::not_found(format!("there is no namespace `{name}`")),
-            }),
-        }
-    }
-
-    /// The members of a namespace that is not on this node. The directory supersedes the configuration file.
-    fn members_elsewhere(&self, name: &str) -> Option<String> {
-        match self.shared.directory.local_copy() {
-            Some(_) => self.holders_of(|_, namespace| namespace == name),
-            None => self.shared.voter_names.get(name).cloned(),
-        }
-    }
-
-    fn primary_store(&self) -> Option<Arc<GroupEntry>> {
-        self.shared.groups.get(self.shared.primary_store.as_ref()?)
+        let (name, namespaces) = (if name.is_empty() { "default" } else { name }, &self.shared.access.namespaces);
+        namespaces.groups.get(name).ok_or_else(|| match namespaces.members_of(name) {
+            Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
+            None => Status::not_found(format!("there is no namespace `{name}`")),
+        })
     }
 
     fn identity(&self) -> Identity {
-        self.primary_store().and_then(|group| store_of(&group)?.serving_state().identity()).unwrap_or(self.shared.identity)
+        let primary = self.shared.access.namespaces.primary();
+        primary.and_then(|group| store_of(&group)?.serving_state().identity()).unwrap_or(self.shared.identity)
+    }
+
+    fn default_read_level(&self, group: &GroupEntry) -> Freshness {
+        let own_level = group.settings().reads.and_then(|level| level.parse().ok());
+        own_level.or_else(|| self.shared.default_read_levels.get(&group.name).copied()).unwrap_or_default()
     }
 
     fn timeout(&self, deadline_ms: u32) -> Duration {
@@ -198,12 +179,13 @@ impl Concur for NativeFrontend {
         let request = request.into_inner();
         let group = self.find_group(&request.namespace)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
-        self.authorize_admin(&group, &credentials).await?;
-        let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
-        if group.is_planned() && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. }) {
-            return Err(Status::invalid_argument(format!(
-                "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
-            )));
+        let change = Change::from_bytes(&request.change);
+        self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
+        let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
+        if group.is_planned()
+            && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. })
+        {
+            return Err(Status::invalid_argument(planned_members_message(name)));
         }
         let reply = handle.change(change, self.timeout(request.deadline_ms)).await.map_err(rejection_status)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
@@ -217,17 +199,17 @@ impl Concur for NativeFrontend {
         let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let group = self.find_group(&request.namespace)?;
-        let handle = group.any_handle();
-        // A namespace with its own auth controls who may snapshot it.
-        match is_auth_enabled(&group) {
-            true => self.authorize(&group, &credentials, Requirement::Root).await?,
-            false => self.authorize_admin(&group, &credentials).await?,
-        }
+        let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
+        self.shared.access.authorize_admin(&group, &credentials, AdminScope::Data).await?;
         let status = handle.status().await.map_err(rejection_status)?;
         let busy_status =
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
         let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
         let source = handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
+        // The member may have learnt only while it caught up that auth is enabled.
+        if !was_protected && is_auth_enabled(&group) {
+            self.authorize(&group, &credentials, Requirement::Root).await?;
+        }
         let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
         Ok(Response::new(snapshot::stream(origin, source, permit)))
     }
@@ -273,8 +255,7 @@ impl Concur for NativeFrontend {
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
         let command = self.authenticated_command(&group, &credentials, request.command).await?;
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
-        let client_handle = store_of(&group).map(|store| store.group_for_client(ClientId(connection_id())));
-        let handle = client_handle.as_ref().map_or(handle, |handle| handle);
+        let handle = handle.for_client(ClientId(connection_id()));
         let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
         let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
@@ -317,7 +298,7 @@ impl Concur for NativeFrontend {
         let deadline = Instant::now() + timeout;
         let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
-        let default_level = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
+        let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
         let (reply, token) = match result {
             Ok(result) => result,
@@ -347,21 +328,23 @@ impl Concur for NativeFrontend {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let credentials = access::credentials_of(&request);
-        // While the primary store has auth enabled, its users may see the status of every namespace.
-        let (entries, protected_primary) = (self.shared.groups.all(), self.primary_store().filter(|group| is_auth_enabled(group)));
-        for group in protected_primary.as_ref().map_or(&entries[..], std::slice::from_ref) {
-            self.authorize(group, &credentials, Requirement::User).await?;
-        }
+        let (namespaces, protection) = (&self.shared.access.namespaces, self.shared.access.protection().await);
         let mut groups = Vec::new();
-        for group in &entries {
+        for group in &self.visible_groups(&protection, &credentials).await? {
             match group.any_handle().status().await {
-                Ok(status) => groups.push(status),
+                Ok(mut status) => {
+                    let is_open = store_of(group).is_some_and(|store| store.serving_state().is_member()) && !is_auth_enabled(group);
+                    if is_open && matches!(protection, Protection::Local(_)) {
+                        status.warnings.push(open_namespace_warning(&group.name));
+                    }
+                    groups.push(status);
+                }
                 // The group was stopped since it was listed.
-                Err(_) if !self.shared.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
+                Err(_) if !namespaces.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
                 Err(rejection) => return Err(rejection_status(rejection)),
             }
         }
-        unify_member_ids(&mut groups, self.shared.primary_store.as_deref());
+        unify_member_ids(&mut groups, namespaces.primary().as_ref().map(|primary| primary.name.as_str()));
         let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted_namespaces)).collect();
         Ok(Response::new(pb::StatusReply {
             cluster: self.identity().cluster,
@@ -371,6 +354,13 @@ impl Concur for NativeFrontend {
             groups,
         }))
     }
+}
+
+fn open_namespace_warning(name: &str) -> String {
+    format!(
+        "the namespace `{name}` is open to all clients, although the cluster is protected; add its `root` user and run `concur auth enable \
+         --namespace {name}`"
+    )
 }
 
 /// A node that was added to several namespaces has an id in each. Reports the id from the primary namespace, or else from the first namespace

@@ -3,11 +3,9 @@
 use crate::large_range::stream_range;
 use crate::{NativeContext, NativeFrontend};
 use concur_http::{RequestMemoryBudget, ResponseFuture};
-use concur_kv_service::auth::Authenticator;
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use concur_proto::concur::v1::directory_server::DirectoryServer;
 use http::Request;
-use std::sync::Arc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
@@ -28,9 +26,9 @@ pub struct NativeService {
 
 impl NativeService {
     /// Creates the service. Other services of the listener may share `request_budget`.
-    pub fn new(context: NativeContext, authenticator: Arc<Authenticator>, request_budget: RequestMemoryBudget) -> Self {
+    pub fn new(context: NativeContext, request_budget: RequestMemoryBudget) -> Self {
         let message_bytes_max = context.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
-        let frontend = NativeFrontend::new(context, authenticator);
+        let frontend = NativeFrontend::new(context);
         let directory_server = DirectoryServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX);
         let server = ConcurServer::new(frontend);
         Self { server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip), directory_server, request_budget }

@@ -98,8 +98,13 @@ impl WatchSession {
             return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
         };
         let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
-        let account =
-            self.frontend.identify(&group, &self.credentials).await.map_err(|status| EndReason::Final(status.message().to_owned()))?;
+        let account = self
+            .frontend
+            .shared
+            .access
+            .identify(&group, &self.credentials)
+            .await
+            .map_err(|status| EndReason::Final(status.message().to_owned()))?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
         let subscription =

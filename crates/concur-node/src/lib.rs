@@ -37,6 +37,8 @@ pub mod metrics;
 pub mod monitor;
 mod node;
 mod peers;
+#[cfg(feature = "serve")]
+mod protection_query;
 pub mod random;
 mod startup;
 mod sync_observer;

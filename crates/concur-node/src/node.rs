@@ -198,8 +198,9 @@ impl Node {
                 let (peers, acceptor) =
                     Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, protocol, monitor.peer_metrics());
                 let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
+                let service = crate::protection_query::ProtectionResponder { directory: self.directory.clone(), peers: acceptor };
                 listeners
-                    .serve(&mut listener_tasks, acceptor, limits, &Default::default(), close_sender.subscribe())
+                    .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;
                 peers
             }

@@ -2,19 +2,18 @@
 //!
 //! A protocol that is not HTTP needs no route here: it implements [`Frontend`] in its own crate, with its own listener.
 
+use crate::namespace_ports::NamespacePorts;
 use crate::options::NodeOptions;
 use concur_core::Freshness;
-use concur_etcd_api::frontend::EtcdFrontend;
-use concur_etcd_api::{AdminService, Etcd, EtcdLimits};
+use concur_etcd_api::{EtcdLimits, EtcdNamespaces};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
-use concur_kv_service::StoreHandle;
+use concur_kv_grpc::{AccessControl, Namespaces};
 use concur_kv_service::auth::Authenticator;
 use concur_native_api::{NativeContext, NativeService};
-use concur_node::monitor::Monitor;
-use concur_node::{AuthSetupError, Frontend, FrontendContext, NodeError, io};
+use concur_node::{AuthSetupError, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +24,7 @@ use std::task::{Context, Poll};
 use tonic::body::Body;
 use tower_service::Service;
 
-/// The HTTP and gRPC frontend of a node. It serves the etcd API if the node's primary group is a key-value store.
+/// The HTTP and gRPC frontend of a node. It serves the etcd API for every group that is a key-value store.
 #[derive(Debug)]
 pub struct ClientFrontend {
     /// The listeners that serve all APIs.
@@ -63,34 +62,33 @@ impl ClientFrontend {
         })
     }
 
-    /// The etcd API and its namespace, if the primary group is a store on this node.
-    fn create_etcd_api(&self, FrontendContext { config, groups, identity, monitor, .. }: &FrontendContext<'_>) -> Option<(String, Etcd)> {
-        let primary = groups.all().into_iter().find(|group| group.id == config.primary_group)?;
-        let limits = EtcdLimits {
+    fn etcd_limits(&self, config: &NodeConfig) -> EtcdLimits {
+        EtcdLimits {
             request_bytes_max: config.request_bytes_max,
             request_timeout: config.request_timeout,
             lease_ttl_min_s: concur_kv::ttl_min_s(u64::try_from(config.election_timeout.as_millis()).unwrap_or(u64::MAX)),
             txn_ops_max: self.txn_ops_max,
             ..EtcdLimits::default()
-        };
-        let etcd = Etcd::new(&primary.name, primary.service::<StoreHandle>()?.clone(), *identity, limits, (*monitor).clone());
-        Some((primary.name.clone(), etcd.with_authenticator(self.authenticator.clone())))
+        }
     }
 }
 
 impl Frontend for ClientFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
-        let (primary_store, etcd) = self.create_etcd_api(&context).unzip();
         let FrontendContext { config, identity, name, groups, directory, monitor, tasks, close_signal, .. } = context;
+        let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
+        let access = Arc::new(AccessControl { namespaces, authenticator: self.authenticator.clone(), timeout: config.request_timeout });
+        let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
+        let etcd =
+            Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, monitor.clone(), self.rules, request_budget.clone()));
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {
             if !listeners.is_empty() {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for {purpose}");
             }
         }
         let limits = client_limits(&self.limits, config.shutdown_timeout / 4);
-        let admin_router = AdminRouter { etcd: etcd.clone().map(AdminService), monitor: monitor.clone() };
         self.admin_listeners
-            .serve(tasks, admin_router, limits.clone(), &Arc::default(), close_signal.clone())
+            .serve(tasks, AdminRouter(etcd.clone()), limits.clone(), &Arc::default(), close_signal.clone())
             .map_err(io("cannot listen"))?;
         if self.client_listeners.is_empty() {
             return Ok(());
@@ -98,28 +96,22 @@ impl Frontend for ClientFrontend {
 
         let native_context = NativeContext {
             identity,
-            primary_store,
-            primary_group: config.primary_group,
+            access,
             directory: directory.clone(),
             name: name.to_owned(),
             region: config.region().to_owned(),
             request_timeout: config.request_timeout,
             request_bytes_max: config.request_bytes_max,
-            groups: groups.clone(),
             default_read_levels: self.default_read_levels,
             unrestricted_namespaces: self.unrestricted_namespaces,
-            voter_names: config.voter_names(),
         };
-        let traffic = etcd.as_ref().map(|etcd| etcd.metrics().traffic.clone()).unwrap_or_default();
-        let request_budget = RequestMemoryBudget::new(&self.limits);
-        let router = ClientRouter {
-            native: NativeService::new(native_context, self.authenticator, request_budget.clone()),
-            etcd: etcd.map(|etcd| EtcdFrontend::new(etcd).with_rules(self.rules.clone()).with_request_budget(request_budget)),
-            monitor: monitor.clone(),
-            rules: Arc::new(self.rules),
-        };
+        let router = ClientRouter { native: NativeService::new(native_context, request_budget), etcd: etcd.clone() };
         let dispatch = Dispatch::for_clients(router.clone(), self.limits.threads).map_err(io("cannot start the client threads"))?;
-        self.client_listeners.with_dispatch(dispatch).serve(tasks, router, limits, &traffic, close_signal).map_err(io("cannot listen"))
+        let hosts = self.client_listeners.hosts();
+        let ports = NamespacePorts { etcd: etcd.clone(), hosts, dispatch: dispatch.clone(), limits: limits.clone() };
+        tasks.spawn(ports.run(groups.clone(), close_signal.clone()));
+        let listeners = self.client_listeners.with_dispatch(dispatch);
+        listeners.serve(tasks, router, limits, etcd.traffic(), close_signal).map_err(io("cannot listen"))
     }
 }
 
@@ -127,40 +119,17 @@ impl Frontend for ClientFrontend {
 #[derive(Debug, Clone)]
 struct ClientRouter {
     native: NativeService,
-    /// Also serves the admin endpoints, in etcd's form. Without it, `monitor` serves them.
-    etcd: Option<EtcdFrontend>,
-    monitor: Monitor,
-    rules: Arc<HttpRules>,
-}
-
-impl ClientRouter {
-    fn route(&self, request: Request<Body>) -> ResponseFuture {
-        if NativeService::accepts(&request) {
-            return self.native.handle_request(request);
-        }
-        if let Some(etcd) = &self.etcd {
-            return etcd.route(request);
-        }
-        if request.headers().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-            let status = tonic::Status::unimplemented("this node does not host the etcd API's namespace; connect to a member that does");
-            return Box::pin(std::future::ready(Ok(status.into_http())));
-        }
-        match self.rules.early_response(&request) {
-            Some(response) => Box::pin(std::future::ready(Ok(response))),
-            None => self.monitor.handle_request(request),
-        }
-    }
+    /// Also serves the admin endpoints.
+    etcd: Arc<EtcdNamespaces>,
 }
 
 impl Http2Service for ClientRouter {
     fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
-        match &self.etcd {
-            Some(etcd) if !NativeService::accepts(&request) => etcd.start_call(request, responder),
-            _ => {
-                responder.spawn(self.route(request.map(Body::new)));
-                None
-            }
+        if !NativeService::accepts(&request) {
+            return self.etcd.start_call(request, responder);
         }
+        responder.spawn(self.native.handle_request(request.map(Body::new)));
+        None
     }
 }
 
@@ -174,16 +143,14 @@ impl Service<Request<Incoming>> for ClientRouter {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        self.route(request.map(Body::new))
+        let request = request.map(Body::new);
+        if NativeService::accepts(&request) { self.native.handle_request(request) } else { self.etcd.route(request) }
     }
 }
 
 /// The service of a listener that serves only metrics and health.
 #[derive(Debug, Clone)]
-struct AdminRouter {
-    etcd: Option<AdminService>,
-    monitor: Monitor,
-}
+struct AdminRouter(Arc<EtcdNamespaces>);
 
 impl Service<Request<Incoming>> for AdminRouter {
     type Response = Response<Body>;
@@ -195,9 +162,6 @@ impl Service<Request<Incoming>> for AdminRouter {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        match &mut self.etcd {
-            Some(etcd) => etcd.call(request),
-            None => self.monitor.handle_request(request),
-        }
+        self.0.handle_admin_request(request)
     }
 }

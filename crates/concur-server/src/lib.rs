@@ -15,6 +15,8 @@
 
 #[cfg(feature = "serve")]
 mod client_frontend;
+#[cfg(feature = "serve")]
+mod namespace_ports;
 
 #[cfg(feature = "serve")]
 pub mod offline;

@@ -1,4 +1,6 @@
-//! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
+//! JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`, and the claim `concur_group`.
+//!
+//! All namespaces share the keys, so `concur_group` confines a token to one of them. Without it a token counts only in the primary namespace.
 //!
 //! Externally signed tokens are validated as in etcd's library: `nbf` and `exp` are checked if present, in whole seconds, and nothing else,
 //! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
@@ -9,7 +11,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::TokenScope;
 use super::error::AuthError;
+use concur_core::GroupId;
 use concur_kv::{Account, AuthRevision};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
@@ -21,6 +25,8 @@ use super::ring_provider;
 struct IssuedClaims {
     username: String,
     revision: u64,
+    /// The group's id in hexadecimal, because JSON numbers have fewer than 64 bits.
+    concur_group: String,
     /// The expiry, in seconds since the Unix epoch.
     exp: u64,
 }
@@ -30,6 +36,7 @@ struct IssuedClaims {
 struct ReceivedClaims {
     username: String,
     revision: f64,
+    concur_group: Option<String>,
     /// The first second in which the token is expired.
     #[serde(default)]
     exp: f64,
@@ -85,34 +92,40 @@ impl Jwt {
         Ok(jwt)
     }
 
-    /// Returns the token's user if its signature and times are valid.
-    pub(super) fn verify(&self, token: &str) -> Option<Account> {
+    /// Returns the token's user if its signature and times are valid, and it belongs to this namespace.
+    pub(super) fn verify(&self, token: &str, scope: TokenScope) -> Option<Account> {
         let decoded = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?;
-        let ReceivedClaims { username, revision, exp, nbf } = decoded.claims;
+        let ReceivedClaims { username, revision, concur_group, exp, nbf } = decoded.claims;
         let now = now_s() as f64;
-        let is_valid = (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        let is_in_scope = concur_group.map_or(scope.is_primary, |group| u64::from_str_radix(&group, 16) == Ok(scope.group.0));
+        let is_valid = is_in_scope && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
         is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
     }
 
     /// Issues a token for a user.
-    pub(super) async fn sign(&self, user: &str, revision: AuthRevision) -> Result<String, AuthError> {
+    pub(super) async fn sign(&self, user: &str, revision: AuthRevision, group: GroupId) -> Result<String, AuthError> {
         let verify_only_error = || AuthError::VerifyOnlyKey;
         let key = self.private_key.clone().ok_or_else(verify_only_error)?;
-        let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision));
+        let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision, group));
         let sign_result = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
         sign_result.ok().and_then(Result::ok).ok_or_else(|| AuthError::Internal("cannot sign the token".into()))
     }
 
-    fn claims(&self, user: &str, revision: AuthRevision) -> IssuedClaims {
-        IssuedClaims { username: user.to_owned(), revision: revision.0, exp: now_s().saturating_add(self.ttl.as_secs().max(1)) }
+    fn claims(&self, user: &str, revision: AuthRevision, group: GroupId) -> IssuedClaims {
+        IssuedClaims {
+            username: user.to_owned(),
+            revision: revision.0,
+            concur_group: format!("{:016x}", group.0),
+            exp: now_s().saturating_add(self.ttl.as_secs().max(1)),
+        }
     }
 
     /// Signs and verifies a token, so that a key of the wrong type fails at startup.
     fn self_test(&self) -> Result<(), String> {
         let Some(key) = &self.private_key else { return Ok(()) };
-        let claims = self.claims("nobody", AuthRevision::FIRST);
+        let claims = self.claims("nobody", AuthRevision::FIRST, GroupId(0));
         let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
-        let is_verified = self.verify(&token).is_some();
+        let is_verified = self.verify(&token, TokenScope { group: GroupId(0), is_primary: true }).is_some();
         if is_verified { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
     }
 }
@@ -154,6 +167,23 @@ mod tests {
         };
     }
 
+    const PRIMARY: TokenScope = TokenScope { group: GroupId(0), is_primary: true };
+
+    #[tokio::test]
+    async fn token_counts_only_in_the_group_that_it_names() {
+        let secret = b"a secret of some length";
+        let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), Duration::from_secs(3600)).expect("the secret is valid");
+        let tenant = TokenScope { group: GroupId(u64::MAX), is_primary: false };
+        let recreated_tenant = TokenScope { group: GroupId(u64::MAX - 1), is_primary: false };
+        let accepted_by = |token: &str| [PRIMARY, tenant, recreated_tenant].map(|scope| jwt.verify(token, scope).is_some());
+        let sign = async |group| jwt.sign("alice", AuthRevision(7), group).await.expect("a private key can sign");
+        assert_eq!(accepted_by(&sign(PRIMARY.group).await), [true, false, false]);
+        assert_eq!(accepted_by(&sign(tenant.group).await), [false, true, false]);
+        let etcd_claims = serde_json::json!({ "username": "root", "revision": 7 });
+        let etcd_token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &etcd_claims, &EncodingKey::from_secret(secret));
+        assert_eq!(accepted_by(&etcd_token.expect("the claims can be signed")), [true, false, false]);
+    }
+
     fn alice(revision: u64) -> Account {
         Account::User { name: "alice".into(), revision: AuthRevision(revision) }
     }
@@ -181,15 +211,15 @@ mod tests {
             (Algorithm::ES384, None, key!("ec384.sec1.pem")),
         ] {
             let jwt = Jwt::new(algorithm, public_pem.clone(), private_pem, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
-            let token = jwt.sign("alice", AuthRevision(7)).await.expect("a private key can sign");
-            assert_eq!(jwt.verify(&token), Some(alice(7)), "{algorithm:?}");
+            let token = jwt.sign("alice", AuthRevision(7), PRIMARY.group).await.expect("a private key can sign");
+            assert_eq!(jwt.verify(&token, PRIMARY), Some(alice(7)), "{algorithm:?}");
             let (signed_content, signature) = token.rsplit_once('.').expect("a JWT ends in its signature");
             let other_character = if signature.starts_with('A') { "B" } else { "A" };
-            assert_eq!(jwt.verify(&format!("{signed_content}.{other_character}{}", &signature[1..])), None, "{algorithm:?}");
+            assert_eq!(jwt.verify(&format!("{signed_content}.{other_character}{}", &signature[1..]), PRIMARY), None, "{algorithm:?}");
             if public_pem.is_some() {
                 let verifier = Jwt::new(algorithm, public_pem, None, hour).expect("the public key is valid");
-                assert_eq!(verifier.verify(&token), Some(alice(7)), "{algorithm:?}");
-                let sign_error = verifier.sign("alice", AuthRevision(7)).await.expect_err("a public key cannot sign");
+                assert_eq!(verifier.verify(&token, PRIMARY), Some(alice(7)), "{algorithm:?}");
+                let sign_error = verifier.sign("alice", AuthRevision(7), PRIMARY.group).await.expect_err("a public key cannot sign");
                 assert_eq!(sign_error.to_string(), "auth: token signing attempted with verify-only key");
             }
         }
@@ -242,17 +272,17 @@ mod tests {
             (Algorithm::HS512, r#"{"username":"alice","revision":3}"#.to_owned(), secret, None),
             (Algorithm::HS256, r#"{"username":"alice","revision":3}"#.to_owned(), b"another", None),
         ] {
-            assert_eq!(jwt.verify(&sign_claims(algorithm, &claims, secret)), expected_account, "{algorithm:?} {claims}");
+            assert_eq!(jwt.verify(&sign_claims(algorithm, &claims, secret), PRIMARY), expected_account, "{algorithm:?} {claims}");
         }
         let unsigned_token = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
-        assert_eq!(jwt.verify(unsigned_token), None);
+        assert_eq!(jwt.verify(unsigned_token, PRIMARY), None);
         // Algorithm confusion: a public key used as an HMAC's secret.
         let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("the public key is valid");
         let forged_token =
             sign_claims(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
-        assert_eq!(rsa.verify(&forged_token), None);
+        assert_eq!(rsa.verify(&forged_token, PRIMARY), None);
         for text in ["", ".", "..", "a.b.c", "a.1"] {
-            assert_eq!(jwt.verify(text), None, "{text:?}");
+            assert_eq!(jwt.verify(text, PRIMARY), None, "{text:?}");
         }
     }
 }

@@ -11,8 +11,8 @@
 //! changes the password, and when the process exits. The client then authenticates again. Before a node rejects an unknown token, it
 //! catches up with the cluster once.
 //!
-//! **JWTs** (`jwt.rs`) are signed and carry the user and the auth revision. Nodes store nothing, and only expiry or a later auth revision
-//! invalidates a JWT.
+//! **JWTs** (`jwt.rs`) are signed and carry the user, the auth revision and the group. Nodes store nothing, and only expiry or a later auth
+//! revision invalidates a JWT.
 //!
 //! TLS is handled elsewhere and only attaches the name of a verified certificate to the request ([`ClientName`]). The frontends define
 //! which permission each call requires.
@@ -35,7 +35,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use concur_tls::ClientName;
 
 use crate::handle::StoreHandle;
-use crate::handle::full_read_footprint;
+use concur_core::GroupId;
 use concur_node::handle::Level;
 use jwt::Jwt;
 pub use passwords::PasswordHasher;
@@ -50,6 +50,15 @@ pub struct Credentials {
     pub token: Option<String>,
     /// The name in the verified client certificate.
     pub common_name: Option<ClientName>,
+}
+
+/// The namespace in which a token is issued or presented.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TokenScope {
+    /// The namespace's group.
+    pub group: GroupId,
+    /// Whether it is the primary namespace, which also accepts JWTs that name no group.
+    pub is_primary: bool,
 }
 
 /// The kind of token that the node issues and verifies.
@@ -92,21 +101,39 @@ impl Authenticator {
     }
 
     /// Resolves credentials to a user. Called only while auth is enabled on this node.
-    pub async fn identify(&self, store: &StoreHandle, credentials: &Credentials, deadline: Instant) -> Result<Account, AuthError> {
+    pub async fn identify(
+        &self,
+        store: &StoreHandle,
+        scope: TokenScope,
+        credentials: &Credentials,
+        deadline: Instant,
+    ) -> Result<Account, AuthError> {
+        match (self.identify_locally(store, scope, credentials), &credentials.token, &self.token_provider) {
+            (Some(account), ..) => Ok(account),
+            (None, Some(token), TokenProvider::Simple) => {
+                let name = resolve_unknown_token(store, token, deadline).await?;
+                Ok(Account::User { name, revision: store.serving_state().auth().revision() })
+            }
+            (None, ..) => Err(AuthError::InvalidToken),
+        }
+    }
+
+    /// Like [`identify`](Self::identify), without catching up with the other members. Returns `None` for an invalid or unknown token.
+    pub fn identify_locally(&self, store: &StoreHandle, scope: TokenScope, credentials: &Credentials) -> Option<Account> {
         let cache = store.serving_state().auth();
         let user = |name: String| Account::User { name, revision: cache.revision() };
         match (&credentials.token, &credentials.common_name, &self.token_provider) {
-            (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token).ok_or(AuthError::InvalidToken),
-            (Some(token), _, TokenProvider::Simple) => resolve_simple_token(store, token, deadline).await.map(user),
-            (None, Some(ClientName(name)), _) => Ok(user(name.to_string())),
-            (None, None, _) => Ok(Account::Nobody),
+            (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token, scope),
+            (Some(token), _, TokenProvider::Simple) => cache.user_of(&token_digest(token)).map(user),
+            (None, Some(ClientName(name)), _) => Some(user(name.to_string())),
+            (None, None, _) => Some(Account::Nobody),
         }
     }
 
     /// Issues a token for a user whose password was verified at `revision`.
-    pub async fn issue_token(&self, user: &str, revision: AuthRevision) -> Result<IssuedToken, AuthError> {
+    pub async fn issue_token(&self, user: &str, revision: AuthRevision, group: GroupId) -> Result<IssuedToken, AuthError> {
         match &self.token_provider {
-            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision).await?, token_digest: None }),
+            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision, group).await?, token_digest: None }),
             TokenProvider::Simple => {
                 let token = format!("{}.{revision}", random_prefix()?);
                 let digest = token_digest(&token);
@@ -121,22 +148,19 @@ impl Authenticator {
     }
 }
 
-/// Resolves a simple token to its user. An unknown token is checked again with a strong read, because this node may lag behind the issuer.
-async fn resolve_simple_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, AuthError> {
+/// Looks a simple token up again after a strong read, because this node may lag behind the issuer.
+async fn resolve_unknown_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, AuthError> {
     let is_well_formed = token.rsplit_once('.').is_some_and(|(prefix, number)| !prefix.is_empty() && number.parse::<u64>().is_ok());
     if !is_well_formed {
         return Err(AuthError::InvalidToken);
     }
     let digest = token_digest(token);
-    if let Some(user) = store.serving_state().auth().user_of(&digest) {
-        return Ok(user);
-    }
     let state = store.serving_state().clone();
     let look_up_user = move |kv: &concur_kv::Kv| {
         state.auth().update_from(kv.auth());
         state.auth().user_of(&digest)
     };
-    let user = store.read(Level::Strong, full_read_footprint(), deadline, look_up_user).await?;
+    let user = store.read(Level::Strong, store.metadata_footprint(), deadline, look_up_user).await?;
     user.ok_or(AuthError::InvalidToken)
 }
 

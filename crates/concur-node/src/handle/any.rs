@@ -1,6 +1,6 @@
 //! `AnyHandle` is a group's handle without the type of its state machine.
 
-use super::{Answer, ConfirmedTokenResult, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
+use super::{Answer, ClientId, ConfirmedTokenResult, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Freshness, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
@@ -14,6 +14,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A [`Handle`] without the type of its state machine.
 #[allow(missing_docs, reason = "each method is documented on `Handle`")]
 pub trait AnyHandle: Any + Send + Sync {
+    fn for_client(&self, client: ClientId) -> Box<dyn AnyHandle>;
     fn read(
         &self,
         token: ReadToken,
@@ -34,6 +35,10 @@ pub trait AnyHandle: Any + Send + Sync {
 }
 
 impl<M: StateMachine> AnyHandle for Handle<M> {
+    fn for_client(&self, client: ClientId) -> Box<dyn AnyHandle> {
+        Box::new(Handle::for_client(self, client))
+    }
+
     fn read(
         &self,
         token: ReadToken,

@@ -122,6 +122,12 @@ pub struct GroupStatus {
     /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
     pub gauges: BTreeMap<&'static str, u64>,
 }
+
+impl GroupStatus {
+    /// The gauge that is 1 while the state machine requires credentials.
+    pub const AUTH_ENABLED_GAUGE: &str = "auth_enabled";
+}
+
 fn serialize_shared<S: Serializer>(configuration: &Arc<Configuration>, serializer: S) -> Result<S::Ok, S::Error> {
     configuration.as_ref().serialize(serializer)
 }

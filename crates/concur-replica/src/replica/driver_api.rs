@@ -55,6 +55,11 @@ impl<M: StateMachine> Replica<M> {
         self.cx.is_removed()
     }
 
+    /// This replica's state as a member of the group.
+    pub fn member_state(&self) -> crate::MemberState {
+        self.cx.member_state()
+    }
+
     /// The replica's settings.
     pub fn settings(&self) -> &Settings {
         &self.cx.settings

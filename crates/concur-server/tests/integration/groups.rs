@@ -278,7 +278,7 @@ async fn invalid_starts_and_stops_are_rejected_and_change_nothing() {
     group_without_this_node.quorums.voters = ReplicaSet::first(2).without(ReplicaId(0));
     assert!(matches!(control.start_group(group_without_this_node).await, Err(GroupError::NotAMember(_))));
     let error = control.start_group(cluster.group_options("other", "queue", "raft")).await.unwrap_err().to_string();
-    assert!(error.contains(r#"its kind `queue` is not one of ["store", "counter"]"#), "{error}");
+    assert!(error.contains(r#"its kind `queue` is not one of ["store", "counter", "directory"]"#), "{error}");
 
     cluster.restart();
     assert!(matches!(control.stop_group("counter").await, Err(GroupError::NodeStopped)));

@@ -11,6 +11,7 @@ mod groups;
 mod http2;
 mod limits;
 mod lock;
+mod namespaces;
 mod overload;
 mod serve;
 mod test_server;

@@ -1,0 +1,226 @@
+//! `EtcdNamespaces` routes a request to the etcd API of the namespace that it addresses.
+//!
+//! On a client listener, the metadata or header `concur-namespace` selects the namespace, and the default is the primary one. A namespace's
+//! own port serves only that namespace ([`PortFrontend`]). Each namespace gets its frontend at its first request, and loses it with its group.
+
+use crate::frontend::EtcdFrontend;
+use crate::metrics::Metrics;
+use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary};
+use concur_http::{
+    CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
+};
+use concur_kv_grpc::{AccessControl, NamespaceCache};
+use concur_kv_service::StoreHandle;
+use concur_node::monitor::Monitor;
+use concur_node::{GroupEntry, Identity};
+use http::{HeaderMap, HeaderValue, Request, Response};
+use hyper::body::Incoming;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::task::{Context, Poll};
+use tokio::sync::Semaphore;
+use tonic::Status;
+use tonic::body::Body;
+use tower_service::Service;
+
+/// The metadata or header that selects a namespace.
+pub const NAMESPACE_HEADER: &str = "concur-namespace";
+/// The form in which clients of the JSON gateway send metadata.
+const GATEWAY_NAMESPACE_HEADER: &str = "grpc-metadata-concur-namespace";
+
+/// The etcd API of all namespaces on a node.
+#[derive(Debug)]
+pub struct EtcdNamespaces {
+    access: Arc<AccessControl>,
+    identity: Identity,
+    limits: EtcdLimits,
+    monitor: Monitor,
+    rules: HttpRules,
+    request_budget: RequestMemoryBudget,
+    traffic: Arc<TrafficCounters>,
+    snapshot_permits: Arc<Semaphore>,
+    primary: NamespaceCache<Option<Arc<EtcdFrontend>>>,
+    by_name: RwLock<BTreeMap<String, Arc<EtcdFrontend>>>,
+}
+
+impl EtcdNamespaces {
+    /// Creates the API. Other services of the listeners may share `request_budget`.
+    pub fn new(
+        access: Arc<AccessControl>,
+        identity: Identity,
+        limits: EtcdLimits,
+        monitor: Monitor,
+        rules: HttpRules,
+        request_budget: RequestMemoryBudget,
+    ) -> Self {
+        let primary = NamespaceCache::new(&access.namespaces.groups, &access.namespaces.directory);
+        let (traffic, by_name, snapshot_permits) = (Arc::default(), RwLock::default(), Arc::new(Semaphore::new(SNAPSHOTS_MAX)));
+        Self { access, identity, limits, monitor, rules, request_budget, traffic, snapshot_permits, primary, by_name }
+    }
+
+    /// The byte counters of all client listeners.
+    pub fn traffic(&self) -> &Arc<TrafficCounters> {
+        &self.traffic
+    }
+
+    /// Handles any request to a client listener.
+    pub fn route(&self, request: Request<Body>) -> ResponseFuture {
+        match self.select(request.headers()) {
+            Ok(frontend) => frontend.route(request),
+            Err(status) if is_grpc(&request) => respond(status.into_http()),
+            Err(status) => match self.rules.early_response(&request) {
+                Some(response) => respond(response),
+                None if self.rules.gateway && gateway::is_gateway_path(request.uri().path()) => respond(gateway::error_response(&status)),
+                None => self.respond_without_store(request, &status),
+            },
+        }
+    }
+
+    /// Like [`route`](Self::route), with the fast path for frequent calls.
+    pub fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'static>> {
+        match self.select(request.headers()) {
+            Ok(frontend) => unary::start_call(frontend, request, responder),
+            Err(_) => {
+                responder.spawn(self.route(request.map(Body::new)));
+                None
+            }
+        }
+    }
+
+    /// Handles a request to a listener that serves only the admin endpoints.
+    pub fn handle_admin_request<B>(&self, request: Request<B>) -> ResponseFuture {
+        match self.select(request.headers()) {
+            Ok(frontend) => admin_http::handle_request(frontend.etcd().clone(), request),
+            Err(status) => self.respond_without_store(request, &status),
+        }
+    }
+
+    /// The service of a namespace's own port, if the namespace is a store.
+    pub fn port_frontend(&self, group: &Arc<GroupEntry>, port: u16) -> Option<PortFrontend> {
+        let etcd = Etcd { advertised_port: Some(port), ..self.frontend_of(group)?.etcd().clone() };
+        Some(PortFrontend(self.create_frontend(etcd)))
+    }
+
+    /// Drops the frontends of groups that have stopped.
+    pub fn release_stopped_groups(&self) {
+        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        by_name.retain(|name, frontend| self.access.namespaces.groups.get(name).is_some_and(|group| serves(frontend, &group)));
+    }
+
+    /// Without a primary store, the node's monitor serves the admin endpoints.
+    fn respond_without_store<B>(&self, request: Request<B>, status: &Status) -> ResponseFuture {
+        match requested_namespace(request.headers()) {
+            Some(_) => respond(gateway::error_response(status)),
+            None => self.monitor.handle_request(request),
+        }
+    }
+
+    fn select(&self, headers: &HeaderMap) -> Result<Arc<EtcdFrontend>, Status> {
+        let namespaces = &self.access.namespaces;
+        let Some(name) = requested_namespace(headers) else {
+            return self.primary.get(|| self.frontend_of(&namespaces.primary()?)).ok_or_else(|| self.no_primary_status());
+        };
+        let name = String::from_utf8_lossy(name.as_bytes());
+        let Some(group) = namespaces.groups.get(&name) else {
+            return Err(match namespaces.members_of(&name) {
+                // etcd's clients retry reads with this code at their other endpoints.
+                Some(members) => Status::unavailable(format!("concur: namespace `{name}` is not on this node; use one of {members}")),
+                None => Status::not_found(format!("concur: there is no namespace `{name}`")),
+            });
+        };
+        self.frontend_of(&group).ok_or_else(|| Status::unimplemented(format!("concur: namespace `{name}` is not a key-value store")))
+    }
+
+    fn no_primary_status(&self) -> Status {
+        let namespaces = &self.access.namespaces;
+        match namespaces.primary() {
+            Some(_) => Status::unimplemented("this node does not host the etcd API's namespace: its primary namespace is not a store"),
+            None => Status::unavailable(format!(
+                "this node does not host the etcd API's namespace; use one of {}",
+                namespaces.primary_members()
+            )),
+        }
+    }
+
+    fn frontend_of(&self, group: &Arc<GroupEntry>) -> Option<Arc<EtcdFrontend>> {
+        let find = |by_name: &BTreeMap<String, Arc<EtcdFrontend>>| by_name.get(&group.name).cloned().filter(|found| serves(found, group));
+        if let Some(frontend) = find(&self.by_name.read().unwrap_or_else(PoisonError::into_inner)) {
+            return Some(frontend);
+        }
+        let store: &StoreHandle = group.service()?;
+        let identity = store.serving_state().identity().unwrap_or(self.identity);
+        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let frontend = find(&by_name).unwrap_or_else(|| {
+            Arc::new(self.create_frontend(Etcd {
+                store: store.clone(),
+                namespace: group.name.as_str().into(),
+                monitor: self.monitor.clone(),
+                identity,
+                limits: self.limits.clone(),
+                metrics: Arc::new(Metrics::new(identity, self.traffic.clone())),
+                snapshot_permits: self.snapshot_permits.clone(),
+                authenticator: self.access.authenticator.clone(),
+                hosting: Some(Hosting { group: group.clone(), access: self.access.clone() }),
+                advertised_port: None,
+            }))
+        });
+        by_name.insert(group.name.clone(), frontend.clone());
+        Some(frontend)
+    }
+
+    fn create_frontend(&self, etcd: Etcd) -> EtcdFrontend {
+        EtcdFrontend::new(etcd).with_rules(self.rules.clone()).with_request_budget(self.request_budget.clone())
+    }
+}
+
+/// The service of a namespace's own port. It refuses a request that names another namespace.
+#[derive(Debug, Clone)]
+pub struct PortFrontend(EtcdFrontend);
+
+impl PortFrontend {
+    fn refusal<B>(&self, request: &Request<B>) -> Option<ResponseFuture> {
+        let namespace = &self.0.etcd().namespace;
+        requested_namespace(request.headers()).filter(|name| name.as_bytes() != namespace.as_bytes())?;
+        let status =
+            Status::invalid_argument(format!("concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"));
+        Some(respond(if is_grpc(request) { status.into_http() } else { gateway::error_response(&status) }))
+    }
+}
+
+impl Http2Service for PortFrontend {
+    fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
+        let Some(refusal) = self.refusal(&request) else { return self.0.start_call(request, responder) };
+        responder.spawn(refusal);
+        None
+    }
+}
+
+impl Service<Request<Incoming>> for PortFrontend {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        self.refusal(&request).unwrap_or_else(|| self.0.route(request.map(Body::new)))
+    }
+}
+
+/// The namespace that a request names. An empty name counts as none.
+fn requested_namespace(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let header = headers.iter().find(|(name, _)| matches!(name.as_str(), NAMESPACE_HEADER | GATEWAY_NAMESPACE_HEADER));
+    header.map(|(_, value)| value).filter(|value| !value.is_empty())
+}
+
+/// Whether a frontend belongs to this run of a group.
+fn serves(frontend: &EtcdFrontend, group: &Arc<GroupEntry>) -> bool {
+    frontend.etcd().hosting.as_ref().is_some_and(|hosting| Arc::ptr_eq(&hosting.group, group))
+}
+
+fn respond(response: Response<Body>) -> ResponseFuture {
+    Box::pin(std::future::ready(Ok(response)))
+}

@@ -1,0 +1,169 @@
+//! `AccessControl` authorises the calls that no store checks itself.
+//!
+//! Each namespace has its own users. A cluster is *protected* while auth is enabled in its primary namespace, and the `root` of that
+//! namespace is then the cluster's *operator*. Only members of the primary namespace can verify the operator. Any other node asks them
+//! whether the cluster is protected, and unless they deny it, refuses the calls that need the operator.
+
+use crate::namespaces::Namespaces;
+use crate::status::{auth_status, kv_error_status, rejection_status};
+use concur_kv::{Account, Kv};
+use concur_kv_service::auth::{Authenticator, Credentials, TokenScope};
+use concur_kv_service::{StoreHandle, full_read_footprint};
+use concur_node::GroupEntry;
+use concur_node::handle::Level;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// How long a node waits to learn whether the cluster is protected.
+const PROTECTION_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The permission that a call requires in a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Requirement {
+    /// Any authenticated user.
+    User,
+    /// A user with the role `root`.
+    Root,
+}
+
+/// What an administrative call affects. In an open cluster every such call needs the namespace's own `root`, if its auth is enabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdminScope {
+    /// The namespace's data, users or quota. Its own `root` may make the call, and the operator only while the namespace is open.
+    Data,
+    /// The namespace's consensus among its present members. Its own `root` or the operator may make the call.
+    Consensus,
+    /// The disks and peer links, which all namespaces share. Only the operator may make the call.
+    Node,
+}
+
+/// Whether the cluster is protected, as far as this node can tell.
+#[derive(Debug, Clone)]
+pub enum Protection {
+    /// Auth is disabled in the primary namespace.
+    Open,
+    /// The cluster is protected, and this node has the primary namespace.
+    Local(Arc<GroupEntry>),
+    /// The cluster is protected, and only other nodes can verify the operator.
+    Remote,
+    /// No member of the primary namespace has responded.
+    Unknown,
+}
+
+/// The access rules of one node, shared by its frontends.
+#[derive(Debug)]
+pub struct AccessControl {
+    /// The namespaces.
+    pub namespaces: Namespaces,
+    /// Identifies users.
+    pub authenticator: Arc<Authenticator>,
+    /// The timeout of each check.
+    pub timeout: Duration,
+}
+
+/// Whether a group is a store with auth enabled, as of this node's applied state.
+pub fn is_auth_enabled(group: &GroupEntry) -> bool {
+    group.service::<StoreHandle>().is_some_and(|store| store.serving_state().auth().is_enabled())
+}
+
+impl AccessControl {
+    /// Identifies the client's user in a namespace.
+    pub async fn identify(&self, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
+        match self.store_with_auth(group).await {
+            Some(store) => self.identify_in(store, group, credentials).await,
+            None => Ok(Account::Nobody),
+        }
+    }
+
+    /// Whether the credentials identify a user of a protected namespace, without asking other members.
+    pub fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
+        let store = group.service::<StoreHandle>().filter(|_| is_auth_enabled(group));
+        let account = store.and_then(|store| self.authenticator.identify_locally(store, self.token_scope(group), credentials));
+        account.is_some_and(|account| account != Account::Nobody)
+    }
+
+    /// Checks a requirement in one namespace. An open namespace admits all clients.
+    pub async fn authorize(&self, group: &GroupEntry, credentials: &Credentials, requirement: Requirement) -> Result<(), Status> {
+        let protected_store = match requirement {
+            // Do not wait for startup: a starting node still reports its status.
+            Requirement::User => group.service().filter(|_| is_auth_enabled(group)),
+            Requirement::Root => self.store_with_auth(group).await,
+        };
+        let Some(store) = protected_store else { return Ok(()) };
+        let account = self.identify_in(store, group, credentials).await?;
+        let check = move |kv: &Kv| match requirement {
+            Requirement::User => kv.auth().check_user(&account),
+            Requirement::Root => kv.auth().check_root(&account),
+        };
+        let result = store.read(Level::Eventual, full_read_footprint(), Instant::now() + self.timeout, check).await;
+        result.map_err(rejection_status)?.map_err(kv_error_status)
+    }
+
+    /// Authorises an administrative call to a namespace.
+    pub async fn authorize_admin(&self, group: &GroupEntry, credentials: &Credentials, scope: AdminScope) -> Result<(), Status> {
+        let primary = self.namespaces.primary();
+        let authorize_own_root = || self.authorize(group, credentials, Requirement::Root);
+        if self.store_with_auth(group).await.is_some() {
+            if scope == AdminScope::Data || primary.as_ref().is_some_and(|primary| primary.id == group.id) {
+                return authorize_own_root().await;
+            }
+            // Looking the operator's token up in this namespace would wait for a quorum, which the call may be meant to restore.
+            let is_token_of_primary = credentials.token.is_some() && primary.is_some_and(|primary| self.recognizes(&primary, credentials));
+            if scope == AdminScope::Consensus && !is_token_of_primary && authorize_own_root().await.is_ok() {
+                return Ok(());
+            }
+        }
+        if let Some(primary) = self.namespaces.primary() {
+            self.store_with_auth(&primary).await;
+        }
+        let problem = match self.protection().await {
+            Protection::Open => return authorize_own_root().await,
+            Protection::Local(primary) => return self.authorize(&primary, credentials, Requirement::Root).await,
+            Protection::Remote => "it is not a member of the primary namespace",
+            Protection::Unknown => "it is not a member of the primary namespace, and none of those has responded",
+        };
+        let members = self.namespaces.primary_members();
+        Err(Status::failed_precondition(format!("this node cannot verify the caller, because {problem}; use one of {members}")))
+    }
+
+    /// Finds out whether the cluster is protected.
+    pub async fn protection(&self) -> Protection {
+        if let Some(primary) = self.namespaces.primary() {
+            match primary.service::<StoreHandle>().map(StoreHandle::serving_state) {
+                // Other state machines have no users.
+                None => return Protection::Open,
+                Some(state) if state.is_removed() => {}
+                Some(state) => match (state.is_member(), state.auth().is_enabled()) {
+                    (_, true) => return Protection::Local(primary),
+                    (true, false) => return Protection::Open,
+                    (false, false) => {}
+                },
+            }
+        }
+        match self.namespaces.directory.query_protection(PROTECTION_QUERY_TIMEOUT).await {
+            Some(false) => Protection::Open,
+            Some(true) => Protection::Remote,
+            None => Protection::Unknown,
+        }
+    }
+
+    /// The scope of the tokens of a namespace.
+    pub fn token_scope(&self, group: &GroupEntry) -> TokenScope {
+        TokenScope { group: group.id, is_primary: self.namespaces.is_primary(group.id) }
+    }
+
+    async fn identify_in(&self, store: &StoreHandle, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
+        self.authenticator.identify(store, self.token_scope(group), credentials, Instant::now() + self.timeout).await.map_err(auth_status)
+    }
+
+    /// Returns a namespace's store if it has auth enabled. Waits for startup first, because a starting node may not yet have applied the
+    /// command that enabled auth.
+    async fn store_with_auth<'g>(&self, group: &'g GroupEntry) -> Option<&'g StoreHandle> {
+        let store: &StoreHandle = group.service()?;
+        if store.serving_state().is_holding_clients() {
+            let _ = tokio::time::timeout(self.timeout, store.serving_state().wait_until_serving()).await;
+        }
+        store.serving_state().auth().is_enabled().then_some(store)
+    }
+}

@@ -1,0 +1,101 @@
+//! `Namespaces` finds a namespace on this node, or the nodes that have it. Its results follow the groups as they start, stop and move.
+
+use concur_core::GroupId;
+use concur_directory::{Directory, Holder, Namespace};
+use concur_node::{DirectoryHandle, GroupEntry, Groups, NodeConfig};
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use tokio::sync::watch;
+
+/// The namespaces of a cluster, as one node sees them.
+#[derive(Debug)]
+pub struct Namespaces {
+    /// The groups on this node.
+    pub groups: Groups,
+    /// The cluster's directory.
+    pub directory: DirectoryHandle,
+    primary: NamespaceCache<Option<Arc<GroupEntry>>>,
+    /// The voters of each namespace in the node's configuration, which the directory supersedes.
+    configured_voters: BTreeMap<String, String>,
+    configured_primary: Option<String>,
+}
+
+impl Namespaces {
+    /// Creates the view of the node with this configuration.
+    pub fn new(config: &NodeConfig, groups: Groups, directory: DirectoryHandle) -> Self {
+        let configured_primary = config.groups.iter().find(|group| group.id == config.primary_group).map(|group| group.name.clone());
+        let primary = NamespaceCache::new(&groups, &directory);
+        Self { groups, directory, primary, configured_voters: config.voter_names(), configured_primary }
+    }
+
+    /// The primary namespace, if it runs on this node.
+    pub fn primary(&self) -> Option<Arc<GroupEntry>> {
+        self.primary.get(|| self.directory.primary_entry())
+    }
+
+    /// Whether this is the primary namespace's group.
+    pub fn is_primary(&self, group: GroupId) -> bool {
+        self.primary().is_some_and(|primary| primary.id == group)
+    }
+
+    /// The members of a namespace, as a list for a message; `None` if there is no such namespace.
+    pub fn members_of(&self, name: &str) -> Option<String> {
+        match self.directory.local_copy() {
+            Some(directory) => directory.namespace(name).map(|(_, namespace)| holder_names(namespace)),
+            None => self.configured_voters.get(name).cloned(),
+        }
+    }
+
+    /// The members of the primary namespace, as a list for a message.
+    pub fn primary_members(&self) -> String {
+        let members = match self.directory.local_copy() {
+            Some(directory) => directory.primary_namespace().map(|(_, namespace)| holder_names(namespace)),
+            None => self.configured_primary.as_ref().and_then(|name| self.configured_voters.get(name).cloned()),
+        };
+        members.unwrap_or_else(|| "its members".into())
+    }
+}
+
+/// Why a request may not change the members of a namespace that the planner places.
+pub fn planned_members_message(name: &str) -> String {
+    format!(
+        "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
+    )
+}
+
+fn holder_names(namespace: &Namespace) -> String {
+    let members = namespace.holders.iter().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member));
+    members.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// A value that is computed again once the node's groups or its copy of the directory have changed.
+#[derive(Debug)]
+pub struct NamespaceCache<T>(RwLock<CacheState<T>>);
+
+#[derive(Debug)]
+struct CacheState<T> {
+    group_changes: watch::Receiver<()>,
+    directory_changes: watch::Receiver<Option<Arc<Directory>>>,
+    value: Option<T>,
+}
+
+impl<T: Clone> NamespaceCache<T> {
+    /// Starts empty.
+    pub fn new(groups: &Groups, directory: &DirectoryHandle) -> Self {
+        Self(RwLock::new(CacheState { group_changes: groups.subscribe(), directory_changes: directory.subscribe(), value: None }))
+    }
+
+    /// Returns the cached value, or the result of `compute` if that is outdated.
+    pub fn get(&self, compute: impl FnOnce() -> T) -> T {
+        let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let is_outdated = state.group_changes.has_changed().unwrap_or(false) || state.directory_changes.has_changed().unwrap_or(false);
+        if let Some(value) = state.value.as_ref().filter(|_| !is_outdated) {
+            return value.clone();
+        }
+        drop(state);
+        let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        state.group_changes.mark_unchanged();
+        state.directory_changes.mark_unchanged();
+        state.value.insert(compute()).clone()
+    }
+}
