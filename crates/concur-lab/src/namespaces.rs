@@ -103,7 +103,7 @@ pub(crate) fn assign_namespaces<'s>(
 ) -> Result<Vec<Assignment<'s>>, SearchError> {
     let (scenario, members_by_region) = (base_space.scenario, replicas_by_region(base_space, members));
     let implicit_namespace =
-        (members.order == Order::PerKey && etcd_namespace(scenario) == DEFAULT_NAMESPACE).then(|| implicit_etcd_namespace(scenario));
+        (members.order == Order::PerKey && needs_implicit_namespace(scenario)).then(|| implicit_etcd_namespace(scenario));
     let (mut leader_regions, mut assignments): (Vec<usize>, _) = (members.leader_region().into_iter().collect(), Vec::new());
     for (namespace, is_implicit) in implicit_namespace
         .iter()
@@ -233,7 +233,12 @@ fn namespace_scenario<'s>(scenario: &'s Scenario, namespace: &Namespace) -> Opti
     scenario.namespaces.iter().find(|own_scenario| own_scenario.name == namespace.name)
 }
 
-/// The etcd API needs a total order, so it gets a namespace of its own beside a default one that is ordered per key.
+/// Whether etcd's clients would get the default namespace, although the scenario does not say that they use it.
+fn needs_implicit_namespace(scenario: &Scenario) -> bool {
+    etcd_namespace(scenario) == DEFAULT_NAMESPACE && scenario.system.etcd_namespace.is_empty() && scenario.workload.api != Some(Api::Etcd)
+}
+
+/// Watches and locks need a total order, so the etcd API gets a namespace of its own beside a default one that is ordered per key.
 fn implicit_etcd_namespace(scenario: &Scenario) -> Namespace {
     let mut name = String::from("etcd");
     while scenario.system.namespaces.iter().any(|namespace| namespace.name == name) {

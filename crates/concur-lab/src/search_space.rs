@@ -6,7 +6,7 @@ use crate::region_table::RegionTable;
 use crate::text::{infeasible_error, join_list, limit_error, pluralise, to_ms};
 use crate::volume_choice::VolumeChoice;
 use concur::{
-    DecisionMaking, Execution, FailureScenario, Fanout, Goals, Network, Order, Quorums, Scenario, Timeouts, ValidationError, Workload,
+    Api, DecisionMaking, Execution, FailureScenario, Fanout, Goals, Network, Order, Quorums, Scenario, Timeouts, ValidationError, Workload,
 };
 use concur_core::{Ordering, Phase, nearest_quorum_rtt};
 use std::time::Duration;
@@ -142,14 +142,14 @@ impl<'s> SearchSpace<'s> {
         self.losses = if is_any_loss { self.regions.iter().map(|&region| vec![region]).collect() } else { losses };
     }
 
-    /// Sets the order that the file states, or a total one if the clients need it.
+    /// Sets the order that the file states, or else a total one if the clients need it. Clients of the etcd API are assumed to.
     pub(crate) fn set_order(&mut self, configured: Option<Order>, serves_etcd_api: bool) -> Result<(), ValidationError> {
-        let needs_total = serves_etcd_api || self.workload.needs_total_order();
+        let (needs_total, uses_etcd_api) = (self.workload.needs_total_order(), serves_etcd_api || self.workload.api == Some(Api::Etcd));
         if needs_total && configured == Some(Order::PerKey) {
             let problem = format!("`{}` is ordered per key, and its clients need a total order", self.namespace);
-            return Err(infeasible_error("workload", problem, "remove `order`, or `api` and `needs`"));
+            return Err(infeasible_error("workload", problem, "remove `order` or `needs`"));
         }
-        self.order = configured.or(needs_total.then_some(Order::Total));
+        self.order = configured.or((needs_total || uses_etcd_api).then_some(Order::Total));
         Ok(())
     }
 

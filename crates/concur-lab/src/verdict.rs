@@ -118,7 +118,10 @@ impl Comparison<'_> {
             } else {
                 self.alternative_phrase(best)
             };
-            format!("If all clients use the etcd API (`api = \"etcd\"` under `[workload]`), the best choice is {best}.")
+            format!(
+                "Clients of the etcd API can also read and write `default`, with the metadata `concur-namespace`. If all clients use the \
+                 etcd API with watches or locks (`api = \"etcd\"` under `[workload]`), the best choice is {best}."
+            )
         })
     }
 

@@ -103,8 +103,10 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
         ));
     }
     if space.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
-        warnings
-            .push(format!("Clients of the etcd API cannot reach `{}`: that API serves one namespace, and it is another.", space.namespace));
+        warnings.push(format!(
+            "Clients of the etcd API reach `{}` only with the metadata `concur-namespace`, or at its `etcd_port`.",
+            space.namespace
+        ));
     }
     warnings
 }

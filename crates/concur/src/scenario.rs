@@ -51,7 +51,7 @@ pub struct Bandwidth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Api {
-    /// etcd's API, which needs a total order.
+    /// etcd's API. Its watches, history, locks and elections need a total order, so the lab assumes one unless the order is stated.
     Etcd,
     /// Concur's own API, which serves either order.
     Native,
@@ -161,7 +161,7 @@ impl Workload {
 
     /// Returns whether the workload rules out per-key order.
     pub fn needs_total_order(&self) -> bool {
-        self.api == Some(Api::Etcd) || !self.required_features.is_empty()
+        !self.required_features.is_empty()
     }
 }
 

@@ -54,6 +54,13 @@ fn etcd_clients_get_a_named_strategy_and_a_preferred_leader() {
 }
 
 #[test]
+fn etcd_clients_may_choose_per_key_order() {
+    let candidates = "candidates = { strategies = \"epaxos\", replicas = 3 }";
+    let result = search(&format!("{THREE_REGIONS}workload = {{ api = \"etcd\" }}\n{candidates}\nsystem = {{ order = \"per-key\" }}"));
+    assert!(matches!(&result.recommendations[..], [only] if only.order == "per-key" && only.serves_etcd_api), "{:#?}", result.verdict);
+}
+
+#[test]
 fn each_namespace_gets_its_own_strategy_within_its_jurisdiction() {
     let result = search(
         r#"
