@@ -102,6 +102,17 @@ pub(crate) fn current_etcd() -> Result<PathBuf> {
     Ok(target_path("etcd"))
 }
 
+/// Installs `kube-apiserver` from conda-forge, unless it is in the target directory already, and returns its path.
+pub(crate) fn kube_apiserver() -> Result<PathBuf> {
+    let dir = target_path("tools/kubernetes");
+    let program = dir.join("bin/kube-apiserver");
+    if !program.exists() {
+        let install_result = command_line("micromamba create -y -q -c conda-forge kubernetes-server -p").arg(&dir).run();
+        install_result.with_context(|| format!("cannot install kube-apiserver; install micromamba, or put it at {}", program.display()))?;
+    }
+    Ok(program)
+}
+
 /// Builds the workspace's binaries in the profile of the tests, and returns the path of `concur`.
 pub(crate) fn build_concur() -> Result<PathBuf> {
     command_line("cargo build --locked -q --workspace --exclude xtask").run()?;
