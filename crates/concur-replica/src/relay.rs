@@ -6,6 +6,8 @@
 //!       n2
 //! ```
 //!
+//! The coordinator of Fast Paxos counts as a leader while its rounds are classic.
+//!
 //! Protocol messages are never relayed. The leader checks a voter's disk when their link opens, and must not count votes without that check.
 //!
 //! The voter's protocol keeps running, and does not see the decisions from the feed. For the protocol they are a snapshot: it is notified
@@ -43,7 +45,9 @@ impl Relay {
             return;
         }
         let traits = cx.settings.strategy.traits;
-        let can_relay = cx.lifecycle.is_voter() && traits.has_leader && traits.order == Ordering::Total && cx.handles_gray_failures();
+        // A coordinator leads only at times, so having none is normal while all links are up.
+        let needs_leader = traits.has_leader || (traits.one_ballot && !cx.disconnected_members.is_empty());
+        let can_relay = cx.lifecycle.is_voter() && needs_leader && traits.order == Ordering::Total && cx.handles_gray_failures();
         if !can_relay || cx.reachable_leader().is_some() {
             return (self.leaderless_since, cx.relay) = (None, None);
         }

@@ -12,11 +12,14 @@ impl<M: StateMachine> Replica<M> {
         while let Some(input) = self.replication.pop_input() {
             had_input = true;
             let deferrable_receivers = self.replication.deferred_send.deferrable_receivers(&input, &self.cx);
-            if self.cx.lifecycle.is_voter() {
+            // A protocol that is cut off may keep a proposal for a round that has ended, instead of rejecting it.
+            let needs_relay =
+                self.cx.relay.is_some() && matches!(&input, AnyInput::Submit(value) if value.id().is_some_and(|id| self.cx.is_local(id)));
+            if self.cx.lifecycle.is_voter() && !needs_relay {
                 self.replication.step_protocol(input, &mut self.cx);
                 self.perform_effects(deferrable_receivers, out);
             } else {
-                self.handle_input_as_non_voter(input, out);
+                self.forward_input(input, out);
             }
         }
         self.replication.send_queued_messages(&self.cx, out);
@@ -79,8 +82,8 @@ impl<M: StateMachine> Replica<M> {
         out.last_ticket = self.replication.last_persisted_ticket(&self.cx);
     }
 
-    /// Handles an input at a non-voter, which forwards proposals to a voter.
-    fn handle_input_as_non_voter(&mut self, input: AnyInput, out: &mut Output) {
+    /// Handles an input without the protocol: a non-voter, or a voter with a relay, forwards proposals to a voter.
+    fn forward_input(&mut self, input: AnyInput, out: &mut Output) {
         if let AnyInput::Submit(value) = input
             && let Some(id) = value.id()
         {
