@@ -6,6 +6,9 @@
 //! shares (Chiu and Jain 1989).
 //!
 //! Latency alone never limits the window: smaller batches do not help against a busy processor or a disk that is slow for any size.
+//!
+//! An outage is the exception. Commands pile up while idle links report no saturation, and would all be proposed after the first commit. So
+//! the window restarts small, as TCP's does after a timeout.
 
 use concur_core::Time;
 use std::time::Duration;
@@ -24,6 +27,12 @@ const BASE_LATENCY_MAX: Duration = Duration::from_millis(400);
 const HOLD_TIME: Duration = Duration::from_secs(30);
 /// It is lifted after this shorter time if even the smallest window commits late.
 const FUTILE_TIME: Duration = Duration::from_secs(2);
+/// A resubmitted batch that takes this long has waited for an outage.
+const OUTAGE_LATENCY_MIN: Duration = Duration::from_secs(1);
+/// The window after an outage.
+const RESTART_BYTES: usize = 64 << 10;
+/// How long that window is kept without any saturation.
+const RESTART_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct CongestionWindow {
@@ -31,6 +40,8 @@ pub(super) struct CongestionWindow {
     saturated_at: Option<Time>,
     /// The lowest recent commit latency before the saturation. A new leader clears the pacer's, which then measures the queues.
     unloaded_latency: Option<Duration>,
+    /// Until when the window is kept after an outage.
+    restarts_until: Time,
 }
 
 #[derive(Debug)]
@@ -79,7 +90,7 @@ impl CongestionWindow {
             None if is_late => shrink(sample.bytes_in_flight, latency_max, latency),
             None => return,
             Some(limit) if sample.proposed_at < limit.changed_at => return,
-            Some(_) if unsaturated_for >= HOLD_TIME => return self.limit = None,
+            Some(_) if unsaturated_for >= HOLD_TIME && now >= self.restarts_until => return self.limit = None,
             Some(limit) if is_late && limit.bytes == WINDOW_BYTES_MIN && unsaturated_for >= FUTILE_TIME => return self.limit = None,
             Some(limit) if is_late => shrink(limit.bytes, latency_max, latency),
             // An unused window is no evidence of spare capacity.
@@ -88,6 +99,14 @@ impl CongestionWindow {
             Some(limit) => limit.bytes + growth(share),
         };
         self.limit = Some(Limit { bytes, base_latency, changed_at: now });
+    }
+
+    /// Restarts the window if a resubmitted batch took as long as an outage.
+    pub(super) fn record_retried_commit(&mut self, latency: Duration, now: Time) {
+        if self.limit.is_none() && latency >= OUTAGE_LATENCY_MIN {
+            self.limit = Some(Limit { bytes: RESTART_BYTES, base_latency: self.base_latency(), changed_at: now });
+            self.restarts_until = now + RESTART_TIME;
+        }
     }
 
     /// Limits the window as soon as the oldest batch in flight is late. Until it commits, many more could join it.
@@ -174,6 +193,20 @@ mod tests {
         window.record_saturation(Some(at(1200)));
         window.record_uncommitted(at(1000), 1 << 20, at(1208));
         assert_eq!(window.bytes_max(), 1 << 18);
+    }
+
+    #[test]
+    fn window_restarts_small_after_an_outage_and_is_lifted_without_saturation() {
+        let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
+        let sample = |at_ms| CommitSample { proposed_at: at(at_ms), bytes_in_flight: RESTART_BYTES, min_latency: BASE_LATENCY };
+        window.record_retried_commit(BASE_LATENCY, at(1000));
+        assert_eq!(window.batch_bytes(), None, "a quick retry is no outage");
+        window.record_retried_commit(OUTAGE_LATENCY_MIN, at(5000));
+        assert_eq!(window.bytes_max(), RESTART_BYTES);
+        window.record_commit(sample(5000), 1, at(5002));
+        assert!((RESTART_BYTES + 1..2 * RESTART_BYTES).contains(&window.bytes_max()));
+        window.record_commit(sample(7000), 1, at(7002));
+        assert_eq!(window.batch_bytes(), None);
     }
 
     #[test]

@@ -254,6 +254,9 @@ impl Proposer {
         let latency = now.since(proposed_at);
         self.pacer.record_latency(latency, now);
         self.unreported_latency = Some(self.unreported_latency.map_or(latency, |lowest| lowest.min(latency)));
+        if batch.is_retrying {
+            self.window.record_retried_commit(latency, now);
+        }
         if batch.lane == Lane::Normal {
             let sample = CommitSample { proposed_at, bytes_in_flight, min_latency: self.pacer.min_latency() };
             self.window.record_commit(sample, cx.settings.share, now);
