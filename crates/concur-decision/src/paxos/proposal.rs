@@ -118,7 +118,8 @@ impl Paxos {
         while let Some(value) = self.unassigned_values.pop_front() {
             let id = value.id().expect("a no-op is never submitted, so the value has an id");
             let slot = self.choose_slot(cx);
-            if self.slot_picker.lookahead_turns == 0 {
+            // On saturated links the owners' requests may still be queued, so their slots are left to them until phase 2 of this one.
+            if self.slot_picker.lookahead_turns == 0 && !is_saturated(&cx.link_delays) {
                 self.skip_unused_below(slot, &mut prepare_ranges, cx);
             }
             let round = if is_own_turn(slot, cx) { IN_TURN_ROUND } else { OUT_OF_TURN_ROUND };
@@ -137,6 +138,9 @@ impl Paxos {
             return from.max(self.slots.known_below());
         }
         let from = from + self.slot_picker.lookahead_turns * cx.config.voters().len() as u64;
+        // A shrinking lookahead would place this value before an earlier one.
+        let last_local_slot = self.local_values.keys().next_back().copied().filter(|_| is_saturated(&cx.link_delays));
+        let from = from.max(last_local_slot.unwrap_or(0));
         (from..).find(|&slot| is_own_turn(slot, cx) && self.is_untouched(slot)).expect("there is always a free slot above the used ones")
     }
 
@@ -171,6 +175,18 @@ impl Paxos {
         }
         cx.note(VALUE_MOVED, Some(Instance::slot(slot)));
         self.unassigned_values.push_back(local_value.value);
+        if is_saturated(&cx.link_delays) {
+            self.reassign_unsent_values_above(slot);
+        }
+    }
+
+    /// Moves the later values that are still in phase 1 behind a value that lost its slot. They would otherwise commit before it, be
+    /// skipped, and cross the links again.
+    fn reassign_unsent_values_above(&mut self, slot: u64) {
+        let unsent_slots: Vec<u64> =
+            self.local_values.range(slot..).filter(|(_, local_value)| !local_value.is_proposed).map(|(&slot, _)| slot).collect();
+        let unsent_values = unsent_slots.iter().filter_map(|slot| self.local_values.remove(slot));
+        self.unassigned_values.extend(unsent_values.map(|local_value| local_value.value));
     }
 
     /// Starts driving a slot by promising an own ballot in it. [`Paxos::send_prepare`] persists the promise and sends the request.

@@ -28,6 +28,12 @@ fn run_all(strategies: impl Iterator<Item = Strategy>, schedule: impl Fn(Strateg
     runs
 }
 
+/// Runs a seed of `concur check --overload`.
+fn run_seed(name: &str, seed: u64) -> (Outcome, Measurements) {
+    let named = strategies().filter(|strategy| strategy.traits.name == name);
+    run_all(named, |strategy| OverloadSchedule::generate(&Options::new(strategy), seed)).remove(0)
+}
+
 /// A distant group that commits one small batch at a time, so that a light load at one follower is too much.
 fn flooded_slow_group(strategy: Strategy, write_count: u32, timeout: Duration) -> OverloadSchedule {
     let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(12), 1);
@@ -124,6 +130,38 @@ fn follower_that_is_cut_off_from_the_leader_serves_writes_and_reads() {
         assert!(outcome.met.contains("relay to the leader chosen") && outcome.met.contains("batch relayed to the leader"));
         assert_eq!(measurements.quiet_success_percent, Some(100));
     }
+}
+
+#[test]
+fn leaderless_member_with_one_cut_link_serves_writes_and_reads() {
+    for replicas in [3, 5] {
+        let schedule = |strategy| {
+            let mut schedule = OverloadSchedule::new(strategy, replicas, Duration::from_secs(12), 1);
+            (schedule.degradation, schedule.lease_ttl) = (Some(Degradation::CutFromLeader), Duration::from_secs(5));
+            schedule
+        };
+        run_all(strategies().filter(|strategy| !strategy.traits.has_leader), schedule);
+    }
+}
+
+#[test]
+fn lease_survives_at_a_member_that_is_cut_off_from_the_coordinator() {
+    for seed in [3, 4] {
+        assert!(run_seed("fastpaxos", seed).0.met.contains("relay to the leader chosen"));
+    }
+}
+
+#[test]
+fn backlog_of_an_outage_does_not_delay_recovery() {
+    for (name, seed) in [("zab", 16), ("raft", 105)] {
+        let recovery_time = run_seed(name, seed).1.recovery_time;
+        assert!(recovery_time.is_some_and(|time| time < Duration::from_secs(10)), "{name}: {recovery_time:?}");
+    }
+}
+
+#[test]
+fn goodput_survives_lost_slots_when_all_members_are_flooded() {
+    assert!(run_seed("paxos", 14).0.met.contains("own value moved to another slot"));
 }
 
 #[test]
