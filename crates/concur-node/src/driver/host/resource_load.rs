@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Shorter syncs and queueing delays are not reported, so a node without overload wakes no group.
 const NOTABLE_DELAY: Duration = Duration::from_millis(20);
-/// The disk is saturated if a frame of at least this size takes this long, and twice as long as the last small frame.
+/// The disk is saturated if a recent frame of at least this size took this long, and twice as long as the last small frame.
 const LARGE_FRAME_BYTES: usize = 128 << 10;
 const SATURATED_SYNC: Duration = Duration::from_millis(50);
 
@@ -16,7 +16,9 @@ const SATURATED_SYNC: Duration = Duration::from_millis(50);
 pub(in crate::driver) struct SyncHistory {
     latencies: [Duration; 5],
     small_frame_latency: Duration,
-    is_saturated: bool,
+    /// Whether each of those syncs was slow because of its size.
+    is_slow_and_large: [bool; 5],
+    has_new_sync: bool,
     /// Whether the groups have a report that must be withdrawn once the load is gone.
     has_reported: bool,
 }
@@ -26,11 +28,19 @@ impl SyncHistory {
     pub(super) fn record(&mut self, frame_bytes: usize, latency: Duration) {
         self.latencies.rotate_left(1);
         self.latencies[4] = latency;
-        if frame_bytes < LARGE_FRAME_BYTES {
+        let is_large = frame_bytes >= LARGE_FRAME_BYTES;
+        if !is_large {
             self.small_frame_latency = latency;
-        } else {
-            self.is_saturated |= self.median().min(latency) >= SATURATED_SYNC.max(self.small_frame_latency * 2);
         }
+        self.is_slow_and_large.rotate_left(1);
+        self.is_slow_and_large[4] = is_large && latency >= SATURATED_SYNC.max(self.small_frame_latency * 2);
+        self.has_new_sync = true;
+    }
+
+    /// Whether any recent sync was slow and large. Small syncs alternate with the large ones, so the median would hide a saturated disk. A
+    /// disk without a sync since the last call is idle, whatever its history.
+    fn sample_saturation(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_sync) && self.is_slow_and_large.contains(&true)
     }
 
     fn median(&self) -> Duration {
@@ -46,7 +56,7 @@ impl Host {
         let mut links = self.resources.peers.sample_loads();
         links.retain(|(_, link)| link.peak_delay.max(link.snapshot_delay) >= NOTABLE_DELAY);
         let history = &mut self.sync_history;
-        let load = NodeLoad { links, sync_latency: history.median(), is_disk_saturated: std::mem::take(&mut history.is_saturated) };
+        let load = NodeLoad { links, sync_latency: history.median(), is_disk_saturated: history.sample_saturation() };
         let is_notable = !load.links.is_empty() || load.sync_latency >= NOTABLE_DELAY || load.is_disk_saturated;
         if std::mem::replace(&mut history.has_reported, is_notable) || is_notable {
             self.notify_all_groups(GroupNotice::NodeLoad(Arc::new(load)));
@@ -61,13 +71,26 @@ mod tests {
     fn history_of(frames: &[(usize, u64)]) -> (u128, bool) {
         let mut history = SyncHistory::default();
         frames.iter().for_each(|&(kib, latency_ms)| history.record(kib << 10, Duration::from_millis(latency_ms)));
-        (history.median().as_millis(), history.is_saturated)
+        (history.median().as_millis(), history.sample_saturation())
     }
 
     #[test]
     fn only_syncs_that_grow_with_their_size_count_as_saturation() {
         assert_eq!(history_of(&[(4, 2), (900, 200), (900, 200), (900, 200)]), (200, true));
         assert_eq!(history_of(&[(4, 200), (900, 210), (900, 210), (900, 210)]), (210, false));
-        assert_eq!(history_of(&[(4, 2), (900, 9), (900, 9), (900, 9), (900, 400)]), (9, false), "one stall is no trend");
+    }
+
+    #[test]
+    fn slow_large_sync_counts_among_small_ones_until_five_others_follow() {
+        assert_eq!(history_of(&[(4, 2), (900, 200), (4, 2), (900, 200), (4, 2)]), (2, true));
+        assert_eq!(history_of(&[(900, 200), (4, 2), (4, 2), (4, 2), (4, 2)]), (2, true));
+        assert_eq!(history_of(&[(900, 200), (4, 2), (4, 2), (4, 2), (4, 2), (900, 9)]), (2, false));
+    }
+
+    #[test]
+    fn idle_disk_is_not_saturated() {
+        let mut history = SyncHistory::default();
+        history.record(900 << 10, Duration::from_millis(200));
+        assert_eq!([history.sample_saturation(), history.sample_saturation()], [true, false]);
     }
 }
