@@ -1,0 +1,128 @@
+//! `concur user`: manages the users of a namespace.
+
+use super::{TargetArgs, call_auth};
+use crate::connection::{RequestKind, block_on};
+use crate::exit::{CliResult, ExitStatus, Failure};
+use clap::{Args, Subcommand};
+use concur_proto::{authpb, etcdserverpb as pb};
+use serde_json::json;
+
+/// Manage the users of a namespace
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Add a user
+    Add {
+        #[command(flatten)]
+        login: LoginArgs,
+        /// Identify the user only by a client certificate
+        #[arg(long, env = "CONCUR_NO_PASSWORD", conflicts_with = "password_stdin")]
+        no_password: bool,
+    },
+    /// Remove a user
+    #[command(alias = "delete")]
+    Remove(UserArgs),
+    /// List the users
+    List(TargetArgs),
+    /// List a user's roles
+    Get(UserArgs),
+    /// Change a user's password
+    Passwd(LoginArgs),
+    /// Grant a role to a user
+    GrantRole(UserRoleArgs),
+    /// Revoke a role from a user
+    RevokeRole(UserRoleArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserArgs {
+    /// User name
+    name: String,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserRoleArgs {
+    #[command(flatten)]
+    user_args: UserArgs,
+    /// Role name
+    role: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LoginArgs {
+    /// User name and password
+    #[arg(value_name = "NAME[:PASSWORD]")]
+    login: String,
+    /// Read the password from the first line of standard input
+    #[arg(long, env = "CONCUR_PASSWORD_STDIN")]
+    password_stdin: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+impl LoginArgs {
+    /// Returns the name and the password, which is empty if the user has none.
+    fn parse(&self, needs_password: bool) -> CliResult<(String, String)> {
+        let invalid_input = |message: &str| Failure::new(ExitStatus::InvalidInput, message);
+        let (name, mut password) =
+            self.login.split_once(':').map_or((&*self.login, String::new()), |(name, password)| (name, password.into()));
+        if !password.is_empty() && (self.password_stdin || !needs_password) {
+            return Err(invalid_input("with --password-stdin or --no-password, give only the user's name"));
+        }
+        if self.password_stdin {
+            let line = std::io::stdin().lines().next().transpose();
+            password = line.map_err(|error| invalid_input(&format!("cannot read the password: {error}")))?.unwrap_or_default();
+        }
+        if needs_password && password.is_empty() {
+            return Err(invalid_input("the password is missing: write NAME:PASSWORD, or pass --password-stdin"));
+        }
+        Ok((name.to_owned(), password))
+    }
+}
+
+impl UserCommand {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let (target, name, outcome) = match self {
+                Self::List(target) => {
+                    let connection = target.connect().await?;
+                    return target.print_names("users", &call_auth!(connection, Read, user_list(pb::AuthUserListRequest {}))?.users);
+                }
+                Self::Get(UserArgs { name, target }) => {
+                    let connection = target.connect().await?;
+                    return target.print_names("roles", &call_auth!(connection, Read, user_get(pb::AuthUserGetRequest { name }))?.roles);
+                }
+                Self::Add { login, no_password } => {
+                    let ((name, password), connection) = (login.parse(!no_password)?, login.target.connect().await?);
+                    let options = Some(authpb::UserAddOptions { no_password });
+                    let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
+                    call_auth!(connection, Write, user_add(request))?;
+                    (login.target, name, "is added".to_owned())
+                }
+                Self::Remove(UserArgs { name, target }) => {
+                    let connection = target.connect().await?;
+                    call_auth!(connection, Write, user_delete(pb::AuthUserDeleteRequest { name: name.clone() }))?;
+                    (target, name, "is removed".to_owned())
+                }
+                Self::Passwd(login) => {
+                    let ((name, password), connection) = (login.parse(true)?, login.target.connect().await?);
+                    let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
+                    call_auth!(connection, Write, user_change_password(request))?;
+                    (login.target, name, "has a new password".to_owned())
+                }
+                Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
+                    let (connection, outcome) = (target.connect().await?, format!("has the role {role}"));
+                    call_auth!(connection, Write, user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role }))?;
+                    (target, name, outcome)
+                }
+                Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
+                    let (connection, outcome) = (target.connect().await?, format!("no longer has the role {role}"));
+                    call_auth!(connection, Write, user_revoke_role(pb::AuthUserRevokeRoleRequest { name: name.clone(), role }))?;
+                    (target, name, outcome)
+                }
+            };
+            target.output.print(&json!({ "user": name }), |_| format!("user {name} {outcome}\n"))
+        })
+    }
+}
