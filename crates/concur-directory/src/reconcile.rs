@@ -89,7 +89,7 @@ fn rebuild_member(directory: &Directory, configuration: &Configuration) -> Optio
 
 fn update_address(directory: &Directory, configuration: &Configuration) -> Option<Change> {
     configuration.members.iter().find_map(|member| {
-        let node = directory.nodes.get(&member.name).filter(|node| node.peer != member.peer)?;
+        let node = directory.nodes.get(&member.name).filter(|node| !node.peer.is_empty() && node.peer != member.peer)?;
         Some(Change::Move { id: member.id, peer: node.peer.clone(), client: node.client.clone() })
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::{AdminRequest, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
 use concur_core::GroupId;
-use concur_peers::Newcomer;
+use concur_peers::{FIRST_STRATEGIES, Newcomer};
 
 /// A request to list or change a cluster's regions, nodes and namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl NewNamespace {
     /// A Raft namespace with three replicas in any regions.
     pub fn new(name: impl Into<String>) -> Self {
         let (placement, members, regions, settings) = Default::default();
-        Self { name: name.into(), strategy: "raft".into(), is_per_key: false, placement, members, regions, settings }
+        Self { name: name.into(), strategy: FIRST_STRATEGIES[0].into(), is_per_key: false, placement, members, regions, settings }
     }
 }
 

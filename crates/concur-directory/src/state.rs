@@ -152,6 +152,8 @@ impl Directory {
 
     pub(crate) fn newcomer(&self, name: &str) -> Option<Newcomer> {
         let Node { peer, client, region, .. } = self.nodes.get(name)?.clone();
+        // A node on an in-process network has no address, but a new member needs one.
+        let peer = if peer.is_empty() { format!("in-process:{name}") } else { peer };
         Some(Newcomer { name: name.to_owned(), peer, client, region })
     }
 }

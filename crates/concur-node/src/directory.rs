@@ -13,30 +13,33 @@ mod hosted_groups;
 mod kind;
 mod leader_duties;
 
-pub use admin::{AdminError, DirectoryHandle};
+pub use crate::ids::directory_id;
+pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
+pub use admin::DirectoryHandle;
 pub(crate) use agent::Agent;
 pub use hosted_groups::{HostedGroups, HostedRecord};
-pub(crate) use kind::{DIRECTORY_KIND, DirectoryKind};
+pub(crate) use kind::DirectoryKind;
 
 use crate::control::NodeControl;
 use crate::group_table::Groups;
 use crate::handle::{Handle, Level, Refused};
-use crate::ids::group_id;
 use crate::kind::GroupContext;
-use concur_core::{Footprint, GroupId};
-use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory};
+use concur_core::Footprint;
+use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory, DirectoryError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The id of the directory's group.
-pub fn directory_id() -> GroupId {
-    group_id(DIRECTORY_NAME)
-}
-
-/// Whether the directory created this group. The ids of all others are derived from their names.
-pub(crate) fn is_created_by_directory(id: GroupId, name: &str) -> bool {
-    id != group_id(name)
+/// Why a request to the directory failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The directory rejected the request, which had no effect.
+    #[error(transparent)]
+    Rejected(#[from] DirectoryError),
+    /// The directory has no quorum, or this node is stopping. The request may be repeated.
+    #[error("the directory is unavailable: {0}")]
+    Unavailable(#[from] Refused),
 }
 
 /// What the agent and the admin requests of one node share.

@@ -4,7 +4,11 @@
 //! configuration. A cluster that was bootstrapped below feature level 4 stores none, and shows its link ids instead.
 
 use concur_core::GroupId;
+use concur_directory::DIRECTORY_NAME;
 use concur_peers::{Configuration, Member};
+
+/// The name of the directory's kind of group in data directories.
+pub(crate) const DIRECTORY_KIND: &str = "directory";
 
 /// The ids of a cluster and of one of its members, as clients see them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +22,16 @@ pub struct Identity {
 /// The id of a namespace's group. The default namespace has id 0.
 pub fn group_id(namespace: &str) -> GroupId {
     if namespace == "default" { GroupId(0) } else { GroupId(hash_strings([namespace].into_iter())) }
+}
+
+/// The id of the directory's group.
+pub fn directory_id() -> GroupId {
+    group_id(DIRECTORY_NAME)
+}
+
+/// Whether the directory created this group. The ids of all others are derived from their names.
+pub(crate) fn is_created_by_directory(id: GroupId, name: &str) -> bool {
+    id != group_id(name)
 }
 
 /// The id of a member, derived from its name.

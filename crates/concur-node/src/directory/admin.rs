@@ -1,7 +1,7 @@
 //! `DirectoryHandle` carries out operators' requests. The first request that changes something founds the directory.
 
 use super::agent::{own_node, unreachable_nodes};
-use super::{DirectoryContext, directory_id};
+use super::{AdminError, DirectoryContext, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
@@ -23,18 +23,6 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The directory of a node's cluster.
 #[derive(Debug, Clone)]
 pub struct DirectoryHandle(pub(crate) Arc<DirectoryContext>);
-
-/// Why a request to the directory failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AdminError {
-    /// The directory rejected the request, which had no effect.
-    #[error(transparent)]
-    Rejected(#[from] DirectoryError),
-    /// The directory has no quorum, or this node is stopping. The request may be repeated.
-    #[error("the directory is unavailable: {0}")]
-    Unavailable(#[from] Refused),
-}
 
 impl DirectoryHandle {
     /// This node's copy of the directory, which may be old; `None` if it has none.

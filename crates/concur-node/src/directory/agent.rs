@@ -149,7 +149,9 @@ impl Agent {
         match &action {
             Some(HostingAction::Erase(epoch)) => {
                 hosted.tombstones.insert(id, *epoch);
-                (hosted.groups.remove(&id), hosted.settings.remove(&id), hosted.hidden.remove(&id));
+                hosted.groups.remove(&id);
+                hosted.settings.remove(&id);
+                hosted.hidden.remove(&id);
                 return action;
             }
             // A removed namespace of the same name is erased first.

@@ -10,9 +10,6 @@ use std::sync::Arc;
 use std::task::Context;
 use tokio::sync::watch;
 
-/// The name of the kind in data directories.
-pub(crate) const DIRECTORY_KIND: &str = "directory";
-
 #[derive(Clone)]
 pub(crate) struct DirectoryKind(pub(crate) watch::Sender<Option<Arc<Directory>>>);
 

@@ -30,7 +30,7 @@ enum Step {
     Report(Vec<Bytes>),
     Change(Change),
     /// Change the directory.
-    Execute(Command),
+    Execute(Box<Command>),
 }
 
 pub(super) fn has_work(directory: &Directory, view: &LeaderView) -> bool {
@@ -44,7 +44,7 @@ pub(super) async fn run_step(context: Arc<DirectoryContext>, view: LeaderView) -
         let step_result = match step {
             Step::Report(commands) => report(&context, &view.group, commands).await,
             Step::Change(change) => propose_change(&context, &view.group, change).await,
-            Step::Execute(command) => context.execute(command, None).await.map_err(|error| describe("record a plan", &error)),
+            Step::Execute(command) => context.execute(*command, None).await.map_err(|error| describe("record a plan", &error)),
         };
         result = result.and(step_result);
     }
@@ -63,7 +63,7 @@ fn next_steps(directory: &Directory, view: &LeaderView) -> Vec<Step> {
             target: planned_move.target,
         });
         let change = next_directory_change(directory, configuration, &view.reachable, &view.availability.absent);
-        return forgetting.chain(placing).map(Step::Execute).chain(change.map(Step::Change)).collect();
+        return forgetting.chain(placing).map(Box::new).map(Step::Execute).chain(change.map(Step::Change)).collect();
     }
     let Some(namespace) = directory.namespaces.get(&id).filter(|namespace| namespace.is_live()) else { return Vec::new() };
     let is_pausing = view.voters_changed_at.is_some_and(|at| at.elapsed() < namespace.spec.settings.move_interval());

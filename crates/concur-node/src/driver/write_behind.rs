@@ -231,7 +231,9 @@ impl WriteBehindQueue {
 
     /// Replaces the state of a group that does not run with an empty one. Installing it drops the old tables without reading them.
     pub(crate) fn erase_group(&mut self, group: GroupId) -> Result<(), EngineError> {
-        (self.buffered_changes.remove(&group), self.stored_states.remove(&group), self.next_full_read_at.remove(&group));
+        self.buffered_changes.remove(&group);
+        self.stored_states.remove(&group);
+        self.next_full_read_at.remove(&group);
         self.commands.extend([EngineCommand::BeginInstall(group), EngineCommand::FinishInstall(group, Bytes::new())]);
         self.submit_commands()
     }
