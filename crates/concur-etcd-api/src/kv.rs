@@ -72,11 +72,12 @@ impl Etcd {
         if let Some(read_metadata) = &read_metadata {
             self.wait_for_level(read_metadata, freshness, &context).await?;
         }
+        let started_at = std::time::Instant::now();
         let answer = match self.read_range(query, level, &context).await {
             Ok(answer) => answer,
             Err(status) => return Err(Box::pin(paced(status, context.deadline)).await),
         };
-        concur_http::scheduling::record_success();
+        concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
         match read_metadata {
             Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
             None => Ok(answer),

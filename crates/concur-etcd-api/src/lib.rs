@@ -186,12 +186,12 @@ impl Etcd {
         // Encode eagerly, so that the future of every call stays small.
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));
         async move {
-            let bytes = bytes?;
+            let (bytes, started_at) = (bytes?, Instant::now());
             let (reply, confirmation) = match self.store.execute(ClientId(connection_id()), bytes, context.deadline).await {
                 Ok(result) => result,
                 Err(rejection) => return Err(Box::pin(paced(rejection_status(rejection), context.deadline)).await),
             };
-            concur_http::scheduling::record_success();
+            concur_http::scheduling::record_success(&self.namespace, started_at, context.deadline);
             confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
             if is_auth_command {
                 Box::pin(self.refresh_auth_cache(context)).await;

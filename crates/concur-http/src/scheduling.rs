@@ -17,8 +17,8 @@ pub(crate) use intake::SliceRequests;
 pub(crate) use read_throttle::RETRY_INTERVAL;
 pub(crate) use scheduler::{ClientConnection, Scheduler};
 
-use read_throttle::ReadThrottle;
 use scheduler::with_current_task;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::time::{Duration, Instant};
 
 /// The delay of a repeated rejection, and its delay while tasks wait for the thread.
@@ -56,9 +56,11 @@ pub fn is_overdue(timeout: Duration) -> bool {
     with_current_task(|task| task.connection.record_request(timeout)).unwrap_or(false)
 }
 
-/// Reports that a request was served. An overloaded thread reads new requests only as fast as this is called.
-pub fn record_success() {
-    with_current_task(|task| task.connection.with_read_throttle(ReadThrottle::record_success));
+/// Reports that a request was served. An overloaded thread reads new requests only as fast as this is called. Requests with the same `route`,
+/// such as a namespace and a read level, must have similar latencies without load.
+pub fn record_success(route: impl Hash, started_at: Instant, deadline: Instant) {
+    let route = || BuildHasherDefault::<DefaultHasher>::default().hash_one(route);
+    with_current_task(|task| task.connection.record_success(route, started_at, deadline));
 }
 
 /// Delays a rejection for overload if the connection had another one just before. This slows down a client that retries at once, and,

@@ -269,7 +269,7 @@ impl Concur for NativeFrontend {
             Ok(result) => result,
             Err(status) => return Err(paced(status, deadline).await),
         };
-        record_success();
+        record_success(name, deadline - timeout, deadline);
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
         let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp }))
@@ -304,7 +304,7 @@ impl Concur for NativeFrontend {
             Ok(result) => result,
             Err(reason) => return Err(paced(token_rejection_status(reason, rejection_status), deadline).await),
         };
-        record_success();
+        record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },

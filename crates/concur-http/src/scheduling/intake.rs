@@ -59,7 +59,7 @@ impl ClientConnection {
 
     /// Records a request, and returns whether it is overdue.
     pub(super) fn record_request(&self, timeout: Duration) -> bool {
-        let (mut intake, overdue_age) = (self.intake(), (timeout / 2).clamp(OVERDUE_AGE_MIN, OVERDUE_AGE_MAX));
+        let (mut intake, overdue_age) = (self.intake(), overdue_age(timeout));
         intake.slice.count += 1;
         intake.slice.overdue_age = intake.slice.overdue_age.max(overdue_age);
         let is_overdue = intake.backlog_age >= overdue_age;
@@ -72,9 +72,29 @@ impl ClientConnection {
         is_overdue
     }
 
+    /// Records a success. It is late if it took half of its time.
+    pub(super) fn record_success(&self, route: impl FnOnce() -> u64, started_at: Instant, deadline: Instant) {
+        let now = Instant::now();
+        let is_late = now.saturating_duration_since(started_at) >= overdue_age(deadline.saturating_duration_since(started_at));
+        let is_contended = is_late && self.is_thread_contended();
+        self.with_read_throttle(|throttle| {
+            if is_late {
+                throttle.record_rejection(now);
+            }
+            if is_contended {
+                throttle.start(now);
+            }
+            throttle.record_success(route, started_at, now);
+        });
+    }
+
     /// Records a rejection, and returns whether there was another one recently.
     pub(super) fn record_rejection(&self, now: Instant) -> bool {
         self.with_read_throttle(|throttle| throttle.record_rejection(now));
         self.intake().last_rejection_at.replace(now).is_some_and(|previous| now < previous + REJECTION_INTERVAL_MIN)
     }
+}
+
+fn overdue_age(timeout: Duration) -> Duration {
+    (timeout / 2).clamp(OVERDUE_AGE_MIN, OVERDUE_AGE_MAX)
 }

@@ -2,7 +2,8 @@
 //!
 //! Rejecting a request costs about half as much as serving it, so a thread that reads several times its capacity serves almost nothing.
 //! Once it has fallen behind, it reads busy connections only as fast as their requests succeed: a request costs one credit, and a success
-//! earns slightly more, so the rate rises until about a fifth of the requests are rejected. The rest stays in the sockets at no cost.
+//! earns slightly more, or slightly less if it was slow. The rate therefore rises until requests queue inside the node, or a fifth of them are
+//! rejected. The rest stays in the sockets at no cost.
 //!
 //! The connection that has delivered the fewest requests since it fell behind is read first (least attained service). Its requests are
 //! the most recent, and a connection with few requests never waits.
@@ -10,7 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Throttling starts when a request has waited this long in its connection, and another was rejected within [`REJECTION_MEMORY`].
+/// Throttling starts when a request has waited this long in its connection, and another was rejected or late within [`REJECTION_MEMORY`].
+/// It also starts when a request is late while tasks wait for the thread.
 const BACKLOG_AGE_MIN: Duration = Duration::from_millis(200);
 const REJECTION_MEMORY: Duration = Duration::from_secs(1);
 /// It ends when no connection has waited for this long.
@@ -23,6 +25,9 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const REQUEST_COST: i64 = 4;
 const SUCCESS_CREDIT: i64 = 5;
+const SLOW_SUCCESS_CREDIT: i64 = 3;
+/// A success is slow if it took this much longer than the fastest one on its route.
+const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(100);
 const CREDIT_MAX: i64 = 256 * REQUEST_COST;
 /// A connection may deliver this many requests before it has to wait.
 const FREE_REQUEST_COUNT: u64 = 8;
@@ -40,6 +45,8 @@ pub(super) struct ReadThrottle<W> {
     probe_ends_at: Option<Instant>,
     last_rejection_at: Option<Instant>,
     credit: i64,
+    /// The lowest latency of each route in this episode.
+    base_latencies: BTreeMap<u64, Duration>,
     /// A connection keeps its entry after it was woken, until it reads.
     waiting: BTreeMap<Rank, Option<W>>,
 }
@@ -53,7 +60,8 @@ struct Episode {
 
 impl<W> Default for ReadThrottle<W> {
     fn default() -> Self {
-        Self { episode: None, probe_ends_at: None, last_rejection_at: None, credit: 0, waiting: BTreeMap::new() }
+        let (base_latencies, waiting) = (BTreeMap::new(), BTreeMap::new());
+        Self { episode: None, probe_ends_at: None, last_rejection_at: None, credit: 0, base_latencies, waiting }
     }
 }
 
@@ -63,14 +71,28 @@ impl<W> ReadThrottle<W> {
         self.credit = (self.credit - REQUEST_COST).max(-CREDIT_MAX);
         if self.episode.is_none() && backlog_age >= BACKLOG_AGE_MIN {
             let now = now();
-            if self.last_rejection_at.is_some_and(|at| now < at + REJECTION_MEMORY) && self.probe_ends_at.is_none_or(|at| now >= at) {
-                (self.episode, self.credit) = (Some(Episode { started_at: now, last_wait_at: now, last_grant_at: now }), 0);
+            if self.last_rejection_at.is_some_and(|at| now < at + REJECTION_MEMORY) {
+                self.start(now);
             }
         }
     }
 
-    pub(super) fn record_success(&mut self) {
-        self.credit = (self.credit + SUCCESS_CREDIT).min(CREDIT_MAX);
+    /// Starts throttling, unless it is on or paused.
+    pub(super) fn start(&mut self, now: Instant) {
+        if self.episode.is_none() && self.probe_ends_at.is_none_or(|at| now >= at) {
+            (self.episode, self.credit) = (Some(Episode { started_at: now, last_wait_at: now, last_grant_at: now }), 0);
+            self.base_latencies.clear();
+        }
+    }
+
+    /// Requests from before the episode earn nothing. The node's queues therefore drain, and the base latencies can be measured.
+    pub(super) fn record_success(&mut self, route: impl FnOnce() -> u64, started_at: Instant, now: Instant) {
+        if self.episode.is_some_and(|episode| started_at >= episode.started_at) {
+            let latency = now.saturating_duration_since(started_at);
+            let base_latency = self.base_latencies.entry(route()).and_modify(|base| *base = latency.min(*base)).or_insert(latency);
+            let credit = if latency > *base_latency + EXCESS_LATENCY_MAX { SLOW_SUCCESS_CREDIT } else { SUCCESS_CREDIT };
+            self.credit = (self.credit + credit).min(CREDIT_MAX);
+        }
     }
 
     pub(super) fn record_rejection(&mut self, now: Instant) {
@@ -145,7 +167,7 @@ mod tests {
         let mut throttle = throttled_since(now);
         assert_eq!([(500, 1), (20, 2), (90, 3)].map(|rank| ask(&mut throttle, rank, now)), [0; 3]);
         assert_eq!(throttle.next_reader(), None);
-        throttle.record_success();
+        throttle.record_success(|| 0, now, now);
         assert_eq!((throttle.next_reader(), throttle.next_reader()), (Some(2), None));
         assert_eq!(ask(&mut throttle, (90, 3), now), 0);
         assert!(ask(&mut throttle, (20, 2), now) > 0);
@@ -162,9 +184,22 @@ mod tests {
                 (0..request_count).for_each(|_| throttle.record_request(Duration::ZERO, || now));
                 read_count += request_count;
             }
-            (0..read_count.min(capacity)).for_each(|_| throttle.record_success());
+            (0..read_count.min(capacity)).for_each(|_| throttle.record_success(|| 0, now, now));
             assert!(round < 20 || (capacity..capacity * 4 / 3).contains(&read_count), "{read_count} requests in round {round}");
         }
+    }
+
+    #[test]
+    fn success_is_slow_only_compared_with_its_own_route() {
+        let start = Instant::now() + Duration::from_secs(1);
+        let mut throttle = throttled_since(start);
+        throttle.record_success(|| 0, start - Duration::from_millis(1), start);
+        assert_eq!(throttle.credit, 0);
+        let credits = [(0, 1), (1, 300), (0, 101), (0, 102), (1, 400), (1, 401)].map(|(route, latency_ms)| {
+            throttle.record_success(|| route, start, start + Duration::from_millis(latency_ms));
+            std::mem::take(&mut throttle.credit) > REQUEST_COST
+        });
+        assert_eq!(credits, [true, true, true, false, true, false]);
     }
 
     #[test]
