@@ -1,9 +1,11 @@
 //! `concur members` and `concur status`: the membership, and the status of each member.
 
-use crate::connection::{ConnectArgs, Connection, block_on, client};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::connection::{ConnectArgs, Connection, PRIMARY_NAMESPACE, block_on, client};
+use crate::directory::{DirectorySession, namespaces_text};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
+use concur_client::directory::{ClusterView, NamespaceState, NodeView};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;
@@ -11,6 +13,7 @@ use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tonic::Code;
 
 /// List the members with their roles, lag and addresses
 #[derive(Debug, Args)]
@@ -42,8 +45,14 @@ struct MemberRow {
 impl MembersArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let connection = self.connect_args.connect().await?;
-            let status = fetch_native_status(&connection).await;
+            let (connection, status) = match self.connect_args.at_members_of(&self.namespace).await? {
+                Some(connect_args) => connect_to_host(&connect_args, &self.namespace).await?,
+                None => {
+                    let connection = self.connect_args.connect().await?;
+                    let status = fetch_native_status(&connection).await;
+                    (connection, status)
+                }
+            };
             let group = status.as_ref().and_then(|status| status.groups.iter().find(|group| group.namespace == self.namespace));
             let rows = match (group, &status) {
                 (Some(group), _) => native_member_rows(group, &connection.list_members().await.unwrap_or_default()),
@@ -62,6 +71,29 @@ impl MembersArgs {
             })
         })
     }
+}
+
+/// Connects to the first endpoint that runs a namespace. A member may not have started it yet, or may have just left.
+async fn connect_to_host(connect_args: &ConnectArgs, namespace: &str) -> CliResult<(Connection, Option<StatusReply>)> {
+    for endpoint in connect_args.endpoints() {
+        let Ok(connection) = connect_args.connect_to(&endpoint).await else { continue };
+        let status = fetch_native_status(&connection).await;
+        if status.iter().flat_map(|status| &status.groups).any(|group| group.namespace == namespace && group.role != "removed") {
+            return Ok((connection, status));
+        }
+    }
+    // Only the namespace's own users can be verified outside the primary namespace.
+    if connect_args.user.is_some() {
+        let connection = connect_args.connect_to_namespace(Some(namespace)).await?;
+        let status = fetch_native_status(&connection).await;
+        if status.is_some() {
+            return Ok((connection, status));
+        }
+    }
+    Err(Failure::new(
+        ExitStatus::Unreachable,
+        format!("no member of `{namespace}` reports its status: see `concur node list`, or pass --user"),
+    ))
 }
 
 /// Lists a group's members. Client addresses missing from the configuration are taken from the etcd API's member list.
@@ -164,6 +196,8 @@ struct MemberReport {
     native_status: Option<StatusReply>,
     /// The problems in the member's namespaces.
     namespace_errors: Vec<String>,
+    /// The namespace that the row describes, if the directory names it. Other nodes only host other namespaces.
+    primary_namespace: Option<String>,
 }
 
 /// The maximum timeout for one member's status request.
@@ -172,22 +206,96 @@ pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 impl StatusArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let mut members = self.connect_args.connect().await?.list_members().await?;
-            fill_missing_addresses(&self.connect_args, &mut members).await;
-            let (mut tasks, member_ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
-            for member in members {
-                tasks.push(tokio::spawn(fetch_report(self.connect_args.clone(), member, member_ids.clone())));
+            let mut tasks = Vec::new();
+            let (connect_args, cluster) = self.fetch_directory().await?;
+            if let Some(cluster) = &cluster {
+                let primary = cluster.namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| namespace.name.clone());
+                let report = |node: &NodeView| tokio::spawn(fetch_node_report(connect_args.clone(), node.clone(), primary.clone()));
+                tasks.extend(cluster.nodes.iter().map(report));
+            } else {
+                let mut members = connect_args.connect().await?.list_members().await?;
+                fill_missing_addresses(&connect_args, &mut members).await;
+                let member_ids: Vec<_> = members.iter().map(|member| member.id).collect();
+                tasks
+                    .extend(members.into_iter().map(|member| tokio::spawn(fetch_report(connect_args.clone(), member, member_ids.clone()))));
             }
             let mut reports = Vec::new();
             for report in tasks {
                 reports.push(report.await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?);
             }
             self.output.print(&Value::Array(reports.iter().map(|report| report.to_json(&reports)).collect()), |is_wide| {
-                status_text(&reports, is_wide)
+                let namespaces = cluster.as_ref().map(|cluster| format!("\n{}", namespaces_text(cluster, is_wide)));
+                status_text(&reports, is_wide) + &namespaces.unwrap_or_default()
             })?;
-            check_health(&reports)
+            check_health(&reports)?;
+            cluster.map_or(Ok(()), |cluster| check_namespaces(&cluster, &reports))
         })
     }
+
+    /// Lists the directory, if the cluster has one and the user may. Also returns the flags that reach the primary namespace.
+    async fn fetch_directory(&self) -> CliResult<(ConnectArgs, Option<ClusterView>)> {
+        let Some(connect_args) = self.connect_args.at_members_of(PRIMARY_NAMESPACE).await? else {
+            return Ok((self.connect_args.clone(), None));
+        };
+        let cluster = DirectorySession::open(&connect_args).await?.list().await.map_err(|failure| {
+            let reason = failure.into_message();
+            print_message(MessageKind::Warning, &format!("only the members of the primary namespace are shown; the directory: {reason}"));
+        });
+        Ok((connect_args, cluster.ok()))
+    }
+}
+
+/// Fetches the status of a node of the directory. Unless it serves the etcd API, its native status stands in for that API's.
+async fn fetch_node_report(mut connect_args: ConnectArgs, node: NodeView, primary_namespace: Option<String>) -> MemberReport {
+    connect_args.timeout = connect_args.timeout.min(MEMBER_STATUS_TIMEOUT);
+    let fetch = async || {
+        if node.client.is_empty() {
+            return Err("it has no client address".to_owned());
+        }
+        let connection = connect_args.connect_to(&node.client).await.map_err(Failure::into_message)?;
+        let mut client = client!(ConcurClient, connection);
+        let native = match tokio::time::timeout(connection.timeout, client.status(StatusRequest {})).await {
+            Ok(Ok(reply)) => reply.into_inner(),
+            // A node outside the primary namespace cannot verify the token. The directory vouches for its health.
+            Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::FailedPrecondition) && node.is_reachable => {
+                StatusReply::default()
+            }
+            Ok(Err(status)) => return Err(status.message().to_owned()),
+            Err(_) => return Err("no response within --timeout".into()),
+        };
+        let Some(group) = native.groups.iter().find(|group| Some(&group.namespace) == primary_namespace.as_ref()) else {
+            return Ok((pb::StatusResponse::default(), native));
+        };
+        let header = pb::ResponseHeader { member_id: native.node, revision: group.revision as i64, ..Default::default() };
+        let derived = pb::StatusResponse { header: Some(header), leader: group.leader, raft_term: group.term, ..Default::default() };
+        Ok((fetch_etcd_status(&connection).await.unwrap_or(derived), native))
+    };
+    let (etcd_status, native_status) = match fetch().await {
+        Ok((etcd_status, native)) => (Ok(etcd_status), Some(native)),
+        Err(error) => (Err(error), None),
+    };
+    let groups = || native_status.iter().flat_map(|native| &native.groups);
+    // Every node has a row of its own.
+    let member_ids: Vec<u64> = groups().flat_map(|group| &group.members).map(|member| member.node).collect();
+    let namespace_errors = node_errors(&etcd_status, native_status.as_ref(), &member_ids);
+    let own_entry = groups().flat_map(|group| &group.members).find(|member| member.peer == node.peer);
+    let name = own_entry.map_or(&node.name, |member| &member.name).clone();
+    let id = own_entry.map(|member| member.node).or(native_status.as_ref().map(|native| native.node)).unwrap_or(0);
+    let member = pb::Member { id, name, ..Default::default() };
+    MemberReport { member, endpoint: node.client, etcd_status, native_status, namespace_errors, primary_namespace }
+}
+
+/// Fails if the directory or one of its namespaces has no quorum, or a namespace needs a move and has nowhere to go.
+fn check_namespaces(cluster: &ClusterView, reports: &[MemberReport]) -> CliResult {
+    let groups = || reports.iter().flat_map(|report| &report.native_status).flat_map(|native| &native.groups);
+    let mut problems = Vec::from_iter(cluster.is_stale.then(|| "the directory has no quorum".to_owned()));
+    for namespace in cluster.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
+    {
+        let leaders = groups().filter(|group| group.namespace == namespace.name).map(|group| group.leader);
+        problems.extend((leaders.max() == Some(0)).then(|| format!("namespace {} has no quorum", namespace.name)));
+        problems.extend(namespace.blocked.iter().map(|reason| format!("namespace {} cannot move: {reason}", namespace.name)));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Unhealthy, problems.join("\n"))) }
 }
 
 /// Fills in the client addresses of members that have not contacted the others, by probing `--endpoints`.
@@ -215,12 +323,17 @@ async fn fetch_report(mut connect_args: ConnectArgs, member: pb::Member, member_
         Ok(connection) => (fetch_etcd_status(&connection).await, fetch_native_status(&connection).await),
         Err(failure) => (Err(failure.into_message()), None),
     };
-    let mut namespace_errors: Vec<_> =
-        native.iter().flat_map(|native| &native.groups).flat_map(|group| namespace_errors(group, &member_ids)).collect();
-    // The etcd API has already reported the alarms of the default namespace.
+    let namespace_errors = node_errors(&etcd_status, native.as_ref(), &member_ids);
+    MemberReport { member, endpoint, etcd_status, native_status: native, namespace_errors, primary_namespace: None }
+}
+
+/// Returns the problems in a node's namespaces, except the alarms that the etcd API has already reported.
+fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<&StatusReply>, listed_member_ids: &[u64]) -> Vec<String> {
+    let groups = native.iter().flat_map(|native| &native.groups);
+    let mut errors: Vec<_> = groups.flat_map(|group| namespace_errors(group, listed_member_ids)).collect();
     let etcd_alarms = etcd_status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
-    etcd_alarms.for_each(|(_, alarm)| namespace_errors.retain(|error| *error != format!("{alarm} in namespace default")));
-    MemberReport { member, endpoint, etcd_status, native_status: native, namespace_errors }
+    etcd_alarms.for_each(|(_, alarm)| errors.retain(|error| *error != format!("{alarm} in namespace default")));
+    errors
 }
 
 /// Returns a namespace's alarms, and its unreachable voters that have no row of their own.
@@ -270,7 +383,15 @@ impl MemberReport {
     /// The status of the group that the etcd API serves.
     fn etcd_group(&self) -> Option<&GroupStatus> {
         let groups = &self.native_status.as_ref()?.groups;
-        groups.iter().find(|group| group.namespace == "default").or(groups.first())
+        match &self.primary_namespace {
+            Some(name) => groups.iter().find(|group| group.namespace == *name),
+            None => groups.iter().find(|group| group.namespace == "default").or(groups.first()),
+        }
+    }
+
+    /// The etcd API's status, unless the node hosts only other namespaces.
+    fn primary_status(&self) -> Option<&pb::StatusResponse> {
+        self.etcd_status.as_ref().ok().filter(|_| self.primary_namespace.is_none() || self.etcd_group().is_some())
     }
 
     /// The member's epoch; 0 for servers without epochs.
@@ -308,6 +429,7 @@ impl MemberReport {
     fn role(&self) -> &str {
         match &self.etcd_status {
             Err(_) => "-",
+            Ok(_) if self.primary_status().is_none() => "node",
             Ok(_) if self.non_voter_role().is_some() => self.non_voter_role().unwrap_or_default(),
             Ok(status) if status.is_learner => "observer",
             Ok(status) if status.leader == self.member.id && self.has_leader() => "leader",
@@ -322,12 +444,12 @@ impl MemberReport {
     }
 
     fn to_json(&self, reports: &[MemberReport]) -> Value {
-        let status = self.etcd_status.as_ref().ok();
+        let status = self.primary_status();
         json!({
             "name": self.member.name,
             "id": format!("{:x}", self.member.id),
             "endpoint": self.endpoint,
-            "reachable": status.is_some(),
+            "reachable": self.etcd_status.is_ok(),
             "role": self.role(),
             "leader": status.map(|status| format!("{:x}", status.leader)),
             "term": status.map(|status| status.raft_term),
@@ -371,7 +493,7 @@ fn status_text(reports: &[MemberReport], is_wide: bool) -> String {
     for report in reports {
         let errors = report.errors();
         let alarms = if errors.is_empty() { "-".to_owned() } else { errors.join("; ") };
-        let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.etcd_status.as_ref().map_or("-".to_owned(), f);
+        let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.primary_status().map_or("-".to_owned(), f);
         table.add_row([
             report.member.name.clone(),
             report.endpoint.clone(),

@@ -1,8 +1,12 @@
 //! Connections to a cluster: endpoints, timeouts, authentication, and exit codes for failed requests.
 
+mod namespace;
+
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
+use concur_proto::concur::v1::LocateRequest;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -18,6 +22,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// The name under which nodes locate the primary namespace.
+pub(crate) const PRIMARY_NAMESPACE: &str = "@primary";
 
 /// The timeout for checking whether a server has a leader, after a request has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,6 +46,12 @@ pub(crate) struct ConnectArgs {
     pub(crate) user: Option<String>,
     #[command(flatten)]
     tls: ClientTlsArgs,
+    /// The user's token, once a member of the primary namespace has issued it. Other nodes cannot issue one.
+    #[arg(skip)]
+    token: Option<TokenInterceptor>,
+    /// The namespace that etcd's calls address, unless it is the primary one.
+    #[arg(skip)]
+    namespace: Option<Box<MetadataValue<Ascii>>>,
 }
 
 /// Client TLS; setting any of these flags also enables TLS for endpoints without a scheme
@@ -140,18 +153,71 @@ impl ConnectArgs {
         Err(Failure::new(ExitStatus::Unreachable, format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "))))
     }
 
+    /// Returns these flags with a namespace's voters as the first endpoints, or `None` if the cluster has no directory that lists it.
+    pub(crate) async fn at_members_of(&self, namespace: &str) -> CliResult<Option<Self>> {
+        let Some(mut located) = self.locate(namespace).await else { return Ok(None) };
+        if self.user.is_some() && self.token.is_none() {
+            located.token = Some(self.authenticate_at_primary().await?);
+        }
+        Ok(Some(located))
+    }
+
+    /// Returns these flags with `addresses` as the first endpoints. Those that are endpoints already keep their order, and come first.
+    pub(crate) fn preferring(&self, addresses: impl Iterator<Item = String>) -> Self {
+        let mut addresses: Vec<String> = addresses.filter(|address| self.may_dial(address)).collect();
+        let (preferred, others): (Vec<_>, Vec<_>) = self.endpoints().into_iter().partition(|endpoint| addresses.contains(endpoint));
+        addresses.retain(|address| !preferred.contains(address));
+        Self { endpoints: [preferred, addresses, others].concat().iter().map(|address| concur_tls::url(address)).collect(), ..self.clone() }
+    }
+
+    /// Whether an address that the cluster has named may be used. With only TLS endpoints, credentials must not be sent in the clear.
+    fn may_dial(&self, address: &str) -> bool {
+        !address.is_empty() && (concur_tls::is_tls(address) || !self.endpoints().iter().all(|endpoint| concur_tls::is_tls(endpoint)))
+    }
+
+    async fn locate(&self, namespace: &str) -> Option<Self> {
+        for endpoint in self.endpoints() {
+            let Ok(channel) = self.open_channel(&endpoint).await else { continue };
+            let request = LocateRequest { namespace: namespace.into() };
+            match tokio::time::timeout(self.timeout, DirectoryClient::new(channel).locate(request)).await {
+                Ok(Ok(reply)) => {
+                    let voters = reply.into_inner().members.into_iter().filter(|member| member.is_voter);
+                    return Some(self.preferring(voters.map(|member| concur_tls::address(&member.client_url))));
+                }
+                Ok(Err(status)) if status.source().is_none() => return None,
+                _ => {}
+            }
+        }
+        None
+    }
+
+    async fn authenticate_at_primary(&self) -> CliResult<TokenInterceptor> {
+        match &self.token {
+            Some(token) => Ok(token.clone()),
+            None => Ok(self.locate(PRIMARY_NAMESPACE).await.as_ref().unwrap_or(self).connect().await?.interceptor),
+        }
+    }
+
     /// Connects to one server.
     pub(crate) async fn connect_to(&self, endpoint: &str) -> CliResult<Connection> {
+        let channel = self.open_channel(endpoint).await?;
+        let token = match &self.token {
+            Some(interceptor) => interceptor.token.clone(),
+            None => self.authenticate(channel.clone()).await?,
+        };
+        let interceptor = TokenInterceptor { token, namespace: self.namespace.clone() };
+        let channel = InterceptedService::new(channel, interceptor.clone());
+        Ok(Connection { channel, interceptor, endpoint: endpoint.to_owned(), timeout: self.timeout })
+    }
+
+    async fn open_channel(&self, endpoint: &str) -> CliResult<Channel> {
         let tonic_endpoint = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| unreachable_failure(error.to_string()))?;
         let tonic_endpoint = tonic_endpoint.connect_timeout(self.timeout);
         let dialer = self.dialer()?;
         let channel = tokio::time::timeout(self.timeout, tonic_endpoint.connect_with_connector(dialer.connector()))
             .await
             .map_err(|_| unreachable_failure(TIMEOUT_MESSAGE))?;
-        let channel = channel.map_err(|error| unreachable_failure(root_cause(&error)))?;
-        let interceptor = TokenInterceptor(self.authenticate(channel.clone()).await?);
-        let channel = InterceptedService::new(channel, interceptor.clone());
-        Ok(Connection { channel, interceptor, endpoint: endpoint.to_owned(), timeout: self.timeout })
+        channel.map_err(|error| unreachable_failure(root_cause(&error)))
     }
 
     /// Returns the auth token for the native API, or an empty string without `--user`.
@@ -159,7 +225,7 @@ impl ConnectArgs {
         if self.user.is_none() {
             return Ok(String::new());
         }
-        let TokenInterceptor(token) = self.connect().await?.interceptor;
+        let TokenInterceptor { token, .. } = self.authenticate_at_primary().await?;
         Ok(token.and_then(|token| token.to_str().ok().map(str::to_owned)).unwrap_or_default())
     }
 
@@ -167,10 +233,12 @@ impl ConnectArgs {
     async fn authenticate(&self, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
         let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
-        let mut client = AuthClient::new(channel);
+        let mut client = AuthClient::with_interceptor(channel, TokenInterceptor { token: None, namespace: self.namespace.clone() });
         match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner().token.parse().ok()),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(None),
+            // This node has no primary store, but another endpoint may.
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(unreachable_failure(status.message())),
             Ok(Err(status)) => Err(Failure::new(exit_status_for_code(status.code()), status.message())),
             Err(_) => Err(unreachable_failure(TIMEOUT_MESSAGE)),
         }
@@ -219,14 +287,19 @@ pub(crate) enum RequestKind {
     Write,
 }
 
-/// Adds the auth token, if there is one, to each request.
+/// Adds the auth token and the namespace, if there are any, to each request.
 #[derive(Debug, Clone)]
-pub(crate) struct TokenInterceptor(Option<MetadataValue<Ascii>>);
+pub(crate) struct TokenInterceptor {
+    token: Option<MetadataValue<Ascii>>,
+    namespace: Option<Box<MetadataValue<Ascii>>>,
+}
 
 impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            request.metadata_mut().insert("token", token.clone());
+        for (name, value) in [("token", self.token.as_ref()), ("concur-namespace", self.namespace.as_deref())] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
         }
         Ok(request)
     }

@@ -8,6 +8,7 @@
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
+mod auth;
 mod bench;
 mod check;
 mod cluster;
@@ -15,6 +16,7 @@ mod config;
 mod connection;
 mod csv_table;
 mod demo;
+mod directory;
 #[cfg(test)]
 mod docs_tests;
 mod etcd;
@@ -76,6 +78,12 @@ enum Command {
     Compact(maintenance::CompactArgs),
     #[command(subcommand)]
     Alarm(maintenance::AlarmCommand),
+    #[command(subcommand)]
+    User(auth::UserCommand),
+    #[command(subcommand)]
+    Role(auth::RoleCommand),
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
     Members(cluster::MembersArgs),
     #[command(subcommand)]
     Member(member::MemberCommand),
@@ -83,6 +91,12 @@ enum Command {
     Strategy(member::StrategyCommand),
     #[command(subcommand)]
     Quorums(member::QuorumsCommand),
+    #[command(subcommand)]
+    Namespace(Box<directory::NamespaceCommand>),
+    #[command(subcommand)]
+    Node(directory::NodeCommand),
+    #[command(subcommand)]
+    Region(directory::RegionCommand),
     Status(cluster::StatusArgs),
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
@@ -119,10 +133,16 @@ impl Command {
             Self::Lease(command) => command.run(),
             Self::Compact(command) => command.run(),
             Self::Alarm(command) => command.run(),
+            Self::User(command) => command.run(),
+            Self::Role(command) => command.run(),
+            Self::Auth(command) => command.run(),
             Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),
             Self::Strategy(command) => command.run(),
             Self::Quorums(command) => command.run(),
+            Self::Namespace(command) => command.run(),
+            Self::Node(command) => command.run(),
+            Self::Region(command) => command.run(),
             Self::Status(command) => command.run(),
             Self::Snapshot(command) => command.run(),
             Self::Recover(command) => command.run(),

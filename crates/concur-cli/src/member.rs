@@ -4,8 +4,11 @@
 //! command prints the new epoch, and how long that member paused between the two. A new member starts as a learner. The voters promote it
 //! in a second epoch once it has caught up, and the command waits for that.
 //!
-//! Each namespace has its own members. Without `--namespace`, a membership command applies to several namespaces (`scope.rs`).
+//! Each namespace has its own members. Without `--namespace`, a membership command applies to several namespaces (`scope.rs`), and
+//! to the node in the cluster's directory (`directory.rs`).
 
+mod directory;
+mod quorum_warnings;
 mod quorums;
 mod scope;
 
@@ -19,6 +22,7 @@ use concur_core::Wire;
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome as ChangeOutcome, Role};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ChangeRequest, GroupStatus, StatusRequest};
+use directory::NodeChange;
 use scope::{ChangeScope, NamespaceAction};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -268,7 +272,7 @@ impl ReplaceArgs {
                 None => Change::Rebuild { id },
             })
         };
-        let scope = new_member.as_ref().map_or(ChangeScope::Member(&name), |new_member| ChangeScope::Replacement(&name, new_member));
+        let scope = new_member.as_ref().map_or(ChangeScope::Rebuild(&name), |new_member| ChangeScope::Replacement(&name, new_member));
         common.apply_change(scope, build_change, summary, pending_voter)
     }
 }
@@ -366,10 +370,12 @@ impl ChangeArgs {
         pending_voter: Option<PendingVoter>,
     ) -> CliResult {
         block_on(async move {
-            let steps = match self.namespace.as_str() {
-                "" => scope.plan_actions(&self.connect_args, &build_change).await?,
-                namespace => {
-                    let target = NamespaceTarget { namespace: namespace.into(), connect_args: self.connect_args.clone() };
+            let node_change = if self.namespace.is_empty() { NodeChange::begin(scope, &self.connect_args).await? } else { None };
+            let steps = match (self.namespace.as_str(), &node_change) {
+                (_, Some(node_change)) => node_change.plan_actions(&build_change).await?,
+                ("", None) => scope.plan_actions(&self.connect_args, &build_change).await?,
+                (namespace, None) => {
+                    let target = NamespaceTarget::locate(namespace, &self.connect_args).await?;
                     // A script may run the command without `--namespace` and then once per namespace, so the change may be applied already.
                     let is_applied = namespace != "default" && scope.is_applied(&target.connect_to_voter().await?.1);
                     vec![(target, if is_applied { NamespaceAction::AwaitCompletion } else { NamespaceAction::Propose })]
@@ -381,7 +387,10 @@ impl ChangeArgs {
                 let namespace = target.namespace.clone();
                 results.push(target.propose(step, &build_change).await.inspect_err(|_| print_partial_change_note(&results, &namespace))?);
             }
-            if let Some(pending_voter) = &pending_voter {
+            if let Some(node_change) = &node_change {
+                node_change.record(!results.is_empty()).await?;
+            }
+            if let Some(pending_voter) = pending_voter.as_ref().filter(|_| !results.is_empty()) {
                 print_waiting_note(&results, &pending_voter.name);
                 let (started_at, mut last_message) = (Instant::now(), String::new());
                 for ChangeResult { target, connection, configuration, pause } in &mut results {
@@ -389,9 +398,16 @@ impl ChangeArgs {
                         target.wait_for_promotion(connection.clone(), configuration, pending_voter, started_at, &mut last_message).await?;
                 }
             }
-            let mut value = results.last().map_or(Value::Null, |last| last.to_json(&summary));
+            let directory_summary = "the directory has the change, and no namespace was changed directly";
+            let mut value = results.last().map_or(json!({ "done": directory_summary }), |last| last.to_json(&summary));
             value["namespaces"] = results.iter().map(|result| result.to_json(&summary)).collect();
-            self.output.print(&value, |is_wide| results.iter().map(|result| result.to_text(&summary, results.len() > 1, is_wide)).collect())
+            self.output.print(&value, |is_wide| match results.len() {
+                0 => format!("{directory_summary}\n"),
+                count => results.iter().map(|result| result.to_text(&summary, count > 1, is_wide)).collect(),
+            })?;
+            let Some(node_change) = node_change else { return Ok(()) };
+            let changed: Vec<&str> = results.iter().map(|result| result.target.namespace.as_str()).collect();
+            node_change.finish(&changed, pending_voter.as_ref()).await
         })
     }
 }
@@ -409,7 +425,7 @@ fn print_partial_change_note(results: &[ChangeResult], failed_namespace: &str) {
 fn print_waiting_note(results: &[ChangeResult], name: &str) {
     let epoch = results.last().map_or(0, |last| last.configuration.epoch.0);
     let has_default = results.iter().any(|result| result.target.namespace == "default");
-    let restart_hint = if has_default { "" } else { " If it runs without this namespace, restart it." };
+    let restart_hint = if has_default { "" } else { " If it runs without this namespace, and the cluster has no directory, restart it." };
     let note = format!(
         "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name} \
          --initial-cluster-state existing …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
@@ -445,13 +461,19 @@ impl ChangeResult {
 }
 
 impl NamespaceTarget {
+    /// Finds a namespace's members through the directory, if the cluster has one.
+    async fn locate(namespace: &str, connect_args: &ConnectArgs) -> CliResult<Self> {
+        let connect_args = connect_args.at_members_of(namespace).await?.unwrap_or_else(|| connect_args.clone());
+        Ok(Self { namespace: namespace.into(), connect_args })
+    }
+
     async fn propose(self, step: NamespaceAction, build_change: &impl Fn(&GroupView) -> CliResult<Change>) -> CliResult<ChangeResult> {
         let (connection, view_before) = self.connect_to_voter().await?;
         let configuration = match step {
             NamespaceAction::Propose => {
                 let change = build_change(&view_before)?;
                 let configuration = submit_change(&connection, &self.namespace, change.clone()).await?;
-                quorums::warn_about_result(&view_before, &change, &configuration);
+                quorum_warnings::warn_about_result(&view_before.group, &view_before.configuration, &change, &configuration);
                 configuration
             }
             NamespaceAction::AwaitCompletion => view_before.configuration,

@@ -3,7 +3,7 @@
 use super::scope::ChangeScope;
 use super::{ChangeArgs, GroupView, NamespaceTarget};
 use crate::connection::block_on;
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, Subcommand, ValueEnum};
 use concur_core::{Family, Phase, QuorumRule, Strategy};
 use concur_peers::{Change, Configuration};
@@ -82,7 +82,7 @@ impl SetArgs {
 fn show(ChangeArgs { namespace, connect_args, output }: ChangeArgs) -> CliResult {
     let namespace = if namespace.is_empty() { "default".into() } else { namespace };
     block_on(async {
-        let (_, view) = NamespaceTarget { namespace: namespace.clone(), connect_args }.connect_to_voter().await?;
+        let (_, view) = NamespaceTarget::locate(&namespace, &connect_args).await?.connect_to_voter().await?;
         let strategy = strategy_of(&view)?;
         let quorums = Configuration { quorums_by_region: view.group.quorums_by_region, ..view.configuration }.quorums(&strategy);
         let by = match quorums.rule {
@@ -102,28 +102,6 @@ fn show(ChangeArgs { namespace, connect_args, output }: ChangeArgs) -> CliResult
             format!("by {by}: prepare {prepare}, accept {accept}{fast} of {voters} voters; failures tolerated: {failures}\n")
         })
     })
-}
-
-/// Warns if a committed change has left a namespace with fragile custom quorums, or has added a region to quorums by region.
-pub(super) fn warn_about_result(before: &GroupView, change: &Change, after: &Configuration) {
-    let namespace = &before.group.namespace;
-    let warn = |text: String| print_message(MessageKind::Warning, &text);
-    if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = change
-        && before.group.quorums_by_region
-        && !newcomer.region.is_empty()
-        && before.configuration.members.iter().all(|member| !member.region.eq_ignore_ascii_case(&newcomer.region))
-    {
-        warn(format!("`{}` is a new region of {namespace}, and counts towards its quorums like the others", newcomer.region));
-    }
-    let by_region = if let Change::Quorums { by_region, .. } = change { *by_region } else { before.group.quorums_by_region };
-    let Some(strategy) = concur::find(&after.strategy).filter(|_| by_region || after.counts.is_some()) else { return };
-    let quorums = Configuration { quorums_by_region: by_region, ..after.clone() }.quorums(&strategy);
-    if quorums.voters.len() > 1 && quorums.size(Phase::Accept) == 1 {
-        warn(format!("one voter of {namespace} commits a write alone, so the write is lost with that voter's disk"));
-    }
-    if quorums.voters.len() > 2 && quorums.tolerated_failures() == 0 {
-        warn(format!("with its quorums, the failure of one voter can stop {namespace}: see `concur quorums show`"));
-    }
 }
 
 fn strategy_of(view: &GroupView) -> CliResult<Strategy> {

@@ -19,6 +19,8 @@ pub(super) enum ChangeScope<'a> {
     DefaultOnly,
     /// The member's namespaces.
     Member(&'a str),
+    /// The namespaces of the member whose disk is lost.
+    Rebuild(&'a str),
     /// The namespaces of the member to remove.
     Removal(&'a str),
     /// The namespaces in which the member is not a voter.
@@ -47,7 +49,23 @@ struct NamespaceSurvey {
     is_unrestricted: bool,
 }
 
-impl ChangeScope<'_> {
+impl<'a> ChangeScope<'a> {
+    /// The existing member that the change concerns.
+    pub(super) fn member_name(self) -> Option<&'a str> {
+        match self {
+            Self::Member(name) | Self::Rebuild(name) | Self::Removal(name) | Self::Learner(name) | Self::Replacement(name, _) => Some(name),
+            Self::DefaultOnly | Self::Addition { .. } => None,
+        }
+    }
+
+    /// The member that the change adds.
+    pub(super) fn newcomer(self) -> Option<&'a Newcomer> {
+        match self {
+            Self::Addition { new_member, .. } | Self::Replacement(_, new_member) => Some(new_member),
+            _ => None,
+        }
+    }
+
     /// Returns the namespaces to change. `default` comes last, because a joining node waits for it.
     pub(super) async fn plan_actions(
         self,
@@ -56,7 +74,7 @@ impl ChangeScope<'_> {
     ) -> CliResult<Vec<(NamespaceTarget, NamespaceAction)>> {
         let default_target = NamespaceTarget { namespace: "default".into(), connect_args: connect_args.clone() };
         if matches!(self, Self::DefaultOnly) {
-            return Ok(vec![(default_target, NamespaceAction::Propose)]);
+            return Ok(vec![(NamespaceTarget::locate("default", connect_args).await?, NamespaceAction::Propose)]);
         }
         let (connection, default_view) = default_target.connect_to_voter().await?;
         let mut actions = Vec::new();
@@ -72,10 +90,7 @@ impl ChangeScope<'_> {
                     actions.push((NamespaceTarget { namespace, connect_args }, action));
                 }
                 Ok(None) => {}
-                Err(reason) => print_message(
-                    MessageKind::Note,
-                    &format!("namespace {namespace} is not changed: {reason}. To change it, use --namespace {namespace}"),
-                ),
+                Err(reason) => print_unchanged_note(&namespace, &reason),
             }
         }
         let action = self.action_for(&default_view, true, &default_view).ok().flatten();
@@ -95,7 +110,7 @@ impl ChangeScope<'_> {
     /// Whether a namespace already has the change.
     pub(super) fn is_applied(self, view: &GroupView) -> bool {
         match self {
-            Self::DefaultOnly | Self::Member(_) => false,
+            Self::DefaultOnly | Self::Member(_) | Self::Rebuild(_) => false,
             Self::Removal(name) => view.find_member(name).is_err() && view.group.removed.iter().any(|removed_name| removed_name == name),
             Self::Learner(name) => view.find_member(name).is_ok_and(|member| member.role.votes()),
             Self::Addition { new_member, is_voter } => {
@@ -108,11 +123,18 @@ impl ChangeScope<'_> {
     }
 
     /// Returns the action for a namespace, or the reason why the operator must decide.
-    fn action_for(self, view: &GroupView, is_unrestricted: bool, default_view: &GroupView) -> Result<Option<NamespaceAction>, String> {
+    pub(super) fn action_for(
+        self,
+        view: &GroupView,
+        is_unrestricted: bool,
+        default_view: &GroupView,
+    ) -> Result<Option<NamespaceAction>, String> {
         let await_if_joining = |member: &Member| matches!(member.role, Role::Promised { .. }).then_some(NamespaceAction::AwaitCompletion);
         match self {
             Self::DefaultOnly => Ok(None),
-            Self::Member(name) | Self::Removal(name) => Ok(view.find_member(name).ok().map(|_| NamespaceAction::Propose)),
+            Self::Member(name) | Self::Rebuild(name) | Self::Removal(name) => {
+                Ok(view.find_member(name).ok().map(|_| NamespaceAction::Propose))
+            }
             Self::Learner(name) => Ok(view.find_member(name).ok().filter(|member| !member.role.votes()).map(|_| NamespaceAction::Propose)),
             Self::Addition { new_member, .. } => {
                 let mut voters =
@@ -138,12 +160,16 @@ impl ChangeScope<'_> {
 
 const RESTRICTED_REASON: &str = "it is restricted to members or a jurisdiction, or no running member has a file that describes it";
 
+pub(super) fn print_unchanged_note(namespace: &str, reason: &str) {
+    print_message(MessageKind::Note, &format!("namespace {namespace} is not changed: {reason}. To change it, use --namespace {namespace}"));
+}
+
 fn find_added_member<'n>(view: &'n GroupView, newcomer: &Newcomer) -> Option<&'n Member> {
     view.configuration.member_by_name(&newcomer.name).filter(|member| member.peer == newcomer.peer)
 }
 
 /// Fails if the namespace's configuration shows that it would reject the change.
-fn precheck(view: &GroupView, action: NamespaceAction, build_change: &impl Fn(&GroupView) -> CliResult<Change>) -> CliResult {
+pub(super) fn precheck(view: &GroupView, action: NamespaceAction, build_change: &impl Fn(&GroupView) -> CliResult<Change>) -> CliResult {
     if action == NamespaceAction::AwaitCompletion {
         return Ok(());
     }

@@ -57,7 +57,7 @@ impl SaveArgs {
 
     fn run_concur(self) -> CliResult {
         block_on(async move {
-            let connection = self.connect_args.connect().await?;
+            let connection = self.connect().await?;
             let mut client = client!(ConcurClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: self.namespace.clone() })).await?;
             let temp_path = temporary_path(&self.file);
@@ -82,16 +82,18 @@ impl SaveArgs {
         })
     }
 
-    /// Saves an etcd-format snapshot, which always holds the namespace that the etcd API serves.
-    fn run_etcd(self) -> CliResult {
-        if !self.namespace.is_empty() {
-            return Err(Failure::new(
-                ExitStatus::UsageError,
-                "an etcd snapshot always contains the namespace that the etcd API serves: remove --namespace",
-            ));
+    /// Connects to a member of the namespace.
+    async fn connect(&self) -> CliResult<Connection> {
+        match self.namespace.as_str() {
+            "" => self.connect_args.connect().await,
+            namespace => self.connect_args.connect_for_snapshot(namespace).await,
         }
+    }
+
+    /// Saves an etcd-format snapshot.
+    fn run_etcd(self) -> CliResult {
         block_on(async move {
-            let connection = self.connect_args.connect().await?;
+            let connection = self.connect().await?;
             let mut client = client!(MaintenanceClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(etcdserverpb::SnapshotRequest {})).await?;
             let temp_path = temporary_path(&self.file);

@@ -26,7 +26,7 @@ impl NativeStore {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace: &str) -> CliResult<Self> {
         let options = Options {
             namespace: namespace.to_owned(),
-            token: connect_args.auth_token().await?,
+            token: connect_args.namespace_token(namespace).await?,
             timeout: connect_args.timeout,
             answer_bytes_max: RESPONSE_BYTES_MAX,
             dialer: connect_args.dialer()?,

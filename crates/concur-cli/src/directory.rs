@@ -1,0 +1,207 @@
+//! `concur namespace`, `concur node` and `concur region`: the commands that use the cluster's directory.
+//!
+//! The directory records a request at once, and the nodes follow in the background. A command then polls the directory and prints progress.
+//! Interrupting it cancels nothing, and repeating it resumes the wait.
+
+mod namespace;
+mod node;
+mod region;
+
+pub(crate) use namespace::{NamespaceCommand, namespaces_text};
+pub(crate) use node::{NodeCommand, await_evacuation, default_client_address, start_command};
+pub(crate) use region::RegionCommand;
+
+use crate::connection::{ConnectArgs, RESPONSE_BYTES_MAX, parse_timeout};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{OutputArgs, Table};
+use clap::Args;
+use concur_client::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, PlannedMove};
+use concur_client::{ClientError, Options};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The first and the longest interval between two listings while a command waits.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// The flags of a command that lists something.
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The flags of a command that changes the directory.
+#[derive(Debug, Args)]
+struct RequestArgs {
+    /// Show the result and the planner's moves, and change nothing
+    #[arg(long, env = "CONCUR_DRY_RUN")]
+    dry_run: bool,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The flags of a command whose change takes time.
+#[derive(Debug, Args)]
+struct ProgressArgs {
+    /// Wait until the nodes have carried out the change
+    #[arg(long, env = "CONCUR_WAIT", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
+    wait: bool,
+    /// Maximum time to wait, in seconds or with a unit
+    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
+    wait_time: Duration,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// A connection to the directory.
+pub(crate) struct DirectorySession(Directory);
+
+/// The state of an operation that a command waits for.
+pub(crate) enum Progress {
+    Done,
+    /// It is in progress, as described.
+    Pending(String),
+    /// It cannot finish without the operator, for this reason.
+    Blocked(String),
+}
+
+impl DirectorySession {
+    pub(crate) async fn open(connect_args: &ConnectArgs) -> CliResult<Self> {
+        let defaults = Options::new(connect_args.endpoints());
+        let options = Options {
+            token: connect_args.auth_token().await?,
+            timeout: connect_args.timeout,
+            attempt_time_max: defaults.attempt_time_max.max(connect_args.timeout / 4),
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+            dialer: connect_args.dialer()?,
+            ..defaults
+        };
+        Directory::open(options).map(Self).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
+    }
+
+    pub(crate) async fn try_send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
+        self.0.send(request).await
+    }
+
+    pub(crate) async fn send(&self, request: DirectoryRequest) -> CliResult<ClusterView> {
+        self.try_send(request).await.map_err(admin_failure)
+    }
+
+    pub(crate) async fn list(&self) -> CliResult<ClusterView> {
+        self.send(DirectoryRequest::list()).await
+    }
+
+    /// Polls the directory, beginning with `view`, until an operation is done. Returns the last view.
+    pub(crate) async fn wait(
+        &self,
+        mut view: ClusterView,
+        wait_time: Option<Duration>,
+        progress_of: impl Fn(&ClusterView) -> Progress,
+    ) -> CliResult<ClusterView> {
+        let (started_at, mut interval, mut last_message) = (Instant::now(), POLL_INTERVAL_MIN, String::new());
+        loop {
+            let message = match progress_of(&view) {
+                _ if view.is_stale => "waiting for the directory, which has no quorum".into(),
+                Progress::Done => return Ok(view),
+                Progress::Blocked(reason) => return Err(Failure::new(ExitStatus::Failure, reason)),
+                Progress::Pending(message) => message,
+            };
+            if wait_time.is_some_and(|wait_time| started_at.elapsed() >= wait_time) {
+                let reason = format!("--wait-time has passed: {message}. The change continues; repeat the command to wait for it");
+                return Err(Failure::new(ExitStatus::Unreachable, reason));
+            }
+            if message != last_message {
+                print_message(MessageKind::Note, &message);
+                last_message = message;
+            }
+            tokio::time::sleep(interval).await;
+            interval = (interval * 3 / 2).min(POLL_INTERVAL_MAX);
+            match self.try_send(DirectoryRequest::list()).await {
+                Ok(next_view) => view = next_view,
+                Err(AdminError::Client(ClientError::NotDone(_))) => view.is_stale = true,
+                Err(error) => return Err(admin_failure(error)),
+            }
+        }
+    }
+}
+
+pub(crate) fn admin_failure(error: AdminError) -> Failure {
+    let exit_status = match &error {
+        AdminError::Rejected(DirectoryError::Invalid(_) | DirectoryError::NotFound(_) | DirectoryError::Impossible(_)) => {
+            ExitStatus::InvalidInput
+        }
+        AdminError::Client(ClientError::NotDone(_) | ClientError::Unknown(_)) => ExitStatus::Unreachable,
+        _ => ExitStatus::Failure,
+    };
+    Failure::new(exit_status, error.to_string())
+}
+
+impl ListArgs {
+    async fn fetch(&self) -> CliResult<ClusterView> {
+        let view = DirectorySession::open(&self.connect_args).await?.list().await?;
+        if view.is_stale {
+            print_message(MessageKind::Warning, "the directory has no quorum, so this is one node's copy, which may be old");
+        }
+        Ok(view)
+    }
+}
+
+impl RequestArgs {
+    async fn open(&self) -> CliResult<DirectorySession> {
+        DirectorySession::open(&self.connect_args).await
+    }
+
+    fn prepare(&self, request: DirectoryRequest) -> DirectoryRequest {
+        if self.dry_run { request.dry_run() } else { request }
+    }
+
+    /// Prints the result of a request. A dry run adds the planner's plan.
+    fn print(&self, view: &ClusterView, mut value: Value, text: &str) -> CliResult {
+        let blocked = || view.namespaces.iter().filter_map(|namespace| Some((&namespace.name, namespace.blocked.as_ref()?)));
+        value["dry_run"] = self.dry_run.into();
+        if !self.dry_run {
+            return self.output.print(&value, |_| format!("{text}\n"));
+        }
+        value["moves"] = view.moves.iter().map(move_json).collect();
+        value["blocked"] = blocked().map(|(name, reason)| json!({ "namespace": name, "reason": reason })).collect();
+        self.output.print(&value, |_| {
+            let mut table = Table::new(&["NAMESPACE", "FROM", "TO", "REASON"]);
+            for PlannedMove { namespace, from, to, reason, .. } in &view.moves {
+                let [from, to] = [from, to].map(|node| or_dash(node.as_deref().unwrap_or_default()));
+                table.add_row([namespace.clone(), from, to, reason.clone()]);
+            }
+            let moves = if view.moves.is_empty() { "the planner would move nothing\n".into() } else { table.render() };
+            let blocked: String = blocked().map(|(name, reason)| format!("{name} cannot move: {reason}\n")).collect();
+            format!("dry run; nothing was changed\n{text}\n{moves}{blocked}")
+        })
+    }
+}
+
+impl ProgressArgs {
+    fn waits(&self) -> bool {
+        self.wait && !self.request.dry_run
+    }
+
+    /// Waits for an operation, unless the flags say not to.
+    async fn follow(
+        &self,
+        session: &DirectorySession,
+        view: ClusterView,
+        progress_of: impl Fn(&ClusterView) -> Progress,
+    ) -> CliResult<ClusterView> {
+        if self.waits() { session.wait(view, Some(self.wait_time), progress_of).await } else { Ok(view) }
+    }
+}
+
+fn move_json(planned_move: &PlannedMove) -> Value {
+    json!({ "namespace": planned_move.namespace, "from": planned_move.from, "to": planned_move.to, "reason": planned_move.reason })
+}
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}

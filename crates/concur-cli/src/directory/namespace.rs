@@ -1,0 +1,362 @@
+//! `concur namespace`: the life cycle of namespaces.
+
+use super::{ListArgs, Progress, ProgressArgs, admin_failure, or_dash};
+use crate::connection::{block_on, parse_seconds};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::Table;
+use crate::store::LevelParser;
+use clap::{Args, Subcommand, ValueEnum};
+use concur_client::directory::{
+    AdminError, ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceState, NamespaceUpdate, NamespaceView,
+    NewNamespace, Placement, RegionRule, Survival,
+};
+use concur_core::Freshness;
+use serde_json::{Value, json};
+
+/// Create, list, change and remove the namespaces of a running cluster
+#[derive(Debug, Subcommand)]
+pub(crate) enum NamespaceCommand {
+    /// Create a namespace
+    Create(CreateArgs),
+    /// List the namespaces with their members
+    List(ListArgs),
+    /// Show a namespace's specification and members
+    Describe(DescribeArgs),
+    /// Change a namespace's placement or settings
+    Set(SetArgs),
+    /// Remove a namespace and erase its data
+    Remove(RemoveArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the namespace
+    name: String,
+    /// Consensus strategy (see `concur strategies`) [default: Raft]
+    #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
+    strategy: Option<String>,
+    /// Whether all writes are ordered, or only those of each key
+    #[arg(long, env = "CONCUR_ORDER", value_enum, default_value = "total", value_name = "ORDER")]
+    order: OrderArg,
+    #[command(flatten)]
+    spec: SpecArgs,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DescribeArgs {
+    /// Name of the namespace
+    name: String,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetArgs {
+    /// Name of the namespace
+    name: String,
+    #[command(flatten)]
+    spec: SpecArgs,
+    /// Allow any region again
+    #[arg(long, env = "CONCUR_ANY_REGION", conflicts_with_all = ["regions", "jurisdiction"])]
+    any_region: bool,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// Name of the namespace
+    name: String,
+    /// Free the name although some nodes are unreachable; they erase their copies when they return
+    #[arg(long, env = "CONCUR_FORCE")]
+    force: bool,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+/// The flags that specify a namespace.
+#[derive(Debug, Args)]
+struct SpecArgs {
+    /// Number of voters, which the planner places [default: 3]
+    #[arg(long, env = "CONCUR_REPLICAS", value_name = "COUNT")]
+    replicas: Option<u32>,
+    /// Failure that the namespace must survive [default: node]
+    #[arg(long, env = "CONCUR_SURVIVE", value_enum, value_name = "FAILURE")]
+    survive: Option<SurvivalArg>,
+    /// Pin the namespace to these nodes
+    #[arg(long, env = "CONCUR_MEMBERS", value_delimiter = ',', value_name = "NODE,…", conflicts_with_all = ["replicas", "survive"])]
+    members: Option<Vec<String>>,
+    /// Allow only these regions
+    #[arg(long, env = "CONCUR_REGIONS", value_delimiter = ',', value_name = "REGION,…")]
+    regions: Option<Vec<String>>,
+    /// Allow only the regions of this jurisdiction
+    #[arg(long, env = "CONCUR_JURISDICTION", value_name = "NAME", conflicts_with = "regions")]
+    jurisdiction: Option<String>,
+    /// Preferred leaders, as region or node names in order of preference; '' for none
+    #[arg(long, env = "CONCUR_LEAD", value_delimiter = ',', value_name = "NAME,…")]
+    lead: Option<Vec<String>>,
+    /// Maximum size of the store, in bytes or with a unit [default: each node's quota]
+    #[arg(long, env = "CONCUR_QUOTA", value_parser = parse_size, value_name = "SIZE")]
+    quota: Option<u64>,
+    /// Weight of the namespace on an overloaded node, from 1 to 100 [default: 1]
+    #[arg(long, env = "CONCUR_SHARE", value_name = "WEIGHT")]
+    share: Option<u32>,
+    /// Default read level [default: strong]
+    #[arg(long, env = "CONCUR_READS", value_parser = LevelParser, value_name = "LEVEL", hide_possible_values = true)]
+    reads: Option<Freshness>,
+    /// Port on which the members serve the namespace to etcd's clients; 0 for none
+    #[arg(long, env = "CONCUR_ETCD_PORT", value_name = "PORT")]
+    etcd_port: Option<u16>,
+    /// Pause between two changes of the members [default: 2min with --etcd-port, otherwise 0]
+    #[arg(long, env = "CONCUR_MOVE_INTERVAL", value_parser = parse_interval_ms, value_name = "DURATION")]
+    move_interval: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OrderArg {
+    Total,
+    PerKey,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum SurvivalArg {
+    Node,
+    Region,
+}
+
+impl NamespaceCommand {
+    pub(crate) fn run(self) -> CliResult {
+        match self {
+            Self::Create(args) => block_on(args.run()),
+            Self::List(args) => block_on(list(args)),
+            Self::Describe(args) => block_on(args.run()),
+            Self::Set(args) => block_on(args.run()),
+            Self::Remove(args) => block_on(args.run()),
+        }
+    }
+}
+
+impl SpecArgs {
+    /// The changes that the flags make to a namespace with this placement and this number of voters.
+    fn into_update(self, placement: &Placement, voter_count: usize) -> NamespaceUpdate {
+        let (replicas, survive) = match *placement {
+            Placement::Planned { replicas, survive } => (replicas, survive),
+            _ => (voter_count as u32, Survival::Node),
+        };
+        let new_survive = self.survive.map(|survive| if survive == SurvivalArg::Region { Survival::Region } else { Survival::Node });
+        let mut update = NamespaceUpdate::default();
+        update.placement = (self.replicas.is_some() || new_survive.is_some())
+            .then(|| Placement::Planned { replicas: self.replicas.unwrap_or(replicas), survive: new_survive.unwrap_or(survive) });
+        update.members = self.members;
+        update.regions = self.regions.map(RegionRule::Regions).or(self.jurisdiction.map(RegionRule::Jurisdiction));
+        let settings = &mut update.settings;
+        settings.lead = self.lead.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect());
+        settings.reads = self.reads.map(|level| level.to_string());
+        (settings.quota_bytes, settings.share) = (self.quota, self.share);
+        (settings.etcd_port, settings.move_interval_ms) = (self.etcd_port, self.move_interval);
+        update
+    }
+}
+
+impl CreateArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, strategy, order, spec, progress } = self;
+        let (mut new, update) = (NewNamespace::new(&name), spec.into_update(&Placement::default(), 0));
+        // The cluster may support strategies that this binary does not know.
+        let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
+        new.strategy = crate::strategies::find(&strategy).map_or(strategy, |strategy| strategy.traits.name.to_owned());
+        (new.is_per_key, new.members) = (order == OrderArg::PerKey, update.members.unwrap_or_default());
+        (new.placement, new.regions, new.settings) =
+            (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
+        let session = progress.request.open().await?;
+        let view = match session.try_send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
+            Err(error @ AdminError::Rejected(DirectoryError::AlreadyExists(_))) => {
+                let view = session.list().await?;
+                if !view.namespace(&name).is_some_and(|existing| is_same_namespace(existing, &new)) {
+                    return Err(admin_failure(error));
+                }
+                print_message(MessageKind::Note, &format!("{name} already exists, with this specification"));
+                view
+            }
+            result => result.map_err(admin_failure)?,
+        };
+        let progress_of = |view: &ClusterView| match view.namespace(&name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
+            Some(namespace) if namespace.state == NamespaceState::Creating => {
+                Progress::Pending(format!("starting {name} on {}", namespace.voters.join(", ")))
+            }
+            Some(_) => Progress::Done,
+            None => Progress::Blocked(format!("another command has removed {name}")),
+        };
+        print_result(&progress, &progress.follow(&session, view, progress_of).await?, &name)
+    }
+}
+
+fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
+    let is_placed_alike = match new.members.is_empty() {
+        true => existing.spec.placement == new.placement,
+        false => {
+            let has_members = existing.voters.len() == new.members.len() && existing.voters.iter().all(|name| new.members.contains(name));
+            existing.spec.placement == Placement::Pinned && has_members
+        }
+    };
+    is_placed_alike
+        && (&existing.strategy, existing.is_per_key) == (&new.strategy, new.is_per_key)
+        && (&existing.spec.regions, &existing.spec.settings) == (&new.regions, &new.settings)
+}
+
+impl SetArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, spec, any_region, progress } = self;
+        let session = progress.request.open().await?;
+        let view = session.list().await?;
+        let current = require_namespace(&view, &name)?;
+        let mut update = spec.into_update(&current.spec.placement, current.voters.len());
+        update.regions = update.regions.or(any_region.then_some(RegionRule::Anywhere));
+        if update == NamespaceUpdate::default() {
+            return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
+        }
+        let changes_placement = update.placement.is_some() || update.members.is_some() || update.regions.is_some();
+        let view = session.send(progress.request.prepare(DirectoryRequest::update_namespace(&name, update))).await?;
+        let progress_of = |view: &ClusterView| match view.namespace(&name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
+            None => Progress::Blocked(format!("another command has removed {name}")),
+            Some(_) if !changes_placement => Progress::Done,
+            Some(namespace) if !view.is_settled(&name) => {
+                let target = if namespace.target.is_empty() { String::new() } else { format!(" to {}", namespace.target.join(", ")) };
+                Progress::Pending(format!("moving {name} from {}{target}", namespace.voters.join(", ")))
+            }
+            Some(NamespaceView { blocked: Some(reason), .. }) => Progress::Blocked(format!("{name} cannot move: {reason}")),
+            Some(_) => Progress::Done,
+        };
+        print_result(&progress, &progress.follow(&session, view, progress_of).await?, &name)
+    }
+}
+
+fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliResult {
+    let namespace = require_namespace(view, name)?;
+    let target = if namespace.target.is_empty() { String::new() } else { format!("   target {}", namespace.target.join(",")) };
+    let text = format!("{name} is {}   {}   voters {}{target}", namespace.state.as_str(), namespace.strategy, namespace.voters.join(","));
+    progress.request.print(view, namespace_json(namespace), &text)
+}
+
+impl RemoveArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, force, progress } = self;
+        let session = progress.request.open().await?;
+        let id = require_namespace(&session.list().await?, &name)?.id;
+        let holders = |view: &ClusterView| {
+            view.namespaces.iter().find(|namespace| namespace.id == id).map(|namespace| namespace.leavers.clone()).unwrap_or_default()
+        };
+        let view = session.send(progress.request.prepare(DirectoryRequest::remove_namespace(&name, force))).await?;
+        let progress_of = |view: &ClusterView| {
+            let mut awaited = holders(view);
+            awaited.retain(|holder| !force || view.node(holder).is_some_and(|node| node.is_reachable));
+            if awaited.is_empty() { Progress::Done } else { Progress::Pending(format!("erasing {name} on {}", awaited.join(", "))) }
+        };
+        let view = progress.follow(&session, view, progress_of).await?;
+        let (state, text) = match holders(&view).join(", ") {
+            nodes if nodes.is_empty() => ("removed", format!("{name} is removed and erased")),
+            nodes => ("erasing", format!("{name} is removed, and not yet erased on {nodes}")),
+        };
+        progress.request.print(&view, json!({ "name": name, "state": state, "leavers": holders(&view) }), &text)
+    }
+}
+
+async fn list(args: ListArgs) -> CliResult {
+    let view = args.fetch().await?;
+    args.output.print(&view.namespaces.iter().map(namespace_json).collect(), |is_wide| namespaces_text(&view, is_wide))
+}
+
+/// A table of the namespaces, and the reasons why some cannot move.
+pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
+    let headers = ["NAMESPACE", "STATE", "STRATEGY", "ORDER", "VOTERS", "PLACEMENT", "REGIONS", "EPOCH", "LEARNERS", "TARGET", "LEAVERS"];
+    let column_count = if is_wide { headers.len() } else { 7 };
+    let (mut table, mut notes) = (Table::new(&headers[..column_count]), String::new());
+    for namespace in &view.namespaces {
+        let NamespaceView { name, state, strategy, spec, epoch, .. } = namespace;
+        let [voters, learners, target, leavers] =
+            [&namespace.voters, &namespace.learners, &namespace.target, &namespace.leavers].map(|names| names.join(","));
+        let (placement, regions, epoch) = (spec.placement.to_string(), spec.regions.to_string(), epoch.to_string());
+        let cells =
+            [name, state.as_str(), strategy, order_name(namespace), &voters, &placement, &regions, &epoch, &learners, &target, &leavers];
+        table.add_row(cells.into_iter().take(column_count).map(or_dash));
+        notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
+    }
+    table.render() + &notes
+}
+
+impl DescribeArgs {
+    async fn run(self) -> CliResult {
+        let value = namespace_json(require_namespace(&self.list.fetch().await?, &self.name)?);
+        self.list.output.print(&value, |_| {
+            let mut table = Table::default();
+            for (key, field) in value.as_object().into_iter().flatten() {
+                let text = match field {
+                    Value::Null => String::new(),
+                    Value::String(text) => text.clone(),
+                    Value::Array(names) => names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
+                    other => other.to_string(),
+                };
+                table.add_row([key.clone(), or_dash(&text)]);
+            }
+            table.render()
+        })
+    }
+}
+
+fn require_namespace<'a>(view: &'a ClusterView, name: &str) -> CliResult<&'a NamespaceView> {
+    let message = || format!("there is no namespace `{}`; `concur namespace list` lists them", name.escape_debug());
+    view.namespace(name).ok_or_else(|| Failure::new(ExitStatus::InvalidInput, message()))
+}
+
+fn order_name(namespace: &NamespaceView) -> &'static str {
+    if namespace.is_per_key { "per-key" } else { "total" }
+}
+
+fn namespace_json(namespace: &NamespaceView) -> Value {
+    let (replicas, survive) = match namespace.spec.placement {
+        Placement::Planned { replicas, survive } => (Some(replicas), Some(if survive == Survival::Region { "region" } else { "node" })),
+        _ => (None, None),
+    };
+    let (regions, jurisdiction) = match &namespace.spec.regions {
+        RegionRule::Regions(regions) => (Some(regions), None),
+        RegionRule::Jurisdiction(jurisdiction) => (None, Some(jurisdiction)),
+        _ => (None, None),
+    };
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } = &namespace.spec.settings;
+    json!({
+        "name": namespace.name,
+        "id": format!("{:x}", namespace.id.0),
+        "state": namespace.state.as_str(),
+        "primary": namespace.is_primary,
+        "strategy": namespace.strategy,
+        "order": order_name(namespace),
+        "pinned": replicas.is_none(),
+        "replicas": replicas,
+        "survive": survive,
+        "regions": regions,
+        "jurisdiction": jurisdiction,
+        "epoch": namespace.epoch,
+        "voters": namespace.voters,
+        "learners": namespace.learners,
+        "target": namespace.target,
+        "leavers": namespace.leavers,
+        "blocked": namespace.blocked,
+        "lead": lead,
+        "quota_bytes": quota_bytes,
+        "share": share,
+        "reads": reads,
+        "etcd_port": etcd_port,
+        "move_interval_ms": move_interval_ms,
+    })
+}
+
+fn parse_size(text: &str) -> Result<u64, String> {
+    concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
+}
+
+fn parse_interval_ms(text: &str) -> Result<u64, String> {
+    let interval_ms = parse_seconds(text).and_then(|interval| u64::try_from(interval.as_millis()).ok());
+    interval_ms.ok_or_else(|| "expected seconds or a duration with a unit: 0, 30s, 2min".into())
+}

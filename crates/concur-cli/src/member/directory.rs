@@ -1,0 +1,193 @@
+//! Membership commands without `--namespace` in a cluster that has a directory.
+//!
+//! The directory lists every namespace of a machine, even one whose members are all down. The command changes the pinned namespaces itself,
+//! and tells the directory about the node, so that the planner changes the others.
+
+use super::scope::{ChangeScope, NamespaceAction, precheck, print_unchanged_note};
+use super::{GroupView, NamespaceTarget, PendingVoter};
+use crate::connection::{ConnectArgs, PRIMARY_NAMESPACE};
+use crate::directory::{DirectorySession, Progress, admin_failure, await_evacuation, default_client_address, start_command};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use concur_client::directory::{
+    AdminError, ClusterView, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, NewNode, Placement,
+};
+use concur_peers::{Change, ChangeError, Newcomer};
+
+/// A membership command, and the directory at its start.
+pub(super) struct NodeChange<'a> {
+    scope: ChangeScope<'a>,
+    session: DirectorySession,
+    cluster: ClusterView,
+    connect_args: ConnectArgs,
+    primary_view: GroupView,
+    /// The directory's name of the existing member, or empty for an addition.
+    node: String,
+}
+
+impl<'a> NodeChange<'a> {
+    /// Reads the directory. Returns `None` if the cluster has none, or the change does not concern a node.
+    pub(super) async fn begin(scope: ChangeScope<'a>, connect_args: &ConnectArgs) -> CliResult<Option<Self>> {
+        if matches!(scope, ChangeScope::DefaultOnly) {
+            return Ok(None);
+        }
+        let Some(connect_args) = connect_args.at_members_of(PRIMARY_NAMESPACE).await? else { return Ok(None) };
+        let session = DirectorySession::open(&connect_args).await?;
+        let cluster = session.list().await?;
+        let Some(primary) = cluster.namespaces.iter().find(|namespace| namespace.is_primary) else { return Ok(None) };
+        let (_, primary_view) = target_of(&cluster, primary, &connect_args).connect_to_voter().await?;
+        let mut node = String::new();
+        if let Some(name) = scope.member_name() {
+            // A member may be named by its id, its address, or the name that it has chosen since it was added.
+            let peer = primary_view.find_member(name).map_or(name, |member| &member.peer);
+            let known_node = cluster.node(name).or_else(|| cluster.nodes.iter().find(|node| node.peer == peer));
+            node.clone_from(&known_node.ok_or_else(|| super::change_failure(&ChangeError::NoMember { who: name.into() }))?.name);
+        }
+        Ok(Some(Self { scope, session, cluster, connect_args, primary_view, node }))
+    }
+
+    /// Returns the namespaces that the command changes itself. The primary one comes last, because a joining node waits for it.
+    pub(super) async fn plan_actions(
+        &self,
+        build_change: &impl Fn(&GroupView) -> CliResult<Change>,
+    ) -> CliResult<Vec<(NamespaceTarget, NamespaceAction)>> {
+        let serves = |namespace: &&NamespaceView| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving);
+        let mut namespaces: Vec<_> = self.cluster.namespaces.iter().filter(serves).filter(|namespace| self.covers(namespace)).collect();
+        namespaces.sort_by_key(|namespace| namespace.is_primary);
+        if matches!(self.scope, ChangeScope::Member(_)) {
+            // The others learn a new address from the directory.
+            let has_pinned = namespaces.iter().any(|namespace| is_pinned(namespace));
+            let first_id = namespaces.first().map(|namespace| namespace.id);
+            namespaces.retain(|namespace| if has_pinned { is_pinned(namespace) } else { Some(namespace.id) == first_id });
+        }
+        let mut actions = Vec::new();
+        for namespace in namespaces {
+            let explain = |_: &Failure| print_message(MessageKind::Note, &format!("nothing was changed, because of {}:", namespace.name));
+            let target = target_of(&self.cluster, namespace, &self.connect_args);
+            let view = match target.connect_to_voter().await {
+                Err(_) if matches!(self.scope, ChangeScope::Rebuild(_)) => {
+                    let note = format!("namespace {} is not awaited: its leader rebuilds {} in the background", namespace.name, self.node);
+                    print_message(MessageKind::Note, &note);
+                    continue;
+                }
+                result => result.inspect_err(explain)?.1,
+            };
+            match self.scope.action_for(&view, view.group.unrestricted || namespace.is_primary, &self.primary_view) {
+                Ok(Some(action)) => {
+                    precheck(&view, action, build_change).inspect_err(explain)?;
+                    actions.push((target, action));
+                }
+                Ok(None) => {}
+                Err(reason) => print_unchanged_note(&namespace.name, &reason),
+            }
+        }
+        if actions.is_empty() && matches!(self.scope, ChangeScope::Member(_) | ChangeScope::Learner(_)) {
+            return Err(Failure::new(ExitStatus::Failure, format!("no namespace of {} can take this change", self.node)));
+        }
+        Ok(actions)
+    }
+
+    /// Tells the directory about the change. `is_listed` says whether a namespace lists the new member, which makes it a node.
+    pub(super) async fn record(&self, is_listed: bool) -> CliResult {
+        if let Some(newcomer) = self.scope.newcomer().filter(|_| !is_listed) {
+            self.add_node(newcomer).await?;
+        }
+        match self.scope {
+            ChangeScope::Rebuild(_) => self.session.send(DirectoryRequest::rebuild_node(&self.node)).await.map(drop),
+            ChangeScope::Replacement(..) => self.session.send(DirectoryRequest::drain_node(&self.node)).await.map(drop),
+            ChangeScope::Addition { new_member, .. } if !self.cluster.namespaces.iter().all(is_pinned) => {
+                print_message(MessageKind::Note, &format!("the planner may move namespaces that are not pinned to {}", new_member.name));
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes the change once the namespaces in `changed` have it: waits for the new node, and removes the old one from the cluster.
+    pub(super) async fn finish(&self, changed: &[&str], pending_voter: Option<&PendingVoter>) -> CliResult {
+        let (name, wait_time) = (&self.node, pending_voter.and_then(|pending_voter| pending_voter.timeout));
+        if let Some(PendingVoter { name: new_name, .. }) = pending_voter {
+            let new_name = if self.scope.newcomer().is_some() { new_name } else { name };
+            let progress_of = |view: &ClusterView| match view.node(new_name).is_some_and(|node| node.has_joined) {
+                true => Progress::Done,
+                false => Progress::Pending(format!("waiting for {new_name} to join the directory")),
+            };
+            self.session.wait(self.session.list().await?, wait_time, progress_of).await?;
+        }
+        match self.scope {
+            ChangeScope::Replacement(..) if pending_voter.is_none() => {
+                print_message(MessageKind::Note, &format!("{name} is draining: run `concur node remove {name}` once it is replaced"));
+                Ok(())
+            }
+            ChangeScope::Replacement(..) => {
+                let view = self.remove_node(changed).await?;
+                await_evacuation(&self.session, view, name, wait_time).await.map(drop)
+            }
+            ChangeScope::Removal(_) => self.remove_node(changed).await.and_then(|view| self.check_nothing_stays(&view)),
+            _ => Ok(()),
+        }
+    }
+
+    fn covers(&self, namespace: &NamespaceView) -> bool {
+        let is_member = namespace.voters.contains(&self.node) || namespace.learners.contains(&self.node);
+        match self.scope {
+            ChangeScope::Addition { .. } => is_pinned(namespace),
+            ChangeScope::Removal(_) | ChangeScope::Replacement(..) => is_member && is_pinned(namespace),
+            _ => is_member,
+        }
+    }
+
+    async fn add_node(&self, Newcomer { name, peer, client, region }: &Newcomer) -> CliResult {
+        let mut new_node = NewNode::new(name, peer);
+        (new_node.client, new_node.region) =
+            (if client.is_empty() { default_client_address(peer)? } else { client.clone() }, region.clone());
+        let view = self.session.send(DirectoryRequest::add_node(new_node.clone())).await?;
+        if !view.node(name).is_some_and(|node| node.has_joined) {
+            print_message(MessageKind::Note, &format!("{name} is added as a node. Start it: {}", start_command(&view, &new_node)));
+        }
+        Ok(())
+    }
+
+    /// Makes the old member leave the cluster, or drains it if a pinned namespace still lists it. Prints the planner's moves.
+    async fn remove_node(&self, changed: &[&str]) -> CliResult<ClusterView> {
+        let name = &self.node;
+        let progress_of = |view: &ClusterView| {
+            let mut namespaces = view.node(name).into_iter().flat_map(|node| &node.namespaces);
+            match namespaces.find(|namespace| changed.contains(&namespace.as_str())) {
+                Some(namespace) => Progress::Pending(format!("waiting for the directory to record the change of {namespace}")),
+                None => Progress::Done,
+            }
+        };
+        let view = self.session.wait(self.session.list().await?, Some(self.connect_args.timeout), progress_of).await?;
+        let view = match self.session.try_send(DirectoryRequest::remove_node(name, true)).await {
+            Err(AdminError::Rejected(DirectoryError::NotFound(_))) => self.session.list().await?,
+            Err(AdminError::Rejected(DirectoryError::NotReady(_))) if view.nodes.len() > 1 => {
+                self.session.send(DirectoryRequest::drain_node(name)).await?
+            }
+            result => result.map_err(admin_failure)?,
+        };
+        for namespace in self.cluster.node(name).into_iter().flat_map(|node| &node.namespaces).filter_map(|name| view.namespace(name)) {
+            if !is_pinned(namespace) && namespace.blocked.is_none() {
+                print_message(MessageKind::Note, &format!("namespace {}: the planner replaces {name}", namespace.name));
+            }
+        }
+        Ok(view)
+    }
+
+    fn check_nothing_stays(&self, view: &ClusterView) -> CliResult {
+        let namespaces = view.node(&self.node).into_iter().flat_map(|node| &node.namespaces).filter_map(|name| view.namespace(name));
+        let describe = |namespace: &NamespaceView| {
+            Some(format!("namespace {} stays on {}: {}", namespace.name, self.node, namespace.blocked.as_ref()?))
+        };
+        let lines: Vec<String> = namespaces.filter_map(describe).collect();
+        if lines.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Unhealthy, lines.join("\n"))) }
+    }
+}
+
+fn is_pinned(namespace: &NamespaceView) -> bool {
+    namespace.spec.placement == Placement::Pinned
+}
+
+fn target_of(cluster: &ClusterView, namespace: &NamespaceView, connect_args: &ConnectArgs) -> NamespaceTarget {
+    let voters = namespace.voters.iter().filter_map(|name| cluster.node(name)).filter(|node| node.is_reachable);
+    NamespaceTarget { namespace: namespace.name.clone(), connect_args: connect_args.preferring(voters.map(|node| node.client.clone())) }
+}
