@@ -4,12 +4,14 @@
 //! small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
 
 mod access_control;
+mod auth_commands;
 mod bench;
 mod bench_regions;
 mod client_commands;
 mod crashes;
 #[cfg(target_os = "linux")]
 mod demo;
+mod directory;
 #[cfg(target_os = "linux")]
 mod disk_full;
 #[cfg(target_os = "linux")]

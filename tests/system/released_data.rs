@@ -76,6 +76,35 @@ async fn released_snapshots_are_restored() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
+    let _ports = lock_fixed_ports();
+    for (release, strategy) in releases().into_iter().zip(["epaxos", "raft"].into_iter().cycle()) {
+        let (dir, stem) = (TempDir::new("released"), release.join(strategy).display().to_string());
+        unpack(&format!("{stem}.tar.xz"), &dir);
+        let run = |arguments: &str| {
+            let mut command = concur();
+            command.args(arguments.split(' ')).args(["--timeout", "60s", "--endpoints", &CLIENT_ADDRESSES.join(",")]);
+            // The groups raise their feature levels first.
+            text(&wait_for(|| arguments.into(), || Some(command.output().unwrap()).filter(|output| output.status.success())).stdout)
+        };
+        let members = start_members(&dir.join(strategy));
+        run("namespace create fresh");
+        run("put key value --namespace fresh");
+        run("namespace set orders --members n2,n3 --wait-time 170");
+        drop(members);
+        MEMBER_NAMES.iter().for_each(|name| std::fs::remove_file(dir.join(strategy).join(format!("{name}.log"))).unwrap());
+
+        let _members = start_members(&dir.join(strategy));
+        assert_keys(Path::new(&format!("{stem}.expected"))).await;
+        assert_eq!(run("get --namespace orders --prefix order/"), std::fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
+        assert_eq!(run("get key --value-only --namespace fresh").trim(), "value");
+        run("namespace set orders --members n1,n2,n3 --wait-time 170");
+        assert_eq!(run("namespace list").matches("pinned").count(), 2);
+    }
+}
+
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
     assert!(releases.len() >= 2, "{releases:?}");

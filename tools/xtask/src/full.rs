@@ -14,12 +14,13 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 16] = [
+const PARTS: [Part; 17] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
+    Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
     Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
@@ -155,6 +156,12 @@ fn run_crash_tests(options: &Options) -> Result<()> {
     tests.env("CONCUR_KILL_ROUNDS", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()
 }
 
+fn run_namespace_tests(options: &Options) -> Result<()> {
+    let mut tests = system_tests("directory::life_cycle directory::growth --test-threads 1");
+    tests.env("CONCUR_NAMESPACE_COUNT", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()?;
+    if options.is_quick { Ok(()) } else { system_tests("directory::idle_cost --ignored --nocapture").run() }
+}
+
 fn run_partition_tests(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
     tools::require(&["ip"])?;
@@ -201,11 +208,14 @@ fn run_etcd_compatibility_tests(options: &Options) -> Result<()> {
     tools::require(&["curl", "etcdctl", "mvn", "npm", "openssl", "protoc"])?;
     tools::require_venv()?;
     let (concur, current_etcd, debian_etcd) = (tools::build_concur()?, tools::current_etcd()?, tools::debian_etcd()?);
-    let mut suites = ["gateway.sh", "snapshots.py", "etcdctl.sh", "clients/run.sh"].map(|name| script(&format!("tests/compat/{name}")));
+    let names = ["gateway.sh", "snapshots.py", "etcdctl.sh", "clients/run.sh", "namespaces.sh", "kubernetes.sh"];
+    let mut suites = names.map(|name| script(&format!("tests/compat/{name}")));
     suites[0].arg(target_path("debug/etcd"));
     suites[1].arg(&concur).arg(&current_etcd).arg(&debian_etcd);
     suites[2].arg(&concur).arg("raft").args(["etcdctl-3.5.0", "etcdctl"].map(|name| current_etcd.join(name)));
     suites[3].arg(&concur).arg("raft");
+    suites[4].arg(&concur);
+    suites[5].arg(&concur).arg(tools::kube_apiserver()?);
     run_parallel(2, suites.into())?;
 
     // The tests of etcd's changes and limits must hold for etcd itself.
@@ -236,6 +246,12 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
             let arguments = ["--strategy", strategy, "--replicas", replicas, "--first", &first, "--seeds", &seeds];
             command(target_path("sweep/examples/check")).args(arguments).run()?;
         }
+    }
+    // An overload seed simulates far more messages, and chooses the number of replicas itself.
+    let overload_seeds = (options.count / 200).max(3).to_string();
+    for strategy in &strategies {
+        let arguments = ["--overload", "--strategy", strategy, "--first", &first, "--seeds", &overload_seeds];
+        command(target_path("sweep/examples/check")).args(arguments).run()?;
     }
     Ok(())
 }

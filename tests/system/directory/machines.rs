@@ -1,0 +1,119 @@
+//! Machines that are lost, replaced, removed and added again in a cluster with a directory.
+
+use super::{Fleet, names};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::cluster_client::ClusterClient;
+use concur_testkit::{CommandExt, grpc, text};
+
+const JOIN_ARGS: [&str; 2] = ["--initial-cluster-state", "existing"];
+
+fn node_names(fleet: &Fleet) -> Vec<String> {
+    fleet.json("node list").as_array().unwrap().iter().map(|node| node["name"].as_str().unwrap().to_owned()).collect()
+}
+
+fn assert_stores_key(fleet: &Fleet, i: usize, namespace: &str) {
+    let read = format!("get key --level eventual --namespace {namespace} --endpoints {} -o wide", fleet.cluster.client_address(i));
+    let is_served = |output: &str| output.contains("value") && output.contains(&format!("served by n{i}"));
+    fleet.cluster.wait_for(&read, || is_served(&fleet.retry(&read)).then_some(()));
+}
+
+#[test]
+fn member_commands_cover_pinned_and_planned_namespaces() {
+    let mut fleet = Fleet::start("directory-members", 4, [0, 1, 2]);
+    fleet.run("namespace create planned");
+    fleet.run("namespace create pinned --members n0,n1,n2");
+    let namespaces = ["default", "pinned", "planned"];
+    namespaces.iter().for_each(|namespace| drop(fleet.run(&format!("put key value --namespace {namespace}"))));
+    fleet.command("member remove n1 --namespace planned").assert_fails_with(3, &["the planner chooses the members"]);
+
+    fleet.cluster.kill(1);
+    std::fs::remove_dir_all(fleet.cluster.data_dir(1)).unwrap();
+    fleet.cluster.start_with(1, &JOIN_ARGS);
+    assert_eq!(fleet.json("member replace n1")["namespaces"].as_array().unwrap().len(), 3);
+    namespaces.iter().for_each(|namespace| assert_stores_key(&fleet, 1, namespace));
+    fleet.cluster.wait_for("n1 to vote in the directory", || (fleet.json("node list")[1]["directory_voter"] == true).then_some(()));
+
+    fleet.cluster.kill(2);
+    fleet.cluster.set_initial_members([0, 1, 3]);
+    fleet.cluster.start_with(3, &JOIN_ARGS);
+    let replace = format!("member replace n2 n3 {} --client-url {}", fleet.cluster.peer_address(3), fleet.cluster.client_address(3));
+    let notes = text(&fleet.assert_success(&mut fleet.command(&replace)).stderr);
+    assert!(notes.contains("namespace planned: the planner replaces n2"), "{notes}");
+    assert_eq!(node_names(&fleet), ["n0", "n1", "n3"]);
+    for namespace in namespaces {
+        assert_eq!(fleet.voters(namespace), ["n0", "n1", "n3"]);
+        assert_stores_key(&fleet, 3, namespace);
+    }
+
+    fleet.command("member remove n3").assert_fails_with(5, &["namespace planned stays on n3"]);
+    fleet.run("namespace set planned --replicas 2");
+    assert!(fleet.cluster.process(3).wait_for_exit().success());
+}
+
+#[test]
+fn node_leaves_and_is_added_again() {
+    let mut fleet = Fleet::start("directory-return", 4, [0, 1, 2]);
+    fleet.add_node(3);
+    fleet.run("node list --settled");
+    fleet.run("namespace create orders --members n0,n1,n3");
+    fleet.run("put key value --namespace orders");
+    // The same disk leaves a namespace and joins it again.
+    for members in ["n0,n1,n2", "n0,n1,n3"] {
+        fleet.run(&format!("namespace set orders --members {members}"));
+    }
+    assert_stores_key(&fleet, 3, "orders");
+    fleet.command("node remove n3").assert_fails_with(1, &["n3 is a member of orders", "concur node drain n3"]);
+    fleet.command("node drain n3").assert_fails_with(1, &["namespace orders has nowhere to go", "pinned"]);
+    fleet.run("namespace set orders --replicas 3");
+    fleet.run("node drain n3");
+    fleet.run("node remove n3");
+    assert!(fleet.cluster.process(3).wait_for_exit().success());
+
+    std::fs::remove_dir_all(fleet.cluster.data_dir(3)).unwrap();
+    fleet.add_node(3);
+    fleet.run("node list --settled");
+    assert_eq!(names(&fleet.json("namespace set orders --members n3")["voters"]), ["n3"]);
+    assert_stores_key(&fleet, 3, "orders");
+}
+
+#[test]
+fn node_that_is_removed_while_it_is_down_stops_when_it_returns() {
+    let mut fleet = Fleet::start("directory-lost", 4, [0, 1, 2]);
+    fleet.add_node(3);
+    fleet.run("node list --settled");
+    fleet.run("namespace create gone --members n3");
+    fleet.run("namespace create orders --members n0,n1,n3");
+    fleet.run("namespace set orders --replicas 3");
+    fleet.run("put key value --namespace orders");
+    fleet.cluster.kill(3);
+    fleet.run("namespace remove gone --force --wait false");
+    fleet.run("node remove n3 --force");
+    assert_eq!((fleet.voters("orders"), fleet.json("namespace list").as_array().unwrap().len()), (node_names(&fleet), 2));
+    // A restart makes the others forget that n3 may still be finishing its shutdown.
+    fleet.cluster.kill(0);
+    fleet.start_node(0);
+    fleet.start_node(3);
+    fleet.cluster.process(3).wait_for_log("removed from the cluster");
+    assert_stores_key(&fleet, 2, "orders");
+}
+
+#[tokio::test]
+async fn member_that_etcd_adds_joins_the_directory_and_leaves_with_its_removal() {
+    let mut fleet = Fleet::start("directory-etcd", 4, [0, 1, 2]);
+    fleet.run("namespace create orders");
+    fleet.run("put key value --namespace orders");
+    let client = ClusterClient::new(grpc::channel(fleet.cluster.client_address(0)));
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{}", fleet.cluster.peer_address(3))], is_learner: false };
+    let id = fleet.cluster.retry(async || client.clone().member_add(add.clone()).await).await.into_inner().member.unwrap().id;
+    fleet.cluster.set_initial_members(0..4);
+    fleet.cluster.start_with(3, &JOIN_ARGS);
+    let name = fleet.cluster.peer_address(3).to_owned();
+    fleet.retry(&format!("namespace set orders --members n0,n1,{name}"));
+    fleet.run("namespace set orders --replicas 3");
+    assert_eq!(fleet.retry("status").matches("n3 ").count(), 1);
+
+    fleet.cluster.retry(async || client.clone().member_remove(pb::MemberRemoveRequest { id }).await).await;
+    assert!(fleet.cluster.process(3).wait_for_exit().success());
+    fleet.cluster.wait_for("the directory to forget n3", || (node_names(&fleet) == ["n0", "n1", "n2"]).then_some(()));
+    assert_eq!(fleet.voters("orders"), ["n0", "n1", "n2"]);
+}

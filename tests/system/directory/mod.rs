@@ -1,0 +1,100 @@
+//! The cluster's directory: namespaces and nodes that are created, moved and removed while the cluster runs.
+//!
+//! `cargo xtask full namespaces` runs these tests with more namespaces, by setting `CONCUR_NAMESPACE_COUNT`.
+
+mod growth;
+#[cfg(target_os = "linux")]
+mod idle_cost;
+mod life_cycle;
+mod machines;
+mod protection;
+mod workload;
+
+use crate::{SHORT_TIMEOUTS, cluster, concur};
+use concur_testkit::{Cluster, CommandExt, env_number, text};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+
+/// A cluster that begins with three nodes. Its commands know only their addresses.
+struct Fleet {
+    cluster: Cluster,
+    founders: [usize; 3],
+    /// The command that `concur node add` printed for each added node.
+    start_commands: BTreeMap<usize, String>,
+}
+
+impl Fleet {
+    /// Starts three founders, and reserves addresses for `size` nodes in all.
+    fn start(label: &str, size: usize, founders: [usize; 3]) -> Self {
+        let mut cluster = cluster(label, size).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
+        cluster.set_initial_members(founders);
+        let fleet = Self { cluster: cluster.start_all(), founders, start_commands: BTreeMap::new() };
+        fleet.retry("status");
+        fleet
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.founders.map(|i| self.cluster.client_address(i).to_owned()).into()
+    }
+
+    /// A `concur` command, whose arguments are separated by spaces.
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = concur();
+        command.args(arguments.split_whitespace()).env("CONCUR_ENDPOINTS", self.endpoints().join(","));
+        command.env("CONCUR_TIMEOUT", "60s").env("CONCUR_WAIT_TIME", "170s");
+        command
+    }
+
+    #[track_caller]
+    fn assert_success(&self, command: &mut Command) -> Output {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{command:?}\n{}{}\n{}", text(&output.stdout), text(&output.stderr), self.cluster.log_tails());
+        output
+    }
+
+    #[track_caller]
+    fn run(&self, arguments: &str) -> String {
+        text(&self.assert_success(&mut self.command(arguments)).stdout)
+    }
+
+    #[track_caller]
+    fn json(&self, arguments: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{arguments} -o json"))).unwrap()
+    }
+
+    /// Repeats a command until it succeeds.
+    #[track_caller]
+    fn retry(&self, arguments: &str) -> String {
+        let attempt = || Some(self.command(arguments).output().unwrap()).filter(|output| output.status.success());
+        text(&self.cluster.wait_for(arguments, attempt).stdout)
+    }
+
+    fn voters(&self, namespace: &str) -> Vec<String> {
+        names(&self.json(&format!("namespace describe {namespace}"))["voters"])
+    }
+
+    /// Adds a node, and starts it with the printed command.
+    fn add_node(&mut self, i: usize) {
+        let (peer, client) = (self.cluster.peer_address(i), self.cluster.client_address(i));
+        let reply = self.command(&format!("node add n{i} {peer} --client-url {client}")).json_output();
+        self.start_commands.insert(i, reply["command"].as_str().unwrap().to_owned());
+        self.start_node(i);
+    }
+
+    fn start_node(&mut self, i: usize) {
+        let Some(line) = self.start_commands.get(&i) else { return self.cluster.start(i) };
+        let mut command = concur();
+        command.args(line.split_whitespace().skip(1)).args(SHORT_TIMEOUTS).args(["--log-segment-bytes", "1MiB", "--data-dir"]);
+        command.arg(self.cluster.data_dir(i));
+        self.cluster.spawn(i, &mut command);
+    }
+}
+
+fn names(list: &Value) -> Vec<String> {
+    list.as_array().unwrap().iter().map(|name| name.as_str().unwrap().to_owned()).collect()
+}
+
+fn namespace_count(default: u64) -> usize {
+    env_number("CONCUR_NAMESPACE_COUNT", default) as usize
+}
