@@ -348,7 +348,7 @@ impl Directory {
         let strategy = (environment.find_strategy)(strategy_name).ok_or_else(unknown_strategy)?;
         if is_per_key && strategy.traits.order == Ordering::Total {
             return Err(Invalid(format!(
-                "{} orders all commands totally; per-key order needs a strategy such as epaxos",
+                "{} orders all commands totally; per-key order needs a strategy such as EPaxos",
                 strategy.traits.title
             )));
         }
