@@ -154,7 +154,7 @@ fn learner_is_promoted_under_constant_load() {
 /// A member that lags beyond the feed would need a snapshot, which has later writes. It is told of its removal instead.
 #[test]
 fn removed_member_rejects_requests_and_gets_no_later_write() {
-    for (setup, lag) in protocol_setups(3).into_iter().flat_map(|setup| [(setup.clone(), 0), (setup.clone(), 3), (setup, 200)]) {
+    for (setup, lag) in protocol_setups(3).flat_map(|setup| [(setup.clone(), 0), (setup.clone(), 3), (setup, 200)]) {
         let mut cluster = start_ready_cluster(Setup { retained_bytes_max: 2000, ..setup });
         cluster.converge();
         if lag > 0 {
