@@ -58,6 +58,11 @@ impl Failure {
         self.message
     }
 
+    /// This failure, with `context` before its message.
+    pub(crate) fn with_context(self, context: &str) -> Self {
+        Self { message: format!("{context}: {}", self.message), ..self }
+    }
+
     pub(crate) fn print_and_exit_code(self) -> ExitCode {
         if !self.message.is_empty() {
             print_message(MessageKind::Error, &self.message);

@@ -100,6 +100,8 @@ enum Command {
     Status(cluster::StatusArgs),
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    #[command(subcommand)]
+    Backup(snapshot::BackupCommand),
     Recover(snapshot::RecoverArgs),
     #[command(subcommand)]
     Import(import::ImportCommand),
@@ -145,6 +147,7 @@ impl Command {
             Self::Region(command) => command.run(),
             Self::Status(command) => command.run(),
             Self::Snapshot(command) => command.run(),
+            Self::Backup(command) => command.run(),
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
             Self::Config(command) => command.run(&Cli::command()),

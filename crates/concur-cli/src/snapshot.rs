@@ -1,10 +1,15 @@
-//! `concur snapshot …` and `concur recover`: save and restore snapshots, and recover from a permanent loss of quorum.
+//! `concur snapshot …`, `concur backup …` and `concur recover`: save and restore one namespace or all, and recover from a permanent loss of
+//! quorum.
 //!
 //! A snapshot is verified as it arrives, and renamed into place once it is complete and durable. Restore and recovery work on the files of
 //! a stopped node.
 
+mod backup;
+mod manifest;
 mod save;
 mod summary;
+
+pub(crate) use backup::BackupCommand;
 
 use crate::connection::parse_endpoint;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -188,6 +193,14 @@ impl RestoredMember {
 impl NewMemberArgs {
     /// Creates the member's data directory from snapshot files.
     pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> CliResult<RestoredMember> {
+        self.restore_with(|system, name, data_dir| system.restore(name, data_dir, files, file_options))
+    }
+
+    /// Calls `restore` with the system, the member's name and its data directory.
+    fn restore_with(
+        &self,
+        restore: impl FnOnce(&System, &str, Option<PathBuf>) -> Result<Vec<RestoredNamespace>, RunError>,
+    ) -> CliResult<RestoredMember> {
         let system = self.build_system()?;
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
@@ -196,7 +209,7 @@ impl NewMemberArgs {
                 return Err(Failure::new(ExitStatus::UsageError, "the system has several members: specify the one to create with --name"));
             }
         };
-        let namespaces = system.restore(&name, self.data_dir.clone(), files, file_options).map_err(offline_failure)?;
+        let namespaces = restore(&system, &name, self.data_dir.clone()).map_err(offline_failure)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| system.data_dir_of(&name));
         Ok(RestoredMember { name, data_dir, member_count: system.members.len(), namespaces })
     }

@@ -3,7 +3,9 @@
 //! A logged command never changes its meaning, so a command carries decisions, such as the planner's, and does not make them. Each checks
 //! only the conditions under which it was prepared.
 
-use crate::{Directory, DirectoryError, Holder, Lifecycle, Namespace, NamespaceSpec, Node, NodeState, Placement, Region};
+use crate::{
+    Directory, DirectoryError, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Placement, Region,
+};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer};
@@ -38,6 +40,8 @@ pub enum Command {
     Report(GroupReport),
     /// A node has carried out the erase order of this epoch.
     ConfirmErase { id: GroupId, node: String, epoch: Epoch },
+    /// Lists a namespace that was restored or recovered with these settings. They apply unless its specification has changed since.
+    Adopt { group: GroupReport, settings: NamespaceSettings },
 }
 
 /// A group, and one of its configurations.
@@ -87,6 +91,7 @@ impl Directory {
             Command::Remove { id, frees_name } => self.remove(id, frees_name),
             Command::Report(report) => self.record_report(report),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch),
+            Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
         }
         self.version += 1;
         Ok(())
@@ -180,6 +185,14 @@ impl Directory {
         let (generation, lifecycle, target, first_configuration) = (0, Lifecycle::Ready, None, None);
         self.namespaces
             .insert(id, Namespace { name, is_per_key, spec, generation, lifecycle, target, configuration, first_configuration, holders });
+    }
+
+    fn adopt_with_settings(&mut self, group: GroupReport, settings: NamespaceSettings) {
+        let id = group.id;
+        self.adopt(group);
+        if let Some(namespace) = self.namespaces.get_mut(&id).filter(|namespace| namespace.generation == 0) {
+            (namespace.generation, namespace.spec.settings) = (1, settings);
+        }
     }
 
     fn add_members_as_nodes(&mut self, configuration: &Configuration) {
@@ -307,4 +320,5 @@ wire_enum!(Command {
     9 => Remove { id, frees_name },
     10 => Report(report),
     11 => ConfirmErase { id, node, epoch },
+    12 => Adopt { group, settings },
 });

@@ -43,6 +43,7 @@ pub mod random;
 mod startup;
 mod sync_observer;
 
+pub use concur_directory::NamespaceSettings;
 pub use config::{GroupOptions, NodeConfig, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{AdminError, DirectoryHandle, HostedGroups, HostedRecord, directory_id};

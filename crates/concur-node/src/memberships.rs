@@ -6,6 +6,7 @@ use super::error::NodeError;
 use super::ids::group_id;
 use super::join::JoinedGroup;
 use super::metadata_files::stored_namespaces;
+use concur_core::GroupId;
 use concur_peers::Configuration;
 use concur_store::engine::RedbEngine;
 
@@ -17,7 +18,7 @@ pub(super) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engin
         if memberships.iter().any(|membership| membership.group.id == id) {
             continue;
         }
-        let Some(configuration) = stored_configuration(engine, &namespace)? else { continue };
+        let Some(configuration) = stored_configuration(engine, id, &namespace)? else { continue };
         if config.initial_cluster_only_at_bootstrap {
             // etcd's flags cannot describe namespaces.
             memberships.extend(config.memberships_of_joined_groups(
@@ -42,14 +43,17 @@ pub(super) fn apply_hosted(
     identity: &ClusterIdentity,
     engine: &RedbEngine,
 ) -> Result<bool, NodeError> {
-    let has_directory = hosted.groups.contains_key(&directory_id()) || memberships.iter().any(|member| member.group.id == directory_id());
+    let has_joined_directory = memberships.iter().any(|member| member.group.id == directory_id());
+    let has_directory =
+        hosted.groups.contains_key(&directory_id()) || has_joined_directory && !hosted.tombstones.contains_key(&directory_id());
     for membership in std::mem::take(memberships) {
         let (id, namespace) = (membership.group.id, &membership.group.name);
         if hosted.groups.contains_key(&id) || hosted.tombstones.contains_key(&id) {
             continue;
         }
         // The directory may know that name, even if this node does not.
-        if has_directory && !membership.has_joined && stored_configuration(engine, namespace)?.is_none() {
+        let may_be_taken = has_directory || hosted.groups.values().any(|record| record.name == *namespace);
+        if may_be_taken && !membership.has_joined && stored_configuration(engine, id, namespace)?.is_none() {
             tracing::warn!(namespace, "this cluster has a directory, so its file creates no namespace: use `concur namespace create`");
             continue;
         }
@@ -76,7 +80,7 @@ pub(super) fn discover_added(
     }
     let mut known_configurations = std::collections::BTreeMap::new();
     for Membership { group, configuration, has_joined, .. } in memberships {
-        let stored = stored_configuration(engine, &group.name)?;
+        let stored = stored_configuration(engine, group.id, &group.name)?;
         known_configurations
             .extend(stored.or_else(|| has_joined.then(|| configuration.clone())).map(|configuration| (group.id, configuration)));
     }
@@ -107,8 +111,8 @@ pub(super) fn discover_added(
     )
 }
 
-fn stored_configuration(engine: &RedbEngine, namespace: &str) -> Result<Option<Configuration>, NodeError> {
-    let entries = concur_replica::read_replica_entries(&engine.stored_state(group_id(namespace), 0)?);
+fn stored_configuration(engine: &RedbEngine, id: GroupId, namespace: &str) -> Result<Option<Configuration>, NodeError> {
+    let entries = concur_replica::read_replica_entries(&engine.stored_state(id, 0)?);
     entries
         .and_then(|entries| concur_replica::configuration_of(&entries))
         .map_err(|error| NodeError::Corrupt { group: namespace.into(), error })

@@ -36,6 +36,38 @@ pub(super) fn check_restore_finished(data_dir: &Path) -> Result<(), NodeError> {
     Ok(())
 }
 
+/// The file that exists while a forced recovery rewrites a data directory.
+const RECOVERY_FILE: &str = "recovering";
+
+/// Whether a forced recovery has begun to rewrite a data directory, and has not finished.
+pub fn is_recovery_unfinished(data_dir: &Path) -> bool {
+    data_dir.join(RECOVERY_FILE).exists()
+}
+
+/// Keeps the node from starting until [`finish_recovery`] is called.
+pub fn begin_recovery(dir: &DataDir) -> Result<(), NodeError> {
+    let path = dir.root().join(RECOVERY_FILE);
+    write_atomic(&path, b"").map_err(io(format!("cannot write {}", path.display())))
+}
+
+/// Lets the node start again.
+pub fn finish_recovery(dir: &DataDir) -> Result<(), NodeError> {
+    let path = dir.root().join(RECOVERY_FILE);
+    let remove = || std::fs::remove_file(&path).and_then(|()| std::fs::File::open(dir.root())?.sync_all());
+    remove().map_err(io(format!("cannot remove {}", path.display())))
+}
+
+/// Rejects a directory with an unfinished recovery, because some of its groups may still belong to the old cluster.
+pub(super) fn check_recovery_finished(data_dir: &Path) -> Result<(), NodeError> {
+    if is_recovery_unfinished(data_dir) {
+        return Err(invalid_data_error(
+            data_dir,
+            "a forced recovery of it was interrupted or is still running. Run `concur recover` again",
+        ));
+    }
+    Ok(())
+}
+
 /// Rejects a directory that has lost its join record, because the node would vote as an initial member.
 pub(super) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Result<(), NodeError> {
     if has_join_record {

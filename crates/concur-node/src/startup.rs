@@ -38,6 +38,7 @@ pub(crate) struct OpenedStorage {
 pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTransport) -> Result<OpenedStorage, NodeError> {
     reject_etcd_directory(&config.data_dir)?;
     metadata_files::check_restore_finished(&config.data_dir)?;
+    metadata_files::check_recovery_finished(&config.data_dir)?;
     let clock = Clock::start();
     let last_alive_ms = metadata_files::last_alive_ms(&config.data_dir).unwrap_or_else(|| clock.wall_clock_ms());
     let is_restart = DataDir::peek_identity(&config.data_dir)?.is_some();

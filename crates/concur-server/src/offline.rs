@@ -17,13 +17,14 @@ pub use concur_etcd_api::storage_format::{
 };
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
+pub use concur_node::group_id;
 pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
-pub use snapshot::{RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore};
+pub use snapshot::{NamespaceBackup, RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore, restore_backup};
 
 use concur_core::GroupId;
 use concur_node::join::{JoinRecord, added_namespaces};
 use concur_node::metadata_files::stored_namespaces;
-use concur_node::{NodeError, group_id};
+use concur_node::{HostedGroups, NodeError};
 use concur_store::dir::{DataDir, DirError};
 use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;
@@ -73,7 +74,8 @@ pub enum OfflineError {
     },
     /// A snapshot belongs to a namespace that is not configured.
     #[error(
-        "{} belongs to the namespace with id {group:016x}, but the system has only {namespaces}. Add that namespace, or omit the file",
+        "{} belongs to the namespace with id {group:016x}, but the system has only {namespaces}. Add that namespace, or omit the file. \
+        If `concur namespace create` made the namespace, use `concur backup save` and `concur backup restore`",
         path.display()
     )]
     NoNamespace {
@@ -139,6 +141,9 @@ pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
 
 /// Returns the name of a group's namespace as recorded in a data directory, or else the group's id.
 pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
+    if let Some(record) = HostedGroups::read(data_dir).ok().and_then(|mut hosted| hosted.groups.remove(&group)) {
+        return record.name;
+    }
     let joined_groups = JoinRecord::read(data_dir).ok().flatten().into_iter().flat_map(|joined_groups| joined_groups.groups);
     let joined_groups =
         joined_groups.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined_groups| joined_groups.namespace);

@@ -12,7 +12,7 @@ use concur_kv_service::auth::AuthOptions;
 use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::{InProcessTransport, Node, NodeConfig, NodeError, PeerTransport, StreamProtocol};
 use concur_server::SPLIT_TXN_OPS_MAX;
-use concur_server::offline::{self, FileOptions, RestoredNamespace};
+use concur_server::offline::{self, FileOptions, NamespaceBackup, RestoredNamespace};
 use concur_server::{ClientFrontend, NodeOptions};
 use concur_tls::Dialer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,6 +270,25 @@ impl System {
         let mut options = self.node_options(name)?;
         options.data_dir = data_dir.unwrap_or(options.data_dir);
         Ok(offline::restore(&options, snapshots, file_options)?)
+    }
+
+    /// Like [`restore`](Self::restore), but also restores the namespaces that this system does not list; see
+    /// [`offline::restore_backup`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`restore`](Self::restore).
+    pub fn restore_backup(
+        &self,
+        name: &str,
+        data_dir: Option<PathBuf>,
+        backup: &[NamespaceBackup],
+        file_options: FileOptions,
+    ) -> Result<Vec<RestoredNamespace>, RunError> {
+        self.validate()?;
+        let mut options = self.node_options(name)?;
+        options.data_dir = data_dir.unwrap_or(options.data_dir);
+        Ok(offline::restore_backup(&options, backup, file_options)?)
     }
 
     /// The protocol with which a member dials its peers. A member that runs by itself uses the default even if the network is in-process.

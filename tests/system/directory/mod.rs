@@ -8,6 +8,7 @@ mod idle_cost;
 mod life_cycle;
 mod machines;
 mod protection;
+mod recovery;
 mod workload;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};

@@ -9,9 +9,9 @@ use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_testkit::{CommandExt, grpc};
 use tonic::Code;
 
-const ROOT: &str = "--user root:secret";
+pub(super) const ROOT: &str = "--user root:secret";
 
-async fn enable_auth(fleet: &Fleet) {
+pub(super) async fn enable_auth(fleet: &Fleet) {
     let mut auth = AuthClient::new(grpc::channel(fleet.cluster.client_address(0)));
     for name in ["root", "app"] {
         auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() }).await.unwrap();

@@ -4,10 +4,12 @@
 use super::io_failure;
 use super::summary::{self, concur_details, concur_headline, concur_json};
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
+use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur::offline::{self, EtcdSummary, FileOptions, SnapshotInfo, Summary};
+use concur_client::directory::{ClusterView, NamespaceState, NamespaceView};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{self, maintenance_client::MaintenanceClient};
@@ -58,15 +60,8 @@ impl SaveArgs {
     fn run_concur(self) -> CliResult {
         block_on(async move {
             let connection = self.connect().await?;
-            let mut client = client!(ConcurClient, connection);
-            let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: self.namespace.clone() })).await?;
-            let temp_path = temporary_path(&self.file);
-            let write_result = write_concur_snapshot(&connection, chunks, &temp_path).await;
-            if write_result.is_err() {
-                drop(std::fs::remove_file(&temp_path));
-            }
-            let (summary, bytes) = write_result?;
-            rename_durably(&temp_path, &self.file)?;
+            let (summary, bytes) = save_snapshot(&connection, &self.namespace, &self.file).await?;
+            self.report_omissions().await;
             let namespace = if self.namespace.is_empty() { "default" } else { &self.namespace };
             let mut value = concur_json(&summary, &self.file, bytes);
             value["namespace"] = namespace.into();
@@ -80,6 +75,30 @@ impl SaveArgs {
                 )
             })
         })
+    }
+
+    /// Names the namespaces that the file lacks. A server that cannot list them does not fail the command.
+    async fn report_omissions(&self) {
+        let list = async { DirectorySession::open(&self.connect_args).await?.list().await };
+        let Ok(Ok(view)) = tokio::time::timeout(self.connect_args.timeout, list).await else { return };
+        let is_saved = |namespace: &&NamespaceView| match self.namespace.as_str() {
+            "" => namespace.is_primary || !view.has_directory && (namespace.name == "default" || view.namespaces.len() == 1),
+            name => namespace.name == name,
+        };
+        let others = serving_namespaces(&view).filter(|namespace| !is_saved(namespace));
+        let others: Vec<_> = others.map(|namespace| namespace.name.as_str()).collect();
+        if !others.is_empty() {
+            let message = format!("this snapshot leaves out {}: `concur backup save` saves every namespace", others.join(", "));
+            print_message(MessageKind::Note, &message);
+        }
+        if let Some(NamespaceView { name, id, .. }) = serving_namespaces(&view).find(is_saved)
+            && *id != offline::group_id(name)
+            && self.file_format == SnapshotFormat::Concur
+        {
+            let message =
+                format!("`concur snapshot restore` cannot restore {name}, which was created at run time: use `concur backup save`");
+            print_message(MessageKind::Warning, &message);
+        }
     }
 
     /// Connects to a member of the namespace.
@@ -103,11 +122,43 @@ impl SaveArgs {
             }
             let (summary, bytes) = write_result?;
             rename_durably(&temp_path, &self.file)?;
+            self.report_omissions().await;
             let mut value = summary::etcd_json(&summary, &self.file, bytes);
             value["asked"] = connection.endpoint.clone().into();
             self.output.print(&value, |_| format!("{}   {}\n", self.file.display(), summary::etcd_headline(&summary, bytes)))
         })
     }
+}
+
+/// The namespaces that serve clients.
+pub(super) fn serving_namespaces(view: &ClusterView) -> impl Iterator<Item = &NamespaceView> {
+    view.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
+}
+
+/// Saves a verified snapshot in Concur's format. Returns its summary and its size.
+pub(super) async fn save_snapshot(connection: &Connection, namespace: &str, file: &Path) -> CliResult<(Summary, u64)> {
+    let mut client = client!(ConcurClient, connection);
+    let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: namespace.into() })).await?;
+    let temp_path = temporary_path(file);
+    let write_result = write_concur_snapshot(connection, chunks, &temp_path).await;
+    if write_result.is_err() {
+        drop(std::fs::remove_file(&temp_path));
+    }
+    let saved = write_result?;
+    rename_durably(&temp_path, file)?;
+    Ok(saved)
+}
+
+/// Writes a small file that appears only once it is complete and durable.
+pub(super) fn write_durably(file: &Path, contents: &[u8]) -> CliResult {
+    let temp_path = temporary_path(file);
+    let write = || {
+        let mut temp_file = create_private_file(&temp_path)?;
+        temp_file.write_all(contents)?;
+        temp_file.sync_all()
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(&temp_path))).map_err(|error| io_failure("write", &temp_path, &error))?;
+    rename_durably(&temp_path, file)
 }
 
 /// Streams an etcd snapshot to a file, and verifies the complete file.
@@ -254,6 +305,10 @@ fn temporary_path(file: &Path) -> PathBuf {
 
 fn rename_durably(temp_path: &Path, file: &Path) -> CliResult {
     std::fs::rename(temp_path, file).map_err(|error| io_failure("rename the snapshot to", file, &error))?;
+    sync_parent(file)
+}
+
+pub(super) fn sync_parent(file: &Path) -> CliResult {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| io_failure("sync", directory, &error))
 }

@@ -104,8 +104,18 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
         text += &format!("{namespace}: continues at revision {revision}{checkpoint_note}\n");
     }
     let name = recovered.first().and_then(|recovered| recovered.after.members.first()).map_or("NAME", |member| &member.name);
+    let has_directory = |recovered: &RecoveredGroup| {
+        let is_created = concur::offline::group_id(&concur::offline::namespace_name(data_dir, recovered.group)) != recovered.group;
+        is_created || !recovered.before.directory_founders.is_empty()
+    };
+    let command = if recovered.iter().any(has_directory) {
+        text += "dropped the cluster's directory: the namespaces above are pinned, and any others are lost\n";
+        "concur node add"
+    } else {
+        "concur member add"
+    };
     text + &format!(
-        "next: start {name} on {} with `concur serve`, as before; then add members with `concur member add`, each with an empty data directory.\n\
+        "next: start {name} on {} with `concur serve`, as before; then add members with `{command}`, each with an empty data directory.\n\
          Never start the other members on their old data directories: delete or archive them\n",
         data_dir.display()
     )

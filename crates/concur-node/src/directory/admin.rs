@@ -1,7 +1,7 @@
 //! `DirectoryHandle` carries out operators' requests. The first request that changes something founds the directory.
 
 use super::agent::{own_node, unreachable_nodes};
-use super::{AdminError, DirectoryContext, directory_id};
+use super::{AdminError, DirectoryContext, HostedGroups, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
@@ -147,7 +147,11 @@ impl DirectoryHandle {
 
     /// The directory that this cluster would have, judging by this node's groups.
     fn preview_directory(&self, snapshot: &NodeSnapshot) -> Directory {
-        let (mut directory, groups) = (Directory::default(), snapshot.groups.values().map(LocalGroup::report).collect());
+        let (mut directory, groups) = (Directory::default(), snapshot.groups.values().map(LocalGroup::report).collect::<Vec<_>>());
+        for command in HostedGroups::read(&self.0.node.config.data_dir).unwrap_or_default().adoption_commands(&groups) {
+            // An adoption cannot fail.
+            let _ = directory.execute(command);
+        }
         let regions = self.0.node.config.jurisdictions.clone();
         // This fails only if the node has no group.
         let _ = directory.execute(Command::Register { node: own_node(&self.0, snapshot), incarnation: 1, groups, regions });

@@ -217,9 +217,13 @@ impl Agent {
             known.incarnation != incarnation || !known.has_disk() || (known.client != node.client && !node.client.is_empty())
         });
         if is_outdated || !groups.is_empty() {
-            let command = Command::Register { node, incarnation, groups, regions: context.node.config.jurisdictions.clone() };
+            let mut commands = self.hosted.adoption_commands(&groups);
+            commands.push(Command::Register { node, incarnation, groups, regions: context.node.config.jurisdictions.clone() });
             self.start_job(Job::Register, async move {
-                context.execute(command, None).await.map_err(|error| describe("register this node", &error))
+                for command in commands {
+                    context.execute(command, None).await.map_err(|error| describe("register this node", &error))?;
+                }
+                Ok(())
             });
         }
     }

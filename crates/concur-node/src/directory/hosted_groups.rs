@@ -4,7 +4,7 @@
 use crate::error::{NodeError, io};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_struct};
-use concur_directory::NamespaceSettings;
+use concur_directory::{Command, GroupReport, NamespaceSettings};
 use concur_peers::Configuration;
 use concur_store::dir::{read_checksummed, write_checksummed};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,8 @@ pub struct HostedGroups {
     pub groups: BTreeMap<GroupId, HostedRecord>,
     /// For each group that this node was ordered to erase, the epoch of the last order. Such a group runs only if `groups` lists it.
     pub tombstones: BTreeMap<GroupId, Epoch>,
-    /// The settings of the groups, each with the generation of its specification.
+    /// The settings of the groups, each with the generation of its specification. Generation 0 marks the settings that a restore or a
+    /// forced recovery has kept for the next directory.
     pub settings: BTreeMap<GroupId, (u64, NamespaceSettings)>,
     /// The groups that are still being created, and are hidden from clients.
     pub hidden: BTreeSet<GroupId>,
@@ -59,6 +60,15 @@ impl HostedGroups {
             "cannot read {}, which records the namespaces of this node. Move the data directory away and rebuild the node from its peers",
             path.display()
         )))
+    }
+
+    /// The commands that give a new directory the settings that were kept for these groups.
+    pub(super) fn adoption_commands(&self, groups: &[GroupReport]) -> Vec<Command> {
+        let command = |group: &GroupReport| match self.settings.get(&group.id)? {
+            (0, settings) => Some(Command::Adopt { group: group.clone(), settings: settings.clone() }),
+            _ => None,
+        };
+        groups.iter().filter_map(command).collect()
     }
 
     /// Replaces the file atomically.

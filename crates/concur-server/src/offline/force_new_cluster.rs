@@ -4,20 +4,31 @@
 //! acknowledged or not, because the lost members can no longer report which were. In a partial order they are the entries that it knows to
 //! be committed. Writes that other members acknowledged and this node never received are lost. If those members returned, they would
 //! continue a separate history.
+//!
+//! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. The next request to the directory founds a
+//! new one, which adopts the recovered namespaces.
+//!
+//! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
+//! may be repeated.
 
 use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, Strategy, Time};
-use concur_kv::{Kv, state_summary};
-use concur_node::NodeError;
+use concur_kv::{Kv, Revision, state_summary};
 use concur_node::join::{JoinRecord, added_namespaces};
-use concur_node::metadata_files::{check_state_file, last_alive_ms, record_last_alive};
+use concur_node::metadata_files::{
+    begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive,
+};
 use concur_node::random::random_run_id;
+use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id};
 use concur_peers::{Configuration, Role};
-use concur_replica::{Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, rebase_to_epoch};
+use concur_replica::{
+    Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
+};
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,19 +55,18 @@ pub struct RecoveredGroup {
 }
 
 /// Makes the node that owns `data_dir` the only member of each of its groups, without contacting other members. `find_strategy` looks up
-/// the strategies that its groups use.
+/// the strategies that its groups use. If the cluster has a directory, the node drops its replica of it.
 ///
 /// # Errors
 ///
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened or its data
 /// is corrupt.
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    let groups = recover_groups(data_dir, find_strategy, false)?;
-    if groups.is_empty() { Err(OfflineError::Nothing { path: data_dir.to_owned() }) } else { Ok(groups) }
+    recover_groups(data_dir, find_strategy, false)
 }
 
 /// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
-/// skips a directory without data and any group that has no other member.
+/// skips a data directory without data and any group that has no other member. A cluster of one node keeps its directory.
 ///
 /// # Errors
 ///
@@ -73,47 +83,178 @@ fn recover_groups(
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
     last_alive_ms.map_or(Ok(()), |wall_ms| record_last_alive(&dir, wall_ms))?;
-    let (has_joined, added_groups) = (JoinRecord::read(dir.root())?.is_some(), added_namespaces::read(dir.root())?);
-    let (log, mut recovered) = Log::open(dir.log_disk()?, dir.log_options()).map_err(NodeError::from)?;
+    let (mut log, recovered_log) = Log::open(dir.log_disk()?, dir.log_options()).map_err(NodeError::from)?;
     dir.mark_log_created()?;
-    check_state_file(&dir, recovered.is_truncated)?;
-    drop(log);
-    let mut engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
-    let reader = engine.reader();
-    let mut groups = Vec::new();
-    for group in reader.groups()? {
-        let Some(view) = reader.view(group)? else { continue };
-        let entries = view.entries()?.collect::<Result<StateEntries, _>>()?;
-        let corruption_error = |error| NodeError::Corrupt { group: super::namespace_name(data_dir, group), error };
-        let old_configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
-        let stored_revision = store_revision(&entries).map_err(corruption_error)?;
-        let records = recovered.groups.remove(&group).unwrap_or_default();
-        let is_joined_group = has_joined || added_groups.iter().any(|added_group| added_group.id == group);
-        let survivor = Survivor { identity: dir.identity(), has_joined: is_joined_group, group, find_strategy };
-        let (entries, term) = survivor.replay_log(entries, records).map_err(corruption_error)?;
-        let is_sole_voter = |configuration: Configuration| matches!(&configuration.members[..], [member] if member.name == dir.identity().name && member.role.votes());
-        if skip_if_sole_voter && configuration_of(&entries).map_err(corruption_error)?.is_some_and(is_sole_voter) {
+    check_state_file(&dir, recovered_log.is_truncated)?;
+    let mut node = StoppedNode::open(&dir, recovered_log.groups, find_strategy)?;
+
+    let name = &dir.identity().name;
+    let (mut kept_groups, mut dropped_groups, mut last_replayed) = (BTreeMap::new(), Vec::new(), None);
+    for group in node.namespace_groups()? {
+        // Hold only one state in memory.
+        drop(last_replayed.take());
+        match node.replay_group(group)? {
+            Some(replayed) => {
+                kept_groups.insert(group, replayed.configuration.clone());
+                last_replayed = Some(replayed);
+            }
+            None => dropped_groups.push(group),
+        }
+    }
+    let is_interrupted = is_recovery_unfinished(data_dir);
+    if kept_groups.is_empty() && !is_interrupted {
+        return if skip_if_sole_voter { Ok(Vec::new()) } else { Err(OfflineError::Nothing { path: data_dir.to_owned() }) };
+    }
+    let directory = node.directory_configuration()?.or_else(|| kept_groups.values().find_map(Configuration::founded_directory));
+    let is_only_node = dropped_groups.is_empty() && kept_groups.values().chain(&directory).all(|group| is_sole_voter(group, name));
+    if skip_if_sole_voter && is_only_node && !is_interrupted {
+        return Ok(Vec::new());
+    }
+
+    begin_recovery(&dir)?;
+    let mut recovered_groups = Vec::new();
+    // The last group comes first, because its state is still in memory.
+    for (&group, configuration) in kept_groups.iter().rev() {
+        let replayed = last_replayed.take();
+        if skip_if_sole_voter && is_sole_voter(configuration, name) && configuration.directory_founders.is_empty() {
             continue;
         }
-        let (new_configuration, changed_entries) =
-            rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
-        if new_configuration.members.is_empty() {
-            return Err(corruption_error(Corrupt::new(format!("{} is not among its members", dir.identity().name))).into());
-        }
-        let revision = store_revision(&entries).map_err(corruption_error)?;
-        install_state(&mut engine, group, entries, changed_entries)?;
-        groups.push(RecoveredGroup {
-            group,
-            before: old_configuration,
-            after: new_configuration,
-            revision,
-            kept_revision: stored_revision,
-        });
+        let Some(replayed) = replayed.map_or_else(|| node.replay_group(group), |replayed| Ok(Some(replayed)))? else { continue };
+        install_state(&mut node.engine, group, replayed.entries, replayed.changed_entries)?;
+        recovered_groups.push(replayed.result);
     }
-    Ok(groups)
+    recovered_groups.reverse();
+    if directory.is_some() || node.uses_directory {
+        // The next directory has the same group id, so it must find neither state nor votes.
+        log.remove_group(directory_id());
+        log.write().and_then(|_| log.sync()).map_err(NodeError::from)?;
+        install_state(&mut node.engine, directory_id(), Vec::new(), Vec::new())?;
+        dropped_groups.push(directory_id());
+        without_directory(node.hosted, &dropped_groups).write(data_dir)?;
+    }
+    finish_recovery(&dir)?;
+    Ok(recovered_groups)
 }
 
-/// Replaces the engine's state with a snapshot. The last changed entry is the mark.
+fn is_sole_voter(configuration: &Configuration, name: &str) -> bool {
+    matches!(&configuration.members[..], [member] if member.name == name && member.role.votes())
+}
+
+/// What a node hosts once its directory is gone. The tombstones also stop the groups that its configuration or its join record lists.
+fn without_directory(mut hosted: HostedGroups, dropped_groups: &[GroupId]) -> HostedGroups {
+    for group in dropped_groups {
+        hosted.groups.remove(group);
+        hosted.settings.remove(group);
+        hosted.tombstones.entry(*group).or_default();
+    }
+    hosted.hidden.clear();
+    // The next directory counts generations from the start.
+    hosted.settings.values_mut().for_each(|(generation, _)| *generation = 0);
+    hosted
+}
+
+/// The data of the surviving node.
+struct StoppedNode<'a> {
+    dir: &'a DataDir,
+    engine: RedbEngine,
+    records: BTreeMap<GroupId, Vec<Bytes>>,
+    hosted: HostedGroups,
+    join_record: Option<JoinRecord>,
+    added_groups: BTreeSet<GroupId>,
+    /// Whether the node has or had a replica of the directory.
+    uses_directory: bool,
+    find_strategy: fn(&str) -> Option<Strategy>,
+}
+
+/// A group whose log has been applied in memory.
+struct ReplayedGroup {
+    /// The configuration at the end of the log.
+    configuration: Configuration,
+    entries: StateEntries,
+    /// The entries that start the forced epoch.
+    changed_entries: StateEntries,
+    result: RecoveredGroup,
+}
+
+impl<'a> StoppedNode<'a> {
+    fn open(
+        dir: &'a DataDir,
+        records: BTreeMap<GroupId, Vec<Bytes>>,
+        find_strategy: fn(&str) -> Option<Strategy>,
+    ) -> Result<Self, OfflineError> {
+        let (hosted, join_record) = (HostedGroups::read(dir.root())?, JoinRecord::read(dir.root())?);
+        let added_groups = added_namespaces::read(dir.root())?.iter().map(|group| group.id).collect();
+        let uses_directory = hosted.groups.contains_key(&directory_id())
+            || hosted.tombstones.contains_key(&directory_id())
+            || join_record.iter().flat_map(|record| &record.groups).any(|group| group.id == directory_id());
+        let engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
+        Ok(Self { dir, engine, records, hosted, join_record, added_groups, uses_directory, find_strategy })
+    }
+
+    /// The groups of the namespaces that the node has not erased, and was not ordered to erase.
+    fn namespace_groups(&self) -> Result<BTreeSet<GroupId>, OfflineError> {
+        let (reader, mut groups) = (self.engine.reader(), BTreeSet::from_iter(self.hosted.groups.keys().copied()));
+        for group in reader.groups()? {
+            if !self.hosted.tombstones.contains_key(&group) && reader.mark(group)?.is_some_and(|mark| !mark.is_empty()) {
+                groups.insert(group);
+            }
+        }
+        groups.remove(&directory_id());
+        Ok(groups)
+    }
+
+    /// The latest configuration of the directory that the node has stored.
+    fn directory_configuration(&self) -> Result<Option<Configuration>, OfflineError> {
+        let entries = read_replica_entries(&self.engine.stored_state(directory_id(), 0)?);
+        let stored =
+            entries.and_then(|entries| configuration_of(&entries)).map_err(|error| self.corruption_error(directory_id(), error))?;
+        Ok(stored.or_else(|| Some(self.hosted.groups.get(&directory_id())?.configuration.clone())))
+    }
+
+    /// Computes a group's recovered state, and writes nothing. Returns `None` for a namespace that the directory was still creating, or was
+    /// moving to or from this node, if the node has no copy to continue from.
+    fn replay_group(&self, group: GroupId) -> Result<Option<ReplayedGroup>, OfflineError> {
+        let corruption_error = |error| self.corruption_error(group, error);
+        let entries = match self.engine.reader().view(group)? {
+            Some(view) => view.entries()?.collect::<Result<StateEntries, _>>()?,
+            None => Vec::new(),
+        };
+        let (identity, record) = (self.dir.identity(), self.hosted.groups.get(&group));
+        let has_joined = record.map_or(self.join_record.is_some() || self.added_groups.contains(&group), |record| record.has_joined);
+        let before = match (configuration_of(&entries).map_err(corruption_error)?, record) {
+            (Some(configuration), _) => configuration,
+            (None, Some(_)) if has_joined => return Ok(None),
+            // A new namespace may be entirely in the log.
+            (None, Some(record)) => record.configuration.clone(),
+            (None, None) => return Err(corruption_error(Corrupt::new("the state has no membership"))),
+        };
+        let (ordering, kept_revision) = ordering_and_revision(&entries, record).map_err(corruption_error)?;
+        let survivor = Survivor { identity, has_joined, group, find_strategy: self.find_strategy };
+        let records = self.records.get(&group).cloned().unwrap_or_default();
+        let (entries, term) = survivor.replay_log(before.clone(), ordering, entries, records).map_err(corruption_error)?;
+        let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
+        let (_, revision) = ordering_and_revision(&entries, record).map_err(corruption_error)?;
+        let is_member = configuration.member_by_name(&identity.name).is_some();
+        // A namespace that no client has written to may still lack the users that protect it.
+        let is_unfinished = self.hosted.hidden.contains(&group) && revision == Revision::EMPTY.0;
+        if is_unfinished || !is_member && self.uses_directory {
+            return Ok(None);
+        }
+        if !is_member {
+            return Err(corruption_error(Corrupt::new(format!("{} is not among its members", identity.name))));
+        }
+        let (after, changed_entries) =
+            rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
+        let result = RecoveredGroup { group, before, after, revision, kept_revision };
+        Ok(Some(ReplayedGroup { configuration, entries, changed_entries, result }))
+    }
+
+    fn corruption_error(&self, group: GroupId, error: Corrupt) -> OfflineError {
+        NodeError::Corrupt { group: super::namespace_name(self.dir.root(), group), error }.into()
+    }
+}
+
+/// Replaces the engine's state with a snapshot. The last changed entry is the mark. Without entries, this erases the group.
 fn install_state(engine: &mut RedbEngine, group: GroupId, entries: StateEntries, changed_entries: StateEntries) -> Result<(), EngineError> {
     let mark = changed_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
     engine.begin_install(group)?;
@@ -121,13 +262,8 @@ fn install_state(engine: &mut RedbEngine, group: GroupId, entries: StateEntries,
     engine.finish_install(group, &mark)
 }
 
-/// The store's revision.
-fn store_revision(entries: &[(Bytes, Bytes)]) -> Result<i64, Corrupt> {
-    Ok(ordering_and_revision(entries)?.1)
-}
-
-/// The store's ordering and revision.
-fn ordering_and_revision(entries: &[(Bytes, Bytes)]) -> Result<(concur_kv::Ordering, i64), Corrupt> {
+/// The store's ordering and revision. `record` supplies them for a new namespace that has stored nothing yet.
+fn ordering_and_revision(entries: &[(Bytes, Bytes)], record: Option<&HostedRecord>) -> Result<(concur_kv::Ordering, i64), Corrupt> {
     for (key, value) in entries {
         if let Some(key) = machine_key(key)
             && let Some((ordering, revision)) = state_summary(&key, value)?
@@ -135,7 +271,9 @@ fn ordering_and_revision(entries: &[(Bytes, Bytes)]) -> Result<(concur_kv::Order
             return Ok((ordering, revision.0));
         }
     }
-    Err(Corrupt::new("the state is not that of a key-value store"))
+    let record = record.filter(|_| entries.iter().all(|(key, _)| machine_key(key).is_none()));
+    let record = record.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
+    Ok(if record.is_per_key { (concur_kv::Ordering::PerKey, 0) } else { (concur_kv::Ordering::Total, Revision::EMPTY.0) })
 }
 
 /// The surviving node in one group.
@@ -149,15 +287,19 @@ struct Survivor<'a> {
 
 impl Survivor<'_> {
     /// Applies the log's records to the stored state. Also returns the last term.
-    fn replay_log(&self, entries: StateEntries, records: Vec<Bytes>) -> Result<(StateEntries, u64), Corrupt> {
-        let configuration = configuration_of(&entries)?.ok_or_else(|| Corrupt::new("the state has no membership"))?;
+    fn replay_log(
+        &self,
+        configuration: Configuration,
+        ordering: concur_kv::Ordering,
+        entries: StateEntries,
+        records: Vec<Bytes>,
+    ) -> Result<(StateEntries, u64), Corrupt> {
         let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(|| {
             Corrupt::new(format!("the group uses the strategy `{}`, which this binary does not support", configuration.strategy))
         })?;
         let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0)) };
         let is_total_order = strategy.traits.order == Ordering::Total;
         let configuration = if is_total_order { with_sole_voting_weight(configuration, me) } else { configuration };
-        let (ordering, _) = ordering_and_revision(&entries)?;
         let kv = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
         let wall_ms = logged_ms_of(&entries)?;
         let mut output = Output::default();
@@ -219,6 +361,7 @@ impl Survivor<'_> {
         (new_configuration.counts, new_configuration.first, new_configuration.asked, new_configuration.chosen, new_configuration.history) =
             (None, None, new_configuration.epoch, false, new_configuration.epoch);
         new_configuration.quorums_by_region = false;
+        new_configuration.directory_founders.clear();
         new_configuration
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Every member of the new cluster is restored from the same files, and all derive the same cluster id. That id differs from any earlier
 //! cluster's, because it depends on the files' contents as well as on the member names and the token.
+//!
+//! A *backup* names the namespace of each file, so it also restores namespaces that the configuration lacks. They get the ids of their
+//! names, and the file `hosted` makes the node start them.
 
 use super::staging::Staging;
 use super::{
@@ -9,11 +12,11 @@ use super::{
 };
 use crate::options::NodeOptions;
 use bytes::Bytes;
-use concur_core::{Corrupt, Epoch, GroupId, Ordering};
+use concur_core::{Corrupt, Epoch, GroupId, Ordering, ReplicaSet};
 use concur_kv::{Revision, RevisionBump, state_summary};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
-use concur_node::{GroupOptions, NodeConfig, NodeError, metadata_files};
+use concur_node::{GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, group_id, metadata_files};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Owner};
@@ -27,6 +30,8 @@ use std::time::{Duration, SystemTime};
 /// The size of one chunk when a snapshot is installed.
 pub(super) const INSTALL_CHUNK_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
+/// The most voters that a namespace gets if the configuration does not list it.
+const VOTERS_MAX: usize = 9;
 
 /// A summary of a Concur snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +123,27 @@ pub struct RestoredNamespace {
     pub after: Configuration,
 }
 
+/// One namespace of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceBackup {
+    /// The namespace.
+    pub namespace: String,
+    /// Its snapshot, in Concur's format.
+    pub file: PathBuf,
+    /// The [hash](Summary::hash) that the snapshot must have.
+    pub hash: u64,
+    /// Its settings, which override those of the configuration.
+    pub settings: NamespaceSettings,
+}
+
+impl NamespaceBackup {
+    /// A namespace without settings of its own.
+    pub fn new(namespace: impl Into<String>, file: impl Into<PathBuf>, hash: u64) -> Self {
+        Self { namespace: namespace.into(), file: file.into(), hash, settings: NamespaceSettings::default() }
+    }
+}
+
 /// Reads an entire snapshot file in either format, and summarises it.
 ///
 /// # Errors
@@ -201,34 +227,9 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
 /// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
 /// ordering, if two snapshots belong to the same namespace, or on an I/O error.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    let options = &options.node_config();
-    let root = &options.data_dir;
-    reject_etcd_directory(root)?;
-    if !Staging::is_available(root)? {
-        return Err(OfflineError::Used { path: root.clone() });
-    }
-    let files = inspect_all(options, snapshots, file_options)?;
-    if let Some((_, path, _)) =
-        files.first().filter(|_| file_options.raise > 0 && files.iter().all(|(group, ..)| group.order != Ordering::Total))
-    {
-        return Err(OfflineError::NotRaised { path: (*path).clone() });
-    }
-    let fingerprint = files.iter().fold(options.link_cluster_id(), |id, (_, _, info)| id.rotate_left(7) ^ info.fingerprint());
-    let staging = Staging::begin(root)?;
-    let restored_namespaces = build_directory(options, staging.path(), restored_cluster_id(fingerprint), &files)?;
-    staging.finish()?;
-    Ok(restored_namespaces)
-}
-
-type InspectedFile<'a> = (&'a GroupOptions, &'a PathBuf, SnapshotInfo);
-
-/// Returns each file with its namespace and summary, sorted by group id.
-fn inspect_all<'a>(
-    config: &'a NodeConfig,
-    snapshots: &'a [PathBuf],
-    file_options: FileOptions,
-) -> Result<Vec<InspectedFile<'a>>, OfflineError> {
-    let mut found: Vec<InspectedFile<'a>> = Vec::new();
+    let config = &options.node_config();
+    check_available(&config.data_dir)?;
+    let mut files = Vec::new();
     for path in snapshots {
         let info = inspect_file(path, file_options)?;
         // etcd has a single keyspace, which maps to the namespace that serves the etcd API.
@@ -236,22 +237,130 @@ fn inspect_all<'a>(
             SnapshotInfo::Concur(summary) => summary.group,
             SnapshotInfo::Etcd(_) => config.primary_group,
         };
-        let Some(group) = config.groups.iter().find(|group| group.id == id) else {
-            let namespaces = config.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
-            return Err(OfflineError::NoNamespace { path: path.clone(), group: id.0, namespaces });
-        };
-        if let Some((_, first_path, _)) = found.iter().find(|(other, ..)| other.id == group.id) {
-            return Err(OfflineError::Twice { first: (*first_path).clone(), second: path.clone() });
-        }
-        let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
-        if info.order() != configured_order {
-            let (namespace, found) = (group.name.clone(), info.order());
-            return Err(OfflineError::OtherOrder { path: path.clone(), namespace, found, wanted: configured_order });
-        }
-        found.push((group, path, info));
+        add_file(&mut files, config, id, path, info)?;
     }
-    found.sort_by_key(|(group, ..)| group.id);
-    Ok(found)
+    restore_files(config, files, file_options, HostedGroups::default())
+}
+
+/// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
+/// strategy. Any other keeps its strategy, and its voters are the first nine members.
+///
+/// # Errors
+///
+/// The same as for [`restore`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
+pub fn restore_backup(
+    options: &NodeOptions,
+    backup: &[NamespaceBackup],
+    file_options: FileOptions,
+) -> Result<Vec<RestoredNamespace>, OfflineError> {
+    let mut config = options.node_config();
+    check_available(&config.data_dir)?;
+    let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
+    for NamespaceBackup { namespace, file, hash, settings } in backup {
+        let (id, info) = (group_id(namespace), inspect_file(file, file_options)?);
+        let expected_hash =
+            |summary: &Summary| if summary.is_bumped { hash_bytes(*hash, &file_options.raise.to_le_bytes()) } else { *hash };
+        let summary = match &info {
+            SnapshotInfo::Concur(summary) if summary.hash == expected_hash(summary) => summary,
+            _ => {
+                return Err(OfflineError::Snapshot {
+                    path: file.clone(),
+                    error: damaged_error("it is not the file that the backup lists"),
+                });
+            }
+        };
+        if config.groups.iter().all(|group| group.id != id) {
+            let group = unconfigured_group(&config, namespace, summary)?;
+            if group.quorums.voters.contains(config.me) {
+                let (is_per_key, configuration) = (group.order != Ordering::Total, config.initial_configuration(&group));
+                hosted.groups.insert(id, HostedRecord { name: namespace.clone(), is_per_key, configuration, has_joined: false });
+            }
+            config.groups.push(group);
+        }
+        if *settings != NamespaceSettings::default() {
+            hosted.settings.insert(id, (0, settings.clone()));
+        }
+        add_file(&mut files, &config, id, file, info)?;
+    }
+    restore_files(&config, files, file_options, hosted)
+}
+
+/// The options of a namespace that only a backup describes.
+fn unconfigured_group(config: &NodeConfig, namespace: &str, summary: &Summary) -> Result<GroupOptions, NodeError> {
+    let strategy_name = &summary.configuration.strategy;
+    let strategy = (config.find_strategy)(strategy_name).ok_or_else(|| NodeError::Corrupt {
+        group: namespace.into(),
+        error: Corrupt::new(format!("it uses the strategy `{strategy_name}`, which this binary does not support")),
+    })?;
+    Ok(GroupOptions {
+        id: group_id(namespace),
+        name: namespace.into(),
+        kind: String::new(),
+        strategy,
+        order: if summary.order == ordering_name(concur_kv::Ordering::Total) { Ordering::Total } else { Ordering::Partial },
+        quorums: (strategy.quorums)(ReplicaSet::first(config.members.len().min(VOTERS_MAX))),
+        volume: Default::default(),
+        executes_everywhere: false,
+        settings: NamespaceSettings::default(),
+        checkpoint_bytes: config.checkpoint_bytes,
+    })
+}
+
+fn check_available(root: &Path) -> Result<(), OfflineError> {
+    reject_etcd_directory(root)?;
+    if Staging::is_available(root)? { Ok(()) } else { Err(OfflineError::Used { path: root.to_owned() }) }
+}
+
+type InspectedFile<'a> = (GroupId, &'a Path, SnapshotInfo);
+
+/// Adds the file of the group `id`, if the configuration has that group and the file's ordering.
+fn add_file<'a>(
+    files: &mut Vec<InspectedFile<'a>>,
+    config: &NodeConfig,
+    id: GroupId,
+    path: &'a Path,
+    info: SnapshotInfo,
+) -> Result<(), OfflineError> {
+    let Some(group) = config.groups.iter().find(|group| group.id == id) else {
+        let namespaces = config.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
+        return Err(OfflineError::NoNamespace { path: path.to_owned(), group: id.0, namespaces });
+    };
+    if let Some((_, first_path, _)) = files.iter().find(|(other, ..)| *other == id) {
+        return Err(OfflineError::Twice { first: first_path.to_path_buf(), second: path.to_owned() });
+    }
+    let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
+    if info.order() != configured_order {
+        let (namespace, found) = (group.name.clone(), info.order());
+        return Err(OfflineError::OtherOrder { path: path.to_owned(), namespace, found, wanted: configured_order });
+    }
+    files.push((id, path, info));
+    Ok(())
+}
+
+fn restore_files(
+    config: &NodeConfig,
+    mut files: Vec<InspectedFile<'_>>,
+    file_options: FileOptions,
+    mut hosted: HostedGroups,
+) -> Result<Vec<RestoredNamespace>, OfflineError> {
+    files.sort_by_key(|(id, ..)| *id);
+    let has_total_order = files.iter().any(|(.., info)| info.order() == ordering_name(concur_kv::Ordering::Total));
+    if let Some((_, path, _)) = files.first().filter(|_| file_options.raise > 0 && !has_total_order) {
+        return Err(OfflineError::NotRaised { path: path.to_path_buf() });
+    }
+    let fingerprint = files.iter().fold(config.link_cluster_id(), |id, (_, _, info)| id.rotate_left(7) ^ info.fingerprint());
+    let staging = Staging::begin(&config.data_dir)?;
+    let restored_namespaces = build_directory(config, staging.path(), restored_cluster_id(fingerprint), &files)?;
+    for restored in &restored_namespaces {
+        if let Some(record) = hosted.groups.get_mut(&group_id(&restored.namespace)) {
+            record.configuration = restored.after.clone();
+        }
+    }
+    if hosted != HostedGroups::default() {
+        hosted.write(staging.path())?;
+    }
+    staging.finish()?;
+    Ok(restored_namespaces)
 }
 
 /// Writes the restored data into `root`.
@@ -273,7 +382,7 @@ fn build_directory(
     let mut restored_namespaces = Vec::new();
     for group in config.groups.iter().filter(|group| group.quorums.voters.contains(config.me)) {
         let initial_configuration = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
-        let Some((_, path, info)) = files.iter().find(|(file_group, ..)| file_group.id == group.id) else {
+        let Some((_, path, info)) = files.iter().find(|(id, ..)| *id == group.id) else {
             restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: initial_configuration });
             continue;
         };

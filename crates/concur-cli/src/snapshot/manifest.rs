@@ -1,0 +1,70 @@
+//! The manifest lists the namespaces of a backup. It is written last, so a directory without one is not a backup.
+
+use super::read_failure;
+use super::save::write_durably;
+use crate::exit::{CliResult, ExitStatus, Failure};
+use concur::offline::{NamespaceBackup, Summary};
+use concur_client::directory::{NamespaceSettings, NamespaceView};
+use serde_json::{Value, json};
+use std::io::ErrorKind;
+use std::path::Path;
+
+const FILE_NAME: &str = "manifest.json";
+const VERSION: u64 = 1;
+
+/// The manifest's entry for a namespace whose snapshot is in the file `file_name`.
+pub(super) fn entry(namespace: &NamespaceView, file_name: &str, summary: &Summary, size_bytes: u64) -> Value {
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } = &namespace.spec.settings;
+    json!({
+        "name": namespace.name,
+        "file": file_name,
+        "hash": format!("{:016x}", summary.hash),
+        "bytes": size_bytes,
+        "revision": summary.revision,
+        "strategy": summary.configuration.strategy,
+        "order": summary.order,
+        "settings": {
+            "quota_bytes": quota_bytes,
+            "share": share,
+            "lead": lead,
+            "reads": reads,
+            "etcd_port": etcd_port,
+            "move_interval_ms": move_interval_ms,
+        },
+    })
+}
+
+pub(super) fn write(directory: &Path, entries: &[Value]) -> CliResult {
+    write_durably(&directory.join(FILE_NAME), format!("{:#}\n", json!({ "version": VERSION, "namespaces": entries })).as_bytes())
+}
+
+pub(super) fn read(directory: &Path) -> CliResult<Vec<NamespaceBackup>> {
+    let path = directory.join(FILE_NAME);
+    let invalid = |reason: &str| Failure::new(ExitStatus::InvalidInput, format!("{}: {reason}", path.display()));
+    let contents = std::fs::read(&path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound if directory.is_dir() => invalid("the file is missing, so this is not a complete backup. Use another backup"),
+        _ => read_failure(&path, &error),
+    })?;
+    let manifest: Value = serde_json::from_slice(&contents).map_err(|error| invalid(&format!("the file is damaged: {error}")))?;
+    if manifest["version"] != VERSION {
+        return Err(invalid(&format!("its version is {}, but this release reads only version {VERSION}", manifest["version"])));
+    }
+    let entries = manifest["namespaces"].as_array().filter(|entries| !entries.is_empty());
+    let parse = |entry| parse_entry(directory, entry).ok_or_else(|| invalid(&format!("this entry is invalid: {entry}")));
+    entries.ok_or_else(|| invalid("it lists no namespace"))?.iter().map(parse).collect()
+}
+
+fn parse_entry(directory: &Path, entry: &Value) -> Option<NamespaceBackup> {
+    // Names that begin with `@` are reserved for the cluster's own groups.
+    let name = entry["name"].as_str().filter(|name| !name.is_empty() && !name.starts_with('@'))?;
+    let file_name = entry["file"].as_str().filter(|file_name| !file_name.contains('/'))?;
+    let mut backup = NamespaceBackup::new(name, directory.join(file_name), u64::from_str_radix(entry["hash"].as_str()?, 16).ok()?);
+    let setting = |key: &str| entry["settings"][key].clone();
+    backup.settings.quota_bytes = serde_json::from_value(setting("quota_bytes")).ok()?;
+    backup.settings.share = serde_json::from_value(setting("share")).ok()?;
+    backup.settings.lead = serde_json::from_value(setting("lead")).ok()?;
+    backup.settings.reads = serde_json::from_value(setting("reads")).ok()?;
+    backup.settings.etcd_port = serde_json::from_value(setting("etcd_port")).ok()?;
+    backup.settings.move_interval_ms = serde_json::from_value(setting("move_interval_ms")).ok()?;
+    Some(backup)
+}

@@ -1,0 +1,137 @@
+//! Forced recovery and backups of a cluster that has a directory.
+
+use super::protection::{ROOT, enable_auth};
+use super::{Fleet, names};
+use concur_testkit::{CommandExt, Process, text};
+use serde_json::Value;
+use std::path::Path;
+
+const QUOTA_BYTES: u64 = 64 << 20;
+
+fn namespace_names(list: &Value, key: &str) -> Vec<String> {
+    let mut names: Vec<_> = list["namespaces"].as_array().unwrap().iter().map(|entry| entry[key].as_str().unwrap().to_owned()).collect();
+    names.sort();
+    names
+}
+
+/// Starts a node as etcd's `--force-new-cluster` does.
+fn start_forced(fleet: &Fleet, i: usize) -> Process {
+    let cluster = &fleet.cluster;
+    let (client, peer) = (format!("http://{}", cluster.client_address(i)), format!("http://{}", cluster.peer_address(i)));
+    let mut command = crate::etcd();
+    command.args(["--force-new-cluster", "--name", &format!("n{i}"), "--initial-cluster", &cluster.initial_cluster()]);
+    command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--data-dir"]).arg(cluster.data_dir(i));
+    Process::start(&mut command, &cluster.dir().join("forced.log"))
+}
+
+#[test]
+fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
+    let mut fleet = Fleet::start("directory-recover", 4, [0, 1, 2]);
+    fleet.run(&format!("namespace create orders --quota {QUOTA_BYTES}"));
+    fleet.run("namespace create elsewhere --members n1,n2");
+    fleet.run("namespace create erased");
+    fleet.run("namespace remove erased");
+    fleet.run("namespace create unused --members n0");
+    fleet.retry("del key --namespace unused");
+    fleet.run("namespace create sessions --strategy epaxos --order per-key");
+    for namespace in ["default", "orders", "sessions"] {
+        fleet.run(&format!("put key in-{namespace} --namespace {namespace}"));
+        fleet.retry(&format!("get key --namespace {namespace} --endpoints {}", fleet.cluster.client_address(0)));
+    }
+    let id = fleet.json("namespace describe orders")["id"].clone();
+    assert!(!id.is_null());
+    (0..3).for_each(|i| fleet.cluster.kill(i));
+
+    let data_dir = fleet.cluster.data_dir(0);
+    let recover = format!("recover --force-new-cluster --yes --data-dir {}", data_dir.display());
+    assert_eq!(namespace_names(&fleet.json(&recover), "namespace"), ["default", "orders", "sessions", "unused"]);
+    // An interrupted recovery leaves this file.
+    std::fs::write(data_dir.join("recovering"), "").unwrap();
+    fleet.cluster.command(0).assert_fails_with(1, &["Run `concur recover` again"]);
+    assert_eq!(namespace_names(&fleet.json(&recover), "namespace"), ["default", "orders", "sessions", "unused"]);
+
+    fleet.cluster.start(0);
+    for namespace in ["default", "orders", "sessions"] {
+        assert!(fleet.retry(&format!("get key --namespace {namespace}")).contains(&format!("in-{namespace}")));
+    }
+    fleet.run("namespace create elsewhere --replicas 1");
+    let orders = fleet.json("namespace describe orders");
+    assert_eq!((&orders["id"], &orders["quota_bytes"], names(&orders["voters"])), (&id, &QUOTA_BYTES.into(), vec!["n0".into()]));
+
+    // With one node, the flag keeps the directory, which alone knows that `elsewhere` is not pinned.
+    let before = fleet.json("namespace describe elsewhere");
+    fleet.cluster.kill(0);
+    let forced = start_forced(&fleet, 0);
+    fleet.retry("put key value --namespace elsewhere");
+    assert_eq!(fleet.json("namespace describe elsewhere"), before);
+    assert!(!forced.log().contains("forced a new"));
+
+    fleet.add_node(3);
+    fleet.run("node list --settled");
+    fleet.run("namespace set orders --members n0,n3");
+    assert_eq!(fleet.voters("orders"), ["n0", "n3"]);
+
+    // With two, it recovers again.
+    fleet.cluster.kill(3);
+    drop(forced);
+    let _forced = start_forced(&fleet, 0);
+    assert!(fleet.retry("get key --namespace orders").contains("in-orders"));
+    fleet.run("namespace create later --replicas 1");
+    assert_eq!(fleet.voters("orders"), ["n0"]);
+}
+
+#[tokio::test]
+async fn backup_restores_every_namespace_with_its_users_and_settings() {
+    let mut old = Fleet::start("directory-backup", 4, [0, 1, 2]);
+    old.add_node(3);
+    old.run("node list --settled");
+    enable_auth(&old).await;
+    old.run(&format!("namespace create orders --members n3 --quota {QUOTA_BYTES} {ROOT}"));
+    old.run(&format!("namespace create sessions --strategy epaxos --order per-key {ROOT}"));
+    let namespaces = ["default", "orders", "sessions"];
+    for namespace in namespaces {
+        old.retry(&format!("put key in-{namespace} --namespace {namespace} {ROOT}"));
+    }
+    // A snapshot that is ordered per key has only the writes that its member has applied.
+    for i in 0..3 {
+        old.retry(&format!("get key --namespace sessions {ROOT} --endpoints {}", old.cluster.client_address(i)));
+    }
+    let path = |name: &str| old.cluster.dir().join(name).display().to_string();
+    let (backup, snapshot, unused, failed) = (path("backup"), path("orders.snapshot"), path("unused"), path("failed"));
+
+    let notes = text(&old.assert_success(&mut old.command(&format!("snapshot save {snapshot} --namespace orders {ROOT}"))).stderr);
+    assert!(notes.contains("leaves out default, sessions") && notes.contains("cannot restore orders"), "{notes}");
+    old.command(&format!("snapshot restore {snapshot} --data-dir {unused}")).assert_fails_with(3, &["concur backup restore"]);
+
+    old.command(&format!("backup save {backup}")).assert_fails_with(1, &["user name is empty"]);
+    assert_eq!(namespace_names(&old.json(&format!("backup save {backup} {ROOT}")), "name"), namespaces);
+    old.command(&format!("backup save {backup} {ROOT}")).assert_fails_with(3, &["is not empty"]);
+    old.cluster.kill(3);
+    let output = old.command(&format!("backup save {failed} {ROOT}")).output().unwrap();
+    assert!(!output.status.success() && text(&output.stderr).contains("orders was not saved"), "{output:?}");
+    old.command(&format!("backup restore {failed} --data-dir {unused}")).assert_fails_with(3, &["not a complete backup"]);
+    (0..3).for_each(|i| old.cluster.kill(i));
+
+    let cluster = crate::cluster("directory-restored", 3).with_args(&crate::SHORT_TIMEOUTS);
+    let mut new = Fleet { cluster, founders: [0, 1, 2], start_commands: Default::default() };
+    for i in 0..3 {
+        let (members, data_dir) = (new.cluster.initial_cluster(), new.cluster.data_dir(i));
+        new.run(&format!("backup restore {backup} --name n{i} --initial-cluster {members} --data-dir {}", data_dir.display()));
+        new.cluster.start(i);
+    }
+    for namespace in namespaces {
+        assert!(new.retry(&format!("get key --namespace {namespace} {ROOT}")).contains(&format!("in-{namespace}")));
+        assert!(!new.command(&format!("get key --namespace {namespace}")).output().unwrap().status.success());
+    }
+    let second_backup = new.json(&format!("backup save {} {ROOT}", new.cluster.dir().join("backup").display()));
+    assert_eq!(second_backup["namespaces"][1]["settings"]["quota_bytes"], QUOTA_BYTES);
+    new.run(&format!("namespace create later {ROOT}"));
+    let orders = new.json(&format!("namespace describe orders {ROOT}"));
+    assert_eq!((&orders["quota_bytes"], names(&orders["voters"]).len()), (&QUOTA_BYTES.into(), 3));
+    assert_eq!(new.json(&format!("namespace describe sessions {ROOT}"))["strategy"], "epaxos");
+
+    let backup_file = |name: &str| Path::new(&backup).join(name);
+    std::fs::copy(backup_file("0000-default.snapshot"), backup_file("0001-orders.snapshot")).unwrap();
+    new.command(&format!("backup restore {backup} --data-dir {unused}")).assert_fails_with(3, &["not the file that the backup lists"]);
+}
