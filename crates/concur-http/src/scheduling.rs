@@ -11,6 +11,7 @@ mod fair_queue;
 mod intake;
 mod read_throttle;
 mod scheduler;
+mod utilization;
 
 pub(crate) use fair_queue::Class;
 pub(crate) use intake::SliceRequests;

@@ -63,11 +63,13 @@ impl ClientConnection {
         intake.slice.count += 1;
         intake.slice.overdue_age = intake.slice.overdue_age.max(overdue_age);
         let is_overdue = intake.backlog_age >= overdue_age;
+        // A backlog behind a slow sync is no reason to read less.
+        let backlog_age = Some(intake.backlog_age).filter(|age| !age.is_zero() && self.is_thread_busy()).unwrap_or_default();
         self.with_read_throttle(|throttle| {
             if is_overdue {
                 throttle.record_rejection(Instant::now());
             }
-            throttle.record_request(intake.backlog_age, Instant::now);
+            throttle.record_request(backlog_age, Instant::now);
         });
         is_overdue
     }
@@ -76,12 +78,12 @@ impl ClientConnection {
     pub(super) fn record_success(&self, route: impl FnOnce() -> u64, started_at: Instant, deadline: Instant) {
         let now = Instant::now();
         let is_late = now.saturating_duration_since(started_at) >= overdue_age(deadline.saturating_duration_since(started_at));
-        let is_contended = is_late && self.is_thread_contended();
+        let is_processor_bound = is_late && self.is_thread_busy();
         self.with_read_throttle(|throttle| {
             if is_late {
                 throttle.record_rejection(now);
             }
-            if is_contended {
+            if is_processor_bound {
                 throttle.start(now);
             }
             throttle.record_success(route, started_at, now);

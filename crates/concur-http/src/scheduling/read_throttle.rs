@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Throttling starts when a request has waited this long in its connection, and another was rejected or late within [`REJECTION_MEMORY`].
-/// It also starts when a request is late while tasks wait for the thread.
+/// It also starts when a request is late. In both cases, the connections must keep the thread busy.
 const BACKLOG_AGE_MIN: Duration = Duration::from_millis(200);
 const REJECTION_MEMORY: Duration = Duration::from_secs(1);
 /// It ends when no connection has waited for this long.

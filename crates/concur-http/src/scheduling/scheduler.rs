@@ -6,6 +6,7 @@
 use super::fair_queue::{Account, Class, FairQueue, Ticket};
 use super::intake::Intake;
 use super::read_throttle::ReadThrottle;
+use super::utilization::Utilization;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +31,7 @@ struct State {
     /// Whether the task that counts turns exists.
     is_counting_turns: bool,
     last_poll_ended_at: Option<Instant>,
+    utilization: Utilization,
 }
 
 /// The state that the tasks of one connection share.
@@ -82,6 +84,10 @@ impl ClientConnection {
         result
     }
 
+    pub(super) fn is_thread_busy(&self) -> bool {
+        lock(&self.scheduler.state).utilization.is_busy()
+    }
+
     pub(super) fn is_thread_contended(&self) -> bool {
         lock(&self.scheduler.state).is_counting_turns
     }
@@ -114,6 +120,7 @@ impl<F: Future> Future for ScheduledFuture<F> {
         let result = future.as_mut().poll(cx);
         let (ended_at, mut state) = (Instant::now(), lock(&connection.scheduler.state));
         state.queue.charge(&mut lock(&connection.account), class, ended_at.saturating_duration_since(started_at));
+        state.utilization.record_poll(ended_at.saturating_duration_since(started_at), ended_at);
         state.last_poll_ended_at = Some(ended_at);
         result
     }
