@@ -74,7 +74,9 @@ impl FeedSender {
         let epoch = cx.epoch();
         self.window.push(FeedEntry { epoch, instances: instance.into(), value, order });
         let bytes_max = if cx.settings.configuration.members.len() > 1 { cx.settings.feed_bytes_max } else { 0 };
-        self.window.trim(bytes_max, retained_from);
+        // A follower that keeps up gets this entry at the end of the step, even if it is larger than the window.
+        let ready_followers = self.followers.values().filter(|follower| follower.chunks_in_flight < CHUNKS_IN_FLIGHT_MAX);
+        self.window.trim(bytes_max, ready_followers.map(|follower| follower.next_number).chain(retained_from).min());
     }
 
     /// Handles a follower's request to start a feed, or its acknowledgement of a chunk.

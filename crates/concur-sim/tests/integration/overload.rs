@@ -152,6 +152,11 @@ fn lease_survives_at_a_member_that_is_cut_off_from_the_coordinator() {
 }
 
 #[test]
+fn relayed_member_gets_entries_that_exceed_the_feed_window() {
+    assert!(run_seed("raft", 4).1.quiet_success_percent >= Some(90));
+}
+
+#[test]
 fn backlog_of_an_outage_does_not_delay_recovery() {
     for (name, seed) in [("zab", 16), ("raft", 105)] {
         let recovery_time = run_seed(name, seed).1.recovery_time;
