@@ -518,7 +518,7 @@ fn status_text(reports: &[MemberReport], is_wide: bool) -> String {
         text += &format!("warning in namespace {namespace}: {warning}\n");
     }
     for (report, blocker) in reports.iter().filter_map(|report| Some((report, report.leader_transfer_blocker()?))) {
-        text += &format!("{} remains the leader: {blocker}", report.member.name);
+        text += &format!("{} remains the leader: {blocker}\n", report.member.name);
     }
     text + &if is_wide { groups_text(reports) } else { String::new() }
 }

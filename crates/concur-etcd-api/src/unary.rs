@@ -41,7 +41,7 @@ where
     let use_fast_path = is_plain && !frontend.etcd().store.serving_state().is_holding_clients();
     let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
     if kv_method.is_some() && is_overdue(frontend.etcd().timeout(request.headers())) {
-        responder.send_error(overload_status(OverloadCause::Processor, TOO_MANY_REQUESTS));
+        responder.send_error(overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS));
         return None;
     }
     match kv_method.filter(|_| use_fast_path) {

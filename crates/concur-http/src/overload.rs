@@ -17,8 +17,8 @@ pub const CAUSE_HEADER: &str = "concur-cause";
 pub enum OverloadCause {
     /// The namespace's queue is full or drains too slowly.
     Queue,
-    /// The request waited too long to be read from its connection.
-    Processor,
+    /// The request waited too long to be read from its connection, because the thread was computing or syncing the log.
+    Backlog,
     /// Partially received requests hold too much memory.
     RequestMemory,
     /// Too many passwords wait to be hashed.
@@ -33,7 +33,7 @@ impl OverloadCause {
     fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
-            Self::Processor => "processor",
+            Self::Backlog => "backlog",
             Self::RequestMemory => "request_memory",
             Self::PasswordHashing => "password_hashing",
             Self::Snapshot => "snapshot",

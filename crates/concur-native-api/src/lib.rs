@@ -449,8 +449,8 @@ fn is_lease_renewal(group: &GroupEntry, command: &Bytes) -> bool {
 
 fn overdue_status() -> Status {
     overload_status(
-        OverloadCause::Processor,
-        "this member's processor is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
+        OverloadCause::Backlog,
+        "this member's processor or disk is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
     )
 }
 

@@ -16,6 +16,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// Reads and probes share a group's channel with commands. With a small limit on commands, the replica must be the one that rejects them.
+const REQUEST_QUEUE_MIN: usize = 4096;
+
 /// A kind of group, such as a key-value store. Both methods are called on the thread that runs the group.
 ///
 /// A function from [`GroupOptions`] to a state machine is a kind without background tasks.
@@ -142,7 +145,8 @@ impl<K: Kind> AnyKind for K {
         }
 
         let mut local = LocalReplica::new(&options, &context.local_identity, &context.config, replica);
-        let (handle, requests) = Handle::with_budget(context.config.pending_commands_max, context.budget.clone());
+        let requests_max = context.config.pending_commands_max.max(REQUEST_QUEUE_MIN);
+        let (handle, requests) = Handle::with_budget(requests_max, context.budget.clone());
         let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
         let entry = Arc::new(GroupEntry::new(options.id, options.name, handle, service).with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);

@@ -84,7 +84,7 @@ impl ClientConnection {
         result
     }
 
-    pub(super) fn is_thread_busy(&self) -> bool {
+    pub(crate) fn is_thread_busy(&self) -> bool {
         lock(&self.scheduler.state).utilization.is_busy()
     }
 
