@@ -224,7 +224,7 @@ impl Directory {
         let namespace = self.live_namespace_mut(id)?;
         namespace.generation += 1;
         namespace.target = target;
-        namespace.update_holders(None);
+        namespace.add_holders();
         Ok(())
     }
 
@@ -245,7 +245,8 @@ impl Directory {
         }
         let previous = std::mem::replace(&mut namespace.configuration, configuration.clone());
         let is_operators_change = namespace.spec.placement == Placement::Pinned && namespace.target.is_none();
-        namespace.update_holders(Some(&previous));
+        namespace.release_holders(&previous);
+        namespace.add_holders();
         self.add_members_as_nodes(&configuration);
         for member in &configuration.members {
             let has_moved = previous.member_by_name(&member.name).map_or(is_operators_change, |previous| previous.peer != member.peer);
@@ -269,7 +270,7 @@ impl Directory {
             namespace.holders.remove(node);
         }
         if namespace.is_live() {
-            namespace.update_holders(None);
+            namespace.add_holders();
         } else if namespace.holders.is_empty() {
             self.namespaces.remove(&id);
         }
@@ -277,23 +278,30 @@ impl Directory {
 }
 
 impl Namespace {
-    /// Orders the holders that have left to erase their copies, lists the new ones, and drops a target that is reached. `previous` is the
-    /// configuration that the current one has just replaced.
-    fn update_holders(&mut self, previous: Option<&Configuration>) {
+    /// Orders the holders that have left to erase their copies, and drops a target that is reached. `previous` is the configuration that
+    /// the current one has just replaced.
+    ///
+    /// Only a new epoch allows this. Until then, a change toward an earlier target may still commit.
+    fn release_holders(&mut self, previous: &Configuration) {
         let configuration = &self.configuration;
         let has_only_voters = configuration.members.iter().all(|member| !matches!(member.role, concur_peers::Role::Promised { .. }));
         let voters = self.voters();
         self.target.take_if(|target| *target == voters && has_only_voters);
-        let is_recovered = previous.is_some_and(|previous| previous.history != configuration.history);
+        let is_recovered = previous.history != configuration.history;
         for (name, holder) in self.holders.iter_mut().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member)) {
             let member_id = |configuration: &Configuration| configuration.member_by_name(name).map(|member| member.member_id);
             // A node that left and returned between two reports has another member id, and its old copy is of no use.
-            let has_left = previous.and_then(member_id).is_some_and(|previous_id| member_id(configuration) != Some(previous_id));
+            let has_left = member_id(previous).is_some_and(|previous_id| member_id(configuration) != Some(previous_id));
             let is_wanted = member_id(configuration).is_some() || self.target.iter().flatten().any(|wanted| wanted == name);
             if has_left || !is_wanted {
                 *holder = if is_recovered { Holder::Diverged } else { Holder::Leaver(configuration.epoch) };
             }
         }
+    }
+
+    /// Lists the members and the target as holders.
+    fn add_holders(&mut self) {
+        let configuration = &self.configuration;
         for member in &configuration.members {
             // An operator has added a diverged node again, which takes a new disk.
             if self.holders.get(&member.name) == Some(&Holder::Diverged) {

@@ -4,9 +4,37 @@
 //! entry is missing, and keeps a *tombstone* with the epoch of the order. It never takes part in an earlier epoch again, because it has
 //! forgotten its votes there.
 
-use crate::{Holder, Namespace};
-use concur_core::Epoch;
+use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
+use concur_core::{Epoch, GroupId, wire_struct};
 use concur_peers::Configuration;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node's durable record of what the directory has told it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostingState {
+    /// The groups that start with the node, besides those of its configuration and its join record.
+    pub groups: BTreeMap<GroupId, HostedRecord>,
+    /// For each group that this node was ordered to erase, the epoch of the last order. Such a group runs only if `groups` lists it.
+    pub tombstones: BTreeMap<GroupId, Epoch>,
+    /// The settings of the groups, each with the generation of its specification. Generation 0 marks the settings that a restore or a
+    /// forced recovery has kept for the next directory.
+    pub settings: BTreeMap<GroupId, (u64, NamespaceSettings)>,
+    /// The groups that are still being created, and are hidden from clients.
+    pub hidden: BTreeSet<GroupId>,
+}
+
+/// How a group first started on a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostedRecord {
+    /// Its namespace.
+    pub name: String,
+    /// Whether it is ordered per key.
+    pub is_per_key: bool,
+    /// Its configuration at that time.
+    pub configuration: Configuration,
+    /// Whether the node joined the group, instead of founding it.
+    pub has_joined: bool,
+}
 
 /// What a node has of a namespace.
 #[derive(Debug, Clone, Copy, Default)]
@@ -53,3 +81,17 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
     let is_learner = configuration.member_by_name(name).is_some_and(|member| !member.role.votes());
     (is_learner && copy.tombstone.is_none_or(|tombstone| configuration.epoch >= tombstone)).then_some(HostingAction::Join(configuration))
 }
+
+impl HostingState {
+    /// The commands that give a new directory the settings that were kept for these groups.
+    pub fn adoption_commands(&self, groups: &[GroupReport]) -> Vec<Command> {
+        let command = |group: &GroupReport| match self.settings.get(&group.id)? {
+            (0, settings) => Some(Command::Adopt { group: group.clone(), settings: settings.clone() }),
+            _ => None,
+        };
+        groups.iter().filter_map(command).collect()
+    }
+}
+
+wire_struct!(HostingState { groups, tombstones, settings, hidden });
+wire_struct!(HostedRecord { name, is_per_key, configuration, has_joined });

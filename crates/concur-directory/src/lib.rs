@@ -20,14 +20,18 @@
 //! - [`plan_step`] decides where namespaces should be.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
+//! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
 //!
 //! Every step follows from durable state, so a crash repeats at most one step. The directory holds no key or value of a namespace.
 
 mod admin;
+mod agent;
 mod commands;
 mod error;
 mod hosting;
+mod leader;
 mod machine;
+mod operation;
 mod planner;
 mod reconcile;
 mod request;
@@ -36,9 +40,12 @@ mod state;
 mod view;
 
 pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
+pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
-pub use hosting::{HostingAction, LocalCopy, hosting_action};
+pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action};
+pub use leader::LeaderView;
+pub use operation::{Operation, RunningGroup};
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};

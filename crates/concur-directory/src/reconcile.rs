@@ -24,7 +24,9 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     {
         return Some(change);
     }
-    let target = namespace.target.as_ref()?;
+    // A change toward an earlier target may be in flight. The directory releases holders and drops the target only in a later epoch.
+    let is_outsider = |(name, holder): (&String, &Holder)| *holder == Holder::Member && configuration.member_by_name(name).is_none();
+    let Some(target) = &namespace.target else { return namespace.holders.iter().any(is_outsider).then_some(Change::Confirm) };
     let is_learner = |member: &&Member| matches!(member.role, Role::Promised { .. });
     let mut surplus: Vec<&Member> =
         configuration.members.iter().filter(|member| member.role != Role::Observer && !target.contains(&member.name)).collect();
@@ -38,7 +40,10 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     }
     surplus.sort_by_key(|member| reachable.contains(&member.name));
     let voters = namespace.voters();
-    let Some(missing) = target.difference(&voters).next() else { return surplus.first().map(|member| Change::Remove { id: member.id }) };
+    let Some(missing) = target.difference(&voters).next() else {
+        let has_only_voters = !configuration.members.iter().any(|member| is_learner(&member));
+        return surplus.first().map(|member| Change::Remove { id: member.id }).or(has_only_voters.then_some(Change::Confirm));
+    };
     if let Some(observer) = configuration.member_by_name(missing) {
         return Some(Change::Promote { id: observer.id, incarnation: 0 });
     }

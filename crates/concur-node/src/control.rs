@@ -58,6 +58,8 @@ pub(crate) enum ControlRequest {
     /// Erase the data of a group that does not run.
     Erase(GroupId, StopReply),
     Configure(GroupId, Box<NamespaceSettings>, StopReply),
+    /// Let a group that lags accept messages from the members of a later configuration.
+    LearnMembers(GroupId, Box<Configuration>, StopReply),
     Snapshot(oneshot::Sender<Result<NodeSnapshot, GroupError>>),
 }
 
@@ -141,6 +143,10 @@ impl NodeControl {
 
     pub(crate) async fn configure_group(&self, id: GroupId, settings: NamespaceSettings) -> Result<(), GroupError> {
         self.send_request(|reply| ControlRequest::Configure(id, Box::new(settings), reply)).await
+    }
+
+    pub(crate) async fn learn_members(&self, id: GroupId, configuration: Configuration) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::LearnMembers(id, Box::new(configuration), reply)).await
     }
 
     pub(crate) async fn snapshot(&self) -> Result<NodeSnapshot, GroupError> {

@@ -1,99 +1,86 @@
-//! The duties of a group's leader, or acting leader: it reports its configuration to the directory, and proposes the next change. The
-//! directory's own leader also runs the planner.
-//!
-//! The local copy of the directory only shows whether there is work. Each step is decided on a linearizable read that follows the epoch for
-//! which it is computed, and its change fails in any other epoch.
+//! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
-use super::agent::describe;
-use super::{DirectoryContext, directory_id};
-use crate::control::LocalGroup;
+use super::DirectoryContext;
+use crate::group_table::GroupEntry;
 use crate::handle::TokenRequest;
-use bytes::Bytes;
-use concur_core::{ReadToken, Wire};
-use concur_directory::{Availability, Command, Directory, Lifecycle, NodeState, next_change, next_directory_change, plan_step};
+use concur_core::{Epoch, ReadToken, Wire};
+use concur_directory::{Command, Job, Operation};
 use concur_peers::{Change, Outcome};
-use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Instant;
 
-/// A group that this node leads.
-pub(super) struct LeaderView {
-    pub(super) group: LocalGroup,
-    pub(super) availability: Arc<Availability>,
-    /// The nodes to which this one is connected, and itself.
-    pub(super) reachable: Arc<BTreeSet<String>>,
-    pub(super) voters_changed_at: Option<Instant>,
+/// What a job works on.
+pub(super) struct JobRunner {
+    pub(super) context: Arc<DirectoryContext>,
+    /// The name of the job's group, for messages.
+    pub(super) name: String,
+    /// The group's replica when the job began.
+    pub(super) entry: Option<Arc<GroupEntry>>,
 }
 
-enum Step {
-    /// Execute these commands in the group, and report its configuration.
-    Report(Vec<Bytes>),
-    Change(Change),
-    /// Change the directory.
-    Execute(Box<Command>),
-}
-
-pub(super) fn has_work(directory: &Directory, view: &LeaderView) -> bool {
-    !next_steps(directory, view).is_empty()
-}
-
-pub(super) async fn run_step(context: Arc<DirectoryContext>, view: LeaderView) -> Result<(), String> {
-    let directory = context.read().await.map_err(|error| format!("cannot read the directory: {error}"))?;
-    let mut result = Ok(());
-    for step in next_steps(&directory, &view) {
-        let step_result = match step {
-            Step::Report(commands) => report(&context, &view.group, commands).await,
-            Step::Change(change) => propose_change(&context, &view.group, change).await,
-            Step::Execute(command) => context.execute(*command, None).await.map_err(|error| describe("record a plan", &error)),
+impl JobRunner {
+    pub(super) async fn run(self, job: Job) -> Result<(), String> {
+        let duties = match job {
+            Job::Perform(operations) => vec![operations],
+            Job::Lead(view) => view.duties(&self.context.read().await.map_err(|error| format!("cannot read the directory: {error}"))?),
         };
-        result = result.and(step_result);
+        let mut result = Ok(());
+        for operations in duties {
+            result = result.and(self.perform_all(operations).await);
+        }
+        result
     }
-    result
-}
 
-fn next_steps(directory: &Directory, view: &LeaderView) -> Vec<Step> {
-    let (id, configuration) = (view.group.entry.id, &view.group.configuration);
-    if id == directory_id() {
-        let has_left = |name: &&String| configuration.member_by_name(name).is_none() && directory.namespaces_on(name).next().is_none();
-        let leaving_nodes = directory.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving).map(|(name, _)| name);
-        let forgetting = leaving_nodes.filter(has_left).map(|name| Command::ForgetNode { name: name.clone() });
-        let placing = plan_step(directory, &view.availability).map(|planned_move| Command::Place {
-            id: planned_move.id,
-            generation: directory.namespaces[&planned_move.id].generation,
-            target: planned_move.target,
-        });
-        let change = next_directory_change(directory, configuration, &view.reachable, &view.availability.absent);
-        return forgetting.chain(placing).map(Box::new).map(Step::Execute).chain(change.map(Step::Change)).collect();
+    async fn perform_all(&self, operations: Vec<Operation>) -> Result<(), String> {
+        for operation in operations {
+            self.perform(operation).await?;
+        }
+        Ok(())
     }
-    let Some(namespace) = directory.namespaces.get(&id).filter(|namespace| namespace.is_live()) else { return Vec::new() };
-    let is_pausing = view.voters_changed_at.is_some_and(|at| at.elapsed() < namespace.spec.settings.move_interval());
-    let step = match &namespace.lifecycle {
-        Lifecycle::Creating(commands) => Some(Step::Report(commands.clone())),
-        _ if configuration.epoch > namespace.configuration.epoch => Some(Step::Report(Vec::new())),
-        _ if configuration.epoch < namespace.configuration.epoch => None,
-        _ => next_change(directory, namespace, &view.reachable)
-            .filter(|change| !is_pausing || !matches!(change, Change::Replace { .. } | Change::Remove { .. }))
-            .map(Step::Change),
-    };
-    step.into_iter().collect()
-}
 
-async fn report(context: &DirectoryContext, group: &LocalGroup, commands: Vec<Bytes>) -> Result<(), String> {
-    let (handle, name) = (group.entry.any_handle(), &group.entry.name);
-    for body in commands {
-        let result = handle.with_token(ReadToken::default(), TokenRequest::Write { session: None, body }, context.timeout()).await;
-        result.map_err(|error| format!("cannot initialise the namespace {name}: {error}"))?;
+    async fn perform(&self, operation: Operation) -> Result<(), String> {
+        let (control, name, timeout) = (&self.context.control, &self.name, self.context.timeout());
+        let failure = |action: &str, error: &dyn Display| format!("cannot {action} the namespace {name}: {error}");
+        match operation {
+            Operation::Start(id) => control.start_hosted_group(id).await.map_err(|error| failure("start", &error)),
+            Operation::Stop(id) => control.stop_group_by_id(id).await.map_err(|error| failure("stop", &error)),
+            Operation::Erase(id) => {
+                control.erase_group(id).await.map_err(|error| failure("erase", &error))?;
+                tracing::info!(namespace = name, "erased this node's copy");
+                Ok(())
+            }
+            Operation::Write(_, body) => {
+                let request = TokenRequest::Write { session: None, body };
+                let result = self.entry()?.any_handle().with_token(ReadToken::default(), request, timeout).await;
+                result.map(drop).map_err(|error| failure("initialise", &error))
+            }
+            Operation::ProbeQuorum(_) => {
+                let result = self.entry()?.any_handle().probe_quorum(timeout).await;
+                result.map_err(|error| format!("the namespace {name} has no quorum: {error}"))
+            }
+            Operation::Change(_, epoch, change) => self.propose_change(epoch, change).await,
+            Operation::Execute(command) => {
+                let action = match *command {
+                    Command::Register { .. } | Command::Adopt { .. } => "register this node".into(),
+                    Command::Report(_) => format!("report the members of {name}"),
+                    Command::ConfirmErase { .. } => "confirm an erasure".into(),
+                    _ => "record a plan".to_owned(),
+                };
+                self.context.execute(*command, None).await.map_err(|error| format!("cannot {action} in the directory: {error}"))
+            }
+        }
     }
-    // The report makes the leavers erase their votes. This read proves that a quorum has started the epoch, and no longer needs them.
-    handle.probe_quorum(context.timeout()).await.map_err(|error| format!("the namespace {name} has no quorum: {error}"))?;
-    context.execute(Command::Report(group.report()), None).await.map_err(|error| describe(&format!("report the members of {name}"), &error))
-}
 
-async fn propose_change(context: &DirectoryContext, group: &LocalGroup, change: Change) -> Result<(), String> {
-    let failure = |reason: &dyn std::fmt::Display| format!("cannot {change} in {}: {reason}", group.entry.name);
-    let reply = group.entry.any_handle().change_in_epoch(group.configuration.epoch, change.clone(), context.timeout()).await;
-    match Outcome::from_bytes(&reply.map_err(|error| failure(&error))?.body).map_err(|error| failure(&error))? {
-        Outcome::Done(_) => Ok(()),
-        Outcome::Refused(error) => Err(failure(&error)),
+    async fn propose_change(&self, epoch: Epoch, change: Change) -> Result<(), String> {
+        let failure = |reason: &dyn Display| format!("cannot {change} in {}: {reason}", self.name);
+        let reply = self.entry()?.any_handle().change_in_epoch(epoch, change.clone(), self.context.timeout()).await;
+        match Outcome::from_bytes(&reply.map_err(|error| failure(&error))?.body).map_err(|error| failure(&error))? {
+            Outcome::Done(_) => Ok(()),
+            Outcome::Refused(error) => Err(failure(&error)),
+        }
+    }
+
+    fn entry(&self) -> Result<&GroupEntry, String> {
+        self.entry.as_deref().ok_or_else(|| format!("the namespace {} does not run on this node", self.name))
     }
 }

@@ -36,6 +36,12 @@ impl Host {
                     }
                     let _ = reply.send(Ok(()));
                 }
+                ControlRequest::LearnMembers(id, configuration, reply) => {
+                    if self.groups.contains_key(&id) {
+                        self.notify_group(id, GroupNotice::NewerConfiguration(configuration));
+                    }
+                    let _ = reply.send(Ok(()));
+                }
                 ControlRequest::Snapshot(reply) => drop(reply.send(Ok(self.snapshot()))),
                 ControlRequest::Stop(name, reply) => self.handle_stop(name, reply),
             }

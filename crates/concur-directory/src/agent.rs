@@ -1,0 +1,201 @@
+//! [`Agent`] makes the decisions of a node's agent: which groups to start or erase, and which duties its leaders have.
+//!
+//! A driver, the node or the simulator, runs a *pass* whenever its copy of the directory, its groups or its connections change. It makes
+//! the pass's [`HostingState`] durable, and only then starts the pass's jobs.
+
+use crate::leader::LeaderView;
+use crate::operation::{Operation, RunningGroup};
+use crate::{Availability, Command, DIRECTORY_NAME, Directory, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy, Namespace};
+use concur_core::{GroupId, Time};
+use concur_peers::{Configuration, Newcomer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The volatile state of a node's agent.
+#[derive(Debug)]
+pub struct Agent {
+    directory_id: GroupId,
+    absence_timeout: Duration,
+    unreachable_since: BTreeMap<String, Time>,
+    /// Each local group's voters, and when they last changed.
+    voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
+}
+
+/// A node, as its agent sees it at the start of a pass.
+#[derive(Debug, Clone, Default)]
+pub struct LocalNode {
+    /// Its name, addresses and region.
+    pub identity: Newcomer,
+    /// The incarnation of its disk.
+    pub incarnation: u64,
+    /// The groups that it runs.
+    pub groups: BTreeMap<GroupId, RunningGroup>,
+    /// The other nodes to which it has no connection.
+    pub unreachable: BTreeSet<String>,
+    /// The regions of its configuration, with their jurisdictions.
+    pub regions: BTreeMap<String, BTreeSet<String>>,
+    /// The jobs that have not finished.
+    pub running_jobs: BTreeSet<JobId>,
+}
+
+/// The result of a pass.
+#[derive(Debug)]
+pub struct Pass {
+    /// The state that must be durable before a job starts.
+    pub hosting: HostingState,
+    /// The nodes that this one cannot reach.
+    pub availability: Arc<Availability>,
+    /// Later configurations of groups that the node runs. A replica that has missed several changes knows none of the current members,
+    /// and must accept their messages to catch up.
+    pub newer_configurations: Vec<(GroupId, Configuration)>,
+    /// The jobs to start.
+    pub jobs: Vec<(JobId, Job)>,
+}
+
+/// Identifies a job. At most one job with each id is in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JobId {
+    /// Tells the directory about this node.
+    Register,
+    /// Starts or erases this node's copy of a group.
+    Host(GroupId),
+    /// Performs the duties of a group's leader.
+    Lead(GroupId),
+}
+
+/// Work that runs in the background. If it fails, a later pass repeats it.
+#[derive(Debug, Clone)]
+pub enum Job {
+    /// Perform these operations in order, until one fails.
+    Perform(Vec<Operation>),
+    /// Read the directory linearizably, and perform the [duties](LeaderView::duties) that follow from it.
+    Lead(LeaderView),
+}
+
+impl Agent {
+    /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
+    pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
+        Self { directory_id, absence_timeout, unreachable_since: BTreeMap::new(), voters: BTreeMap::new() }
+    }
+
+    /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
+    /// configuration that a peer has reported lists the node. `None` if it must wait, or runs one already.
+    pub fn plan_directory(&self, node: &LocalNode, reported: Option<&Configuration>, hosting: &HostingState) -> Option<HostingState> {
+        let name = &node.identity.name;
+        let names_this_disk = |first: &Configuration| first.member_by_name(name).is_some_and(|own| own.incarnation == node.incarnation);
+        let is_learner = |current: &&Configuration| current.member_by_name(name).is_some_and(|own| !own.role.votes());
+        let founded = node.groups.values().find_map(|group| group.configuration.founded_directory()).filter(names_this_disk);
+        let has_joined = founded.is_none();
+        let configuration = founded.or_else(|| reported.filter(is_learner).cloned());
+        let configuration = configuration.filter(|_| !node.groups.contains_key(&self.directory_id))?;
+        let (mut hosting, record) =
+            (hosting.clone(), HostedRecord { name: DIRECTORY_NAME.into(), is_per_key: false, configuration, has_joined });
+        hosting.groups.entry(self.directory_id).or_insert(record);
+        Some(hosting)
+    }
+
+    /// Compares the node with its copy of the directory, which may be old.
+    pub fn plan_pass(&mut self, directory: &Directory, node: &LocalNode, hosting: &HostingState, now: Time) -> Pass {
+        let availability = Arc::new(self.update_availability(&node.unreachable, now));
+        let mut pass = Pass { hosting: hosting.clone(), availability, newer_configurations: Vec::new(), jobs: Vec::new() };
+        let is_idle = |job| !node.running_jobs.contains(&job);
+        let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
+        pass.jobs.extend(registration.map(|operations| (JobId::Register, Job::Perform(operations))));
+        for (&id, namespace) in directory.namespaces.iter().filter(|(id, _)| is_idle(JobId::Host(**id))) {
+            let action = record_hosting(id, namespace, node, &mut pass.hosting);
+            pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
+        }
+        self.voters.retain(|id, _| node.groups.contains_key(id));
+        let reachable: Arc<BTreeSet<String>> =
+            Arc::new(directory.nodes.keys().filter(|name| !node.unreachable.contains(*name)).cloned().collect());
+        for (&id, group) in &node.groups {
+            let reported = directory.namespaces.get(&id).map(|namespace| &namespace.configuration);
+            let newer = reported.filter(|reported| reported.epoch > group.configuration.epoch);
+            pass.newer_configurations.extend(newer.map(|configuration| (id, configuration.clone())));
+            let voters_age = self.track_voters(id, group, now).map(|changed_at| now.since(changed_at));
+            if group.is_leader && is_idle(JobId::Lead(id)) {
+                let (is_directory, availability, reachable) = (id == self.directory_id, pass.availability.clone(), reachable.clone());
+                let view = LeaderView { id, is_directory, group: group.clone(), availability, reachable, voters_age };
+                pass.jobs.extend((!view.duties(directory).is_empty()).then_some((JobId::Lead(id), Job::Lead(view))));
+            }
+        }
+        pass
+    }
+
+    /// Tells the directory this node's disk, client address and groups, unless it knows them.
+    fn registration(&self, directory: &Directory, node: &LocalNode, hosting: &HostingState) -> Option<Vec<Operation>> {
+        let LocalNode { identity, incarnation, regions, .. } = node;
+        let namespaces = node.groups.iter().filter(|(id, group)| **id != self.directory_id && !group.is_removed);
+        let unlisted_groups = namespaces.filter(|(id, _)| !directory.namespaces.contains_key(id));
+        let groups: Vec<_> = unlisted_groups.map(|(&id, group)| group.report(id)).filter(|group| directory.is_unknown(group)).collect();
+        let is_outdated = directory.nodes.get(&identity.name).is_some_and(|known| {
+            known.incarnation != *incarnation || !known.has_disk() || (known.client != identity.client && !identity.client.is_empty())
+        });
+        (is_outdated || !groups.is_empty()).then(|| {
+            let mut commands = hosting.adoption_commands(&groups);
+            commands.push(Command::Register { node: identity.clone(), incarnation: *incarnation, groups, regions: regions.clone() });
+            commands.into_iter().map(Operation::execute).collect()
+        })
+    }
+
+    fn update_availability(&mut self, unreachable: &BTreeSet<String>, now: Time) -> Availability {
+        self.unreachable_since.retain(|name, _| unreachable.contains(name));
+        let is_absent = |name: &&String| now.since(*self.unreachable_since.entry((*name).clone()).or_insert(now)) >= self.absence_timeout;
+        Availability { absent: unreachable.iter().filter(is_absent).cloned().collect(), unreachable: unreachable.clone() }
+    }
+
+    /// When a group's voters last changed while this node ran it.
+    fn track_voters(&mut self, id: GroupId, group: &RunningGroup, now: Time) -> Option<Time> {
+        let voters = || group.configuration.members.iter().filter(|member| member.role.votes()).map(|member| &member.name);
+        let (known_voters, changed_at) = self.voters.entry(id).or_insert_with(|| (voters().cloned().collect(), None));
+        if !voters().eq(known_voters.iter()) {
+            (*known_voters, *changed_at) = (voters().cloned().collect(), Some(now));
+        }
+        *changed_at
+    }
+}
+
+/// Decides the next step for a namespace, and records in `hosting` what must be durable before it.
+fn record_hosting<'a>(id: GroupId, namespace: &'a Namespace, node: &LocalNode, hosting: &mut HostingState) -> Option<HostingAction<'a>> {
+    let local_group = node.groups.get(&id);
+    let copy = LocalCopy { configuration: local_group.map(|group| &*group.configuration), tombstone: hosting.tombstones.get(&id).copied() };
+    let action = crate::hosting_action(namespace, &node.identity.name, node.incarnation, copy);
+    match &action {
+        Some(HostingAction::Erase(epoch)) => {
+            hosting.tombstones.insert(id, *epoch);
+            hosting.groups.remove(&id);
+            hosting.settings.remove(&id);
+            hosting.hidden.remove(&id);
+            return action;
+        }
+        // A removed namespace of the same name is erased first.
+        Some(HostingAction::Found(_) | HostingAction::Join(_)) if node.groups.values().any(|group| group.name == namespace.name) => {
+            return None;
+        }
+        Some(HostingAction::Found(configuration) | HostingAction::Join(configuration)) => {
+            let (name, has_joined) = (namespace.name.clone(), matches!(action, Some(HostingAction::Join(_))));
+            let record = HostedRecord { name, is_per_key: namespace.is_per_key, configuration: (*configuration).clone(), has_joined };
+            hosting.groups.entry(id).or_insert(record);
+            hosting.hidden.insert(id);
+        }
+        Some(HostingAction::ConfirmOnly(_)) | None if local_group.is_some() => {}
+        Some(HostingAction::ConfirmOnly(_)) | None => return action,
+    }
+    if namespace.lifecycle == Lifecycle::Ready {
+        hosting.hidden.remove(&id);
+    }
+    if hosting.settings.get(&id).map_or(0, |(generation, _)| *generation) < namespace.generation {
+        hosting.settings.insert(id, (namespace.generation, namespace.spec.settings.clone()));
+    }
+    action
+}
+
+fn hosting_operations(id: GroupId, node: &LocalNode, action: &HostingAction<'_>) -> Vec<Operation> {
+    let confirmation = |epoch| Operation::execute(Command::ConfirmErase { id, node: node.identity.name.clone(), epoch });
+    match *action {
+        HostingAction::Found(_) | HostingAction::Join(_) => vec![Operation::Start(id)],
+        HostingAction::Erase(epoch) => vec![Operation::Stop(id), Operation::Erase(id), confirmation(epoch)],
+        HostingAction::ConfirmOnly(epoch) => vec![confirmation(epoch)],
+    }
+}

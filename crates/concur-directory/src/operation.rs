@@ -1,0 +1,53 @@
+//! The interface between an [`Agent`](crate::Agent) and a node's groups: what it sees of them, and the operations that it requests.
+
+use crate::{Command, GroupReport};
+use bytes::Bytes;
+use concur_core::{Epoch, GroupId};
+use concur_peers::{Change, Configuration};
+use std::sync::Arc;
+
+/// A group that runs on a node.
+#[derive(Debug, Clone)]
+pub struct RunningGroup {
+    /// Its namespace.
+    pub name: String,
+    /// Whether it is ordered per key.
+    pub is_per_key: bool,
+    /// The configuration that its replica has applied.
+    pub configuration: Arc<Configuration>,
+    /// Whether the node is its leader or acting leader.
+    pub is_leader: bool,
+    /// Whether its replica knows that it is no longer a member.
+    pub is_removed: bool,
+}
+
+/// One step of a job. A request to a group goes to the replica that ran when the job began.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operation {
+    /// Start a replica from the group's [record](crate::HostedRecord).
+    Start(GroupId),
+    /// Stop the replica, if it runs.
+    Stop(GroupId),
+    /// Durably erase the stopped replica's log records and state.
+    Erase(GroupId),
+    /// Execute a command in a namespace.
+    Write(GroupId, Bytes),
+    /// Read from a namespace linearizably.
+    ProbeQuorum(GroupId),
+    /// Propose a change, which must fail in any other epoch.
+    Change(GroupId, Epoch, Change),
+    /// Execute a command in the directory.
+    Execute(Box<Command>),
+}
+
+impl RunningGroup {
+    pub(crate) fn report(&self, id: GroupId) -> GroupReport {
+        GroupReport { id, name: self.name.clone(), is_per_key: self.is_per_key, configuration: (*self.configuration).clone() }
+    }
+}
+
+impl Operation {
+    pub(crate) fn execute(command: Command) -> Self {
+        Self::Execute(Box::new(command))
+    }
+}
