@@ -25,6 +25,10 @@ pub mod zab;
 
 pub use registry::DecisionMaking;
 
+/// A leader steps down if its own disk makes nothing durable for this many election timeouts. One is too few, because a slow disk needs
+/// several syncs in a row to start a log segment. The other voters' disks can commit meanwhile.
+const DISK_STALL_ELECTIONS: u32 = 3;
+
 registry::registry! {
     /// Protocols in which one leader at a time proposes.
     Leadership {

@@ -10,6 +10,7 @@ use super::value_selection::select_value;
 use super::{
     CLOSED_FOR_RECONFIG, COORDINATOR_ELECTED, COORDINATOR_RESIGNED, FELL_BACK_TO_CLASSIC, HOLE_FILLED, RETURNED_TO_FAST, only_replica,
 };
+use crate::DISK_STALL_ELECTIONS;
 use crate::saturation::is_saturated;
 use crate::slots::Slot;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
@@ -190,7 +191,7 @@ impl FastPaxos {
         coordinator.disk_stall_ticks += 1;
         coordinator.hold_down_ticks = coordinator.hold_down_ticks.saturating_sub(1);
         // A message to self is delivered only once all earlier records are durable. If it does not arrive, the disk has stalled.
-        let is_disk_stalled = coordinator.disk_stall_ticks > election_ticks(cx) + 1;
+        let is_disk_stalled = coordinator.disk_stall_ticks > election_ticks(cx) * DISK_STALL_ELECTIONS + 1;
         if is_disk_stalled || !cx.config.quorums.is_quorum(Phase::Prepare, live_voters) {
             cx.note(COORDINATOR_RESIGNED, None);
             return self.step_down(cx);

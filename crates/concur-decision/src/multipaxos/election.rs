@@ -13,6 +13,7 @@
 use super::messages::{Message, Timer};
 use super::state::{Candidate, Follower, MultiPaxos, PrePrepareState, Role, Transfer};
 use super::{BALLOT_PREEMPTED, PRE_PREPARE_REJECTED, ROUND_MAX, STEPPED_DOWN};
+use crate::DISK_STALL_ELECTIONS;
 use crate::slots::{CatchUp, ReadIndex};
 use concur_core::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Time};
 use std::time::Duration;
@@ -211,7 +212,8 @@ impl MultiPaxos {
         if !has_quorum {
             cx.note(STEPPED_DOWN, None);
         }
-        has_quorum && active_voters.contains(cx.config.me)
+        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
+        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
     }
 
     /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the

@@ -4,6 +4,7 @@ use super::messages::{LogPosition, Message, TERM_MAX, Term, Timer};
 use super::progress::Progress;
 use super::state::{Candidate, Follower, Leader, Raft, Role, Transfer};
 use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, STEPPED_DOWN, VOTE_REJECTED};
+use crate::DISK_STALL_ELECTIONS;
 use crate::slots::{LeaderReads, ReadIndex};
 use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::time::Duration;
@@ -230,7 +231,8 @@ impl Raft {
         if !has_quorum {
             cx.note(STEPPED_DOWN, None);
         }
-        has_quorum && active_voters.contains(cx.config.me)
+        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
+        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
     }
 
     /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the

@@ -4,6 +4,7 @@ use super::STEPPED_DOWN;
 use super::election::random_duration;
 use super::messages::{Message, Timer, ZabEpoch, Zxid};
 use super::state::{Role, Zab};
+use crate::DISK_STALL_ELECTIONS;
 use crate::slots::ReadIndex;
 use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket};
 use std::time::Duration;
@@ -39,7 +40,8 @@ impl Zab {
         if !has_quorum {
             cx.note(STEPPED_DOWN, None);
         }
-        has_quorum && active_voters.contains(cx.config.me)
+        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
+        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
     }
 
     /// Broadcasts one heartbeat. It carries the committed prefix as a zxid, which each follower checks against its own history.

@@ -114,15 +114,19 @@ fn dead_coordinator_is_replaced_when_needed() {
 
 #[test]
 fn coordinator_with_a_stalled_disk_steps_down() {
-    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
-    world.nodes[coordinator].has_instant_sync = false;
-    world.submit(non_coordinator(coordinator, &world), 1);
-    world.run_for_ms(300);
-    assert_eq!(world.decided_end(), 1, "two of three disks are enough for a classic round");
-    for number in 2..30 {
-        world.submit(non_coordinator(coordinator, &world), number);
-        world.run_for_ms(100);
+    // With three voters, fast rounds fail without its vote. It then cannot store the promise of a classic round, and is replaced sooner.
+    for (voter_count, resigns) in [(3, false), (5, true)] {
+        let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(voter_count));
+        world.nodes[coordinator].has_instant_sync = false;
+        world.submit(non_coordinator(coordinator, &world), 1);
+        world.run_for_ms(300);
+        assert_eq!(world.decided_end(), 1, "the others' disks are enough");
+        for number in 2..90 {
+            world.submit(non_coordinator(coordinator, &world), number);
+            world.run_for_ms(100);
+        }
+        assert_eq!(world.note_count("coordinator resigned") > 0, resigns);
+        assert_ne!(world.coordinator(), Some(coordinator));
+        assert!(world.decided_end() >= 89, "every value is decided");
     }
-    assert!(world.note_count("coordinator resigned") > 0);
-    assert!(world.coordinator().is_some_and(|successor| successor != coordinator));
 }

@@ -207,6 +207,8 @@ fn leader_with_a_stalled_disk_steps_down() {
     world.submit(leader, 1);
     world.run_for_ms(300);
     assert_eq!(world.nodes[leader].applied_count, world.decided_end(), "the others' disks are enough");
+    world.run_for_ms(2_000);
+    assert_eq!(world.role(leader), "leader", "a few slow syncs in a row are no stall");
     world.run_for_ms(1_000);
     assert_ne!(world.role(leader), "leader");
     world.run_for_ms(4_000);
