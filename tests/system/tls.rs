@@ -1,7 +1,7 @@
 //! TLS between processes, with OpenSSL certificates like those of etcd deployments (`certificates/make.sh`).
 
 use crate::{concur, etcd};
-use concur_testkit::{Process, TempDir, free_address, http, text};
+use concur_testkit::{CommandExt, Process, TempDir, free_address, http, text};
 use std::process::Output;
 
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
@@ -40,6 +40,39 @@ fn one_self_signed_certificate_serves_peers_and_clients() {
     assert!(put.status.success(), "{}", text(&put.stderr));
     let get = run_with_certificate(&clients[1], "tls.crt", "tls", &["get", "a"]);
     assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
+}
+
+#[test]
+fn backup_is_saved_and_restored_over_tls() {
+    let dir = TempDir::new("tls-backup");
+    let (client, peer, backup) = (format!("https://{}", free_address()), format!("https://{}", free_address()), dir.file("backup"));
+    let members = format!("n={peer}");
+    let urls = ["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer];
+    let cluster = ["--initial-advertise-peer-urls", &peer, "--initial-cluster", &members];
+    let client_tls_args = ["--cert-file", "tls.crt", "--key-file", "tls.key", "--trusted-ca-file", "tls.crt", "--client-cert-auth"];
+    let peer_tls_args = ["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"];
+    let start = |dir: &TempDir| {
+        let mut node = start_node(dir, "n", &[&urls[..], &cluster, &client_tls_args, &peer_tls_args].concat());
+        node.wait_until_ready();
+        node
+    };
+    let run = |line: &str| {
+        let output = run_with_certificate(&client, "tls.crt", "tls", &line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    let node = start(&dir);
+    for line in ["namespace create orders --replicas 1", "put key value --namespace orders", &format!("backup save {backup}")] {
+        run(line);
+    }
+    drop(node);
+
+    let new_dir = TempDir::new("tls-restored");
+    concur()
+        .args(["backup", "restore", &backup, "--name", "n", "--initial-cluster", &members, "--data-dir", &new_dir.file("n")])
+        .assert_success();
+    let _node = start(&new_dir);
+    assert!(run("get key --namespace orders").contains("value"));
 }
 
 /// `etcdctl endpoint health` treats "permission denied" as healthy and "user name is empty" as unhealthy.

@@ -9,7 +9,7 @@ use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use bytes::Bytes;
 use concur_core::{Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const NAME_CHARS_MAX: usize = 64;
 const NODE_NAME_CHARS_MAX: usize = 253;
@@ -101,6 +101,8 @@ pub struct AdminReply {
     pub plan: Plan,
     /// Whether the directory has no quorum, so that this is the responding node's own copy, which may be old.
     pub is_stale: bool,
+    /// The settings in the responding node's configuration file.
+    pub configured_settings: BTreeMap<GroupId, NamespaceSettings>,
 }
 
 /// What a request is validated against, besides the directory.
@@ -430,7 +432,7 @@ impl Directory {
 impl AdminReply {
     /// Describes a directory, with the planner's remaining moves.
     pub fn new(directory: Directory, directory_members: Configuration, availability: Availability) -> Self {
-        Self { plan: crate::plan(&directory, &availability), directory, directory_members, availability, is_stale: false }
+        Self { plan: crate::plan(&directory, &availability), directory, directory_members, availability, ..Self::default() }
     }
 }
 
@@ -455,4 +457,4 @@ wire_enum!(AdminRequest {
     8 => RemoveNamespace { name, force },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, settings });
-wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale });
+wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings });

@@ -5,6 +5,7 @@
 
 use crate::{
     Directory, DirectoryError, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Placement, Region,
+    RegionRule,
 };
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
@@ -42,6 +43,9 @@ pub enum Command {
     ConfirmErase { id: GroupId, node: String, epoch: Epoch },
     /// Lists a namespace that was restored or recovered with these settings. They apply unless its specification has changed since.
     Adopt { group: GroupReport, settings: NamespaceSettings },
+    /// Gives a namespace that existed before the directory the placement and the rule of its configuration file or backup, where an operator
+    /// has chosen none. The rule may refer to these regions.
+    AdoptPlacement { id: GroupId, placement: Placement, rule: RegionRule, regions: BTreeMap<String, BTreeSet<String>> },
 }
 
 /// A group, and one of its configurations.
@@ -92,6 +96,7 @@ impl Directory {
             Command::Report(report) => self.record_report(report),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch),
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
+            Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
         }
         self.version += 1;
         Ok(())
@@ -153,12 +158,7 @@ impl Directory {
         }
         // A node's own copy may be old, so it only makes a namespace known. The leader's report follows.
         groups.into_iter().for_each(|group| self.adopt(group));
-        for (name, jurisdictions) in regions {
-            let region = self.regions.entry(name).or_default();
-            if region.jurisdictions.is_empty() {
-                region.jurisdictions = jurisdictions;
-            }
-        }
+        self.adopt_regions(regions);
         let client = newcomer.client.clone();
         let node = self.ensure_node(newcomer);
         // A new disk implies that the previous one is lost. A disk that was declared lost and is running is not.
@@ -183,8 +183,21 @@ impl Directory {
         let holders = configuration.members.iter().map(|member| (member.name.clone(), Holder::Member)).collect();
         self.add_members_as_nodes(&configuration);
         let (generation, lifecycle, target, first_configuration) = (0, Lifecycle::Ready, None, None);
-        self.namespaces
-            .insert(id, Namespace { name, is_per_key, spec, generation, lifecycle, target, configuration, first_configuration, holders });
+        self.namespaces.insert(
+            id,
+            Namespace {
+                name,
+                is_per_key,
+                spec,
+                generation,
+                lifecycle,
+                target,
+                configuration,
+                first_configuration,
+                holders,
+                has_adopted_placement: false,
+            },
+        );
     }
 
     fn adopt_with_settings(&mut self, group: GroupReport, settings: NamespaceSettings) {
@@ -192,6 +205,29 @@ impl Directory {
         self.adopt(group);
         if let Some(namespace) = self.namespaces.get_mut(&id).filter(|namespace| namespace.generation == 0) {
             (namespace.generation, namespace.spec.settings) = (1, settings);
+        }
+    }
+
+    /// The generation stays, because generation 0 means that the namespace's settings may still be adopted.
+    fn adopt_placement(&mut self, id: GroupId, placement: Placement, rule: RegionRule, regions: BTreeMap<String, BTreeSet<String>>) {
+        let Some(namespace) = self.namespaces.get_mut(&id).filter(|namespace| !namespace.has_adopted_placement) else { return };
+        namespace.has_adopted_placement = true;
+        if namespace.spec.placement == Placement::Pinned && namespace.target.is_none() {
+            namespace.spec.placement = placement;
+        }
+        if namespace.spec.regions == RegionRule::Anywhere {
+            namespace.spec.regions = rule;
+        }
+        self.adopt_regions(regions);
+    }
+
+    /// Adds regions. Jurisdictions that the directory knows take precedence.
+    fn adopt_regions(&mut self, regions: BTreeMap<String, BTreeSet<String>>) {
+        for (name, jurisdictions) in regions {
+            let region = self.regions.entry(name).or_default();
+            if region.jurisdictions.is_empty() {
+                region.jurisdictions = jurisdictions;
+            }
         }
     }
 
@@ -212,8 +248,21 @@ impl Directory {
         let holders = configuration.members.iter().map(|member| (member.name.clone(), Holder::Founder)).collect();
         let (generation, lifecycle, target, first_configuration) =
             (1, Lifecycle::Creating(initial_commands), None, Some(configuration.clone()));
-        self.namespaces
-            .insert(id, Namespace { name, is_per_key, spec, generation, lifecycle, target, configuration, first_configuration, holders });
+        self.namespaces.insert(
+            id,
+            Namespace {
+                name,
+                is_per_key,
+                spec,
+                generation,
+                lifecycle,
+                target,
+                configuration,
+                first_configuration,
+                holders,
+                has_adopted_placement: false,
+            },
+        );
         Ok(())
     }
 
@@ -329,4 +378,5 @@ wire_enum!(Command {
     10 => Report(report),
     11 => ConfirmErase { id, node, epoch },
     12 => Adopt { group, settings },
+    13 => AdoptPlacement { id, placement, rule, regions },
 });

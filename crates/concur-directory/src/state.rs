@@ -85,6 +85,8 @@ pub struct Namespace {
     pub first_configuration: Option<Configuration>,
     /// The nodes that may have a copy. A node is listed before it gets any data, and until it has erased it.
     pub holders: BTreeMap<String, Holder>,
+    /// Whether it has taken a placement from a configuration file or a backup. It does so at most once.
+    pub has_adopted_placement: bool,
 }
 
 /// A namespace's stage of life.
@@ -192,6 +194,17 @@ wire_struct!(Directory { version, regions, nodes, namespaces, removed_ids });
 wire_struct!(Region { jurisdictions });
 wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit });
 wire_enum!(NodeState { 0 => Active, 1 => Draining, 2 => Leaving });
-wire_struct!(Namespace { name, is_per_key, spec, generation, lifecycle, target, configuration, first_configuration, holders });
+wire_struct!(Namespace {
+    name,
+    is_per_key,
+    spec,
+    generation,
+    lifecycle,
+    target,
+    configuration,
+    first_configuration,
+    holders,
+    has_adopted_placement
+});
 wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });

@@ -1,6 +1,6 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
-use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState, PlannedMove};
+use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, NodeState, PlannedMove};
 use concur_core::GroupId;
 use std::collections::BTreeMap;
 
@@ -74,6 +74,8 @@ pub struct NamespaceView {
     pub is_per_key: bool,
     /// Its specification.
     pub spec: NamespaceSpec,
+    /// Its settings in the responding node's configuration file. They apply where the specification has none.
+    pub configured_settings: NamespaceSettings,
     /// The epoch that its leader last reported.
     pub epoch: u64,
     /// The members that vote.
@@ -138,7 +140,7 @@ impl NamespaceState {
 impl AdminReply {
     /// The reply as programs see it.
     pub fn into_view(self) -> ClusterView {
-        let Self { directory, directory_members, availability, plan, is_stale } = self;
+        let Self { directory, directory_members, availability, plan, is_stale, configured_settings } = self;
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked));
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
             let Namespace { name, configuration, holders, .. } = namespace;
@@ -160,6 +162,7 @@ impl AdminReply {
                 strategy: configuration.strategy.clone(),
                 is_per_key: namespace.is_per_key,
                 spec: namespace.spec.clone(),
+                configured_settings: configured_settings.get(&id).cloned().unwrap_or_default(),
                 epoch: configuration.epoch.0,
                 voters: members(true),
                 learners: members(false),

@@ -93,6 +93,8 @@ pub struct NodeConfig {
     pub groups: Vec<GroupOptions>,
     /// The jurisdictions of each region, in lower case. The directory adopts them.
     pub jurisdictions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
+    /// The jurisdiction of each group that has one. The directory adopts it.
+    pub namespace_jurisdictions: std::collections::BTreeMap<GroupId, String>,
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
     /// The heartbeat interval of an idle leader.

@@ -8,17 +8,21 @@
 //! learn of it when its members contact them. Until then the agent sleeps.
 
 mod admin;
+mod adoption;
 mod agent;
 mod hosted_groups;
 mod kind;
 mod leader_duties;
+mod restore_planner;
 
 pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
 pub use admin::DirectoryHandle;
+pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::DirectoryKind;
+pub use restore_planner::{RestorePlanner, SavedPlacement};
 
 use crate::control::NodeControl;
 use crate::group_table::Groups;

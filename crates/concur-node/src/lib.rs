@@ -46,7 +46,9 @@ mod sync_observer;
 pub use concur_directory::NamespaceSettings;
 pub use config::{GroupOptions, NodeConfig, NodeMember};
 pub use control::{GroupError, NodeControl};
-pub use directory::{AdminError, DirectoryHandle, HostedGroups, HostedRecord, directory_id};
+pub use directory::{
+    AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, SavedPlacement, directory_id,
+};
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]
 pub use error::AuthSetupError;

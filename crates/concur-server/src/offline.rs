@@ -17,9 +17,12 @@ pub use concur_etcd_api::storage_format::{
 };
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
-pub use concur_node::group_id;
+pub use concur_node::{SavedPlacement, group_id};
 pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
-pub use snapshot::{NamespaceBackup, RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore, restore_backup};
+pub use snapshot::{
+    Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore,
+    restore_backup,
+};
 
 use concur_core::GroupId;
 use concur_node::join::{JoinRecord, added_namespaces};

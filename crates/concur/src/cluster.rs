@@ -88,7 +88,11 @@ pub(crate) async fn start_member<M: StateMachine>(
         StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
         StateMachineSource::Custom(kinds) => kinds,
     };
-    let config = NodeConfig { jurisdictions: system.jurisdictions_by_region(), ..options.node_config() };
+    let config = NodeConfig {
+        jurisdictions: system.jurisdictions_by_region(),
+        namespace_jurisdictions: system.jurisdictions_by_group(),
+        ..options.node_config()
+    };
     let run_node = move || {
         let node_error = |error| RunError::Node { name: node_name.clone(), error };
         let node = Node::open(config, kinds, member.transport).map_err(node_error)?;

@@ -12,7 +12,7 @@ use concur_kv_service::auth::AuthOptions;
 use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::{InProcessTransport, Node, NodeConfig, NodeError, PeerTransport, StreamProtocol};
 use concur_server::SPLIT_TXN_OPS_MAX;
-use concur_server::offline::{self, FileOptions, NamespaceBackup, RestoredNamespace};
+use concur_server::offline::{self, Backup, FileOptions, RestoredBackup, RestoredNamespace};
 use concur_server::{ClientFrontend, NodeOptions};
 use concur_tls::Dialer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,6 +149,7 @@ impl System {
         let config = NodeConfig {
             threads_max: serve_options.group_threads.unwrap_or(1),
             jurisdictions: self.jurisdictions_by_region(),
+            namespace_jurisdictions: self.jurisdictions_by_group(),
             ..options.node_config()
         };
         let node = Node::open(config, options.store_kinds(self.limits.quota_bytes), transport).map_err(node_error)?.with_frontend(frontend);
@@ -282,13 +283,15 @@ impl System {
         &self,
         name: &str,
         data_dir: Option<PathBuf>,
-        backup: &[NamespaceBackup],
+        backup: &Backup,
         file_options: FileOptions,
-    ) -> Result<Vec<RestoredNamespace>, RunError> {
+    ) -> Result<RestoredBackup, RunError> {
         self.validate()?;
         let mut options = self.node_options(name)?;
         options.data_dir = data_dir.unwrap_or(options.data_dir);
-        Ok(offline::restore_backup(&options, backup, file_options)?)
+        let mut backup = backup.clone();
+        backup.regions.extend(self.jurisdictions_by_region().into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
+        Ok(offline::restore_backup(&options, &backup, file_options)?)
     }
 
     /// The protocol with which a member dials its peers. A member that runs by itself uses the default even if the network is in-process.

@@ -368,6 +368,12 @@ impl System {
         names.map(|name| (name.clone(), jurisdictions(name))).collect()
     }
 
+    /// The jurisdictions of the namespaces that have one.
+    pub(crate) fn jurisdictions_by_group(&self) -> BTreeMap<concur_core::GroupId, String> {
+        let restricted_namespaces = self.namespaces.iter().filter(|namespace| !namespace.jurisdiction.is_empty());
+        restricted_namespaces.map(|namespace| (concur_node::group_id(&namespace.name), namespace.jurisdiction.clone())).collect()
+    }
+
     pub(crate) fn configured_jurisdiction(&self, region: &str) -> Option<&str> {
         let matching_regions =
             self.regions.iter().filter(|(name, _)| canonical_name(name) == canonical_name(region)).map(|(_, region)| region);

@@ -35,6 +35,23 @@ impl Fleet {
         fleet
     }
 
+    /// The first three members of a cluster that the caller starts.
+    fn of(cluster: Cluster) -> Self {
+        Self { cluster, founders: [0, 1, 2], start_commands: BTreeMap::new() }
+    }
+
+    /// A cluster whose file has `sections`, and one member in each of `regions`. The caller starts it.
+    fn in_regions(label: &str, regions: &[&str], sections: &str) -> Self {
+        let cluster = cluster(label, regions.len()).with_config(sections).with_args(&SHORT_TIMEOUTS);
+        let path = cluster.dir().join("system.toml");
+        let mut config = std::fs::read_to_string(&path).unwrap();
+        for (i, region) in regions.iter().enumerate() {
+            config = config.replacen(&format!("name = \"n{i}\"\n"), &format!("name = \"n{i}\"\nregion = \"{region}\"\n"), 1);
+        }
+        std::fs::write(path, config).unwrap();
+        Self::of(cluster)
+    }
+
     fn endpoints(&self) -> Vec<String> {
         self.founders.map(|i| self.cluster.client_address(i).to_owned()).into()
     }

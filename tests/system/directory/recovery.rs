@@ -114,7 +114,7 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     (0..3).for_each(|i| old.cluster.kill(i));
 
     let cluster = crate::cluster("directory-restored", 3).with_args(&crate::SHORT_TIMEOUTS);
-    let mut new = Fleet { cluster, founders: [0, 1, 2], start_commands: Default::default() };
+    let mut new = Fleet::of(cluster);
     for i in 0..3 {
         let (members, data_dir) = (new.cluster.initial_cluster(), new.cluster.data_dir(i));
         new.run(&format!("backup restore {backup} --name n{i} --initial-cluster {members} --data-dir {}", data_dir.display()));
@@ -134,4 +134,45 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     let backup_file = |name: &str| Path::new(&backup).join(name);
     std::fs::copy(backup_file("0000-default.snapshot"), backup_file("0001-orders.snapshot")).unwrap();
     new.command(&format!("backup restore {backup} --data-dir {unused}")).assert_fails_with(3, &["not the file that the backup lists"]);
+}
+
+#[test]
+fn restore_keeps_regions_and_the_placements_that_the_new_cluster_can_satisfy() {
+    let mut old = Fleet::in_regions("placement-backup", &["frankfurt", "paris", "virginia"], "");
+    (0..3).for_each(|i| old.cluster.start(i));
+    old.retry("region add basement --jurisdiction eu");
+    old.run("namespace create european --replicas 2 --jurisdiction eu --lead paris");
+    old.run("namespace create french --replicas 1 --regions paris");
+    old.run("namespace create pinned --members n1");
+    old.run("namespace create spread --survive region");
+    old.run("put key value --namespace european");
+    let backup = old.cluster.dir().file("backup");
+    old.run(&format!("backup save {backup}"));
+    (0..3).for_each(|i| old.cluster.kill(i));
+
+    let mut new = Fleet::in_regions("placement-restored", &["virginia", "frankfurt", "frankfurt"], "");
+    for i in 0..3 {
+        let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(i));
+        let restore = format!("backup restore {backup} --name n{i} --config {config} --data-dir {}", data_dir.display());
+        let output = new.assert_success(&mut new.command(&restore));
+        let (restored, warnings) = (text(&output.stdout), text(&output.stderr));
+        assert_eq!(restored.contains("european"), i != 0, "{restored}");
+        assert!(warnings.contains("french may now be in any region"), "{warnings}");
+        assert!(warnings.contains("spread is pinned instead of having 3 replicas that survive a region"), "{warnings}");
+        assert!(!warnings.contains("european") && !warnings.contains("pinned is"), "{warnings}");
+        new.cluster.start(i);
+    }
+    // The directory is founded without a request, so a node that does not host a namespace can locate it.
+    new.cluster.wait_for("the placements to be adopted", || (!new.cluster.data_dir(0).join("placements").exists()).then_some(()));
+    assert!(new.retry(&format!("get key --namespace european --endpoints {}", new.cluster.client_address(0))).contains("value"));
+    let european = new.json("namespace describe european");
+    assert_eq!(
+        (&european["replicas"], &european["jurisdiction"], names(&european["lead"])),
+        (&2.into(), &"eu".into(), vec!["paris".into()])
+    );
+    assert_eq!((names(&european["voters"]), new.voters("pinned")), (vec!["n1".into(), "n2".into()], vec!["n1".into()]));
+    let french = new.json("namespace describe french");
+    assert_eq!((&french["replicas"], &french["regions"]), (&1.into(), &Value::Null));
+    assert_eq!(new.json("namespace describe spread")["pinned"], true);
+    assert!(new.run("region list").lines().any(|line| line.starts_with("basement") && line.contains("eu")));
 }

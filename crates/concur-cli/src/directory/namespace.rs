@@ -101,7 +101,7 @@ struct SpecArgs {
     #[arg(long, env = "CONCUR_QUOTA", value_parser = parse_size, value_name = "SIZE")]
     quota: Option<u64>,
     /// Weight of the namespace on an overloaded node, from 1 to 100 [default: 1]
-    #[arg(long, env = "CONCUR_SHARE", value_name = "WEIGHT")]
+    #[arg(long, env = "CONCUR_SHARE", value_parser = parse_share, allow_negative_numbers = true, value_name = "WEIGHT")]
     share: Option<u32>,
     /// Default read level [default: strong]
     #[arg(long, env = "CONCUR_READS", value_parser = LevelParser, value_name = "LEVEL", hide_possible_values = true)]
@@ -324,7 +324,8 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         RegionRule::Jurisdiction(jurisdiction) => (None, Some(jurisdiction)),
         _ => (None, None),
     };
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } = &namespace.spec.settings;
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } =
+        namespace.spec.settings.or(&namespace.configured_settings);
     json!({
         "name": namespace.name,
         "id": format!("{:x}", namespace.id.0),
@@ -354,6 +355,10 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
 
 fn parse_size(text: &str) -> Result<u64, String> {
     concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
+}
+
+fn parse_share(text: &str) -> Result<u32, String> {
+    text.parse().map_err(|_| "expected a whole number from 1 to 100".into())
 }
 
 fn parse_interval_ms(text: &str) -> Result<u64, String> {

@@ -24,7 +24,7 @@ pub(crate) enum BackupCommand {
     /// Create a new cluster member's data directory from a backup
     ///
     /// Restore every member of the new cluster from the same backup, each with its own name and directory, then start them with `concur
-    /// serve` and the same member list. A namespace that the configuration does not list is placed on its first nine members.
+    /// serve` and the same member list. Regions and placements are kept where the new members can satisfy them.
     Restore(BackupRestoreArgs),
 }
 
@@ -66,9 +66,10 @@ impl BackupCommand {
 
 impl BackupSaveArgs {
     async fn run(self) -> CliResult {
-        let sources = self.list_namespaces().await?;
+        let cluster = DirectorySession::open(&self.connect_args).await?.list().await?;
+        let sources = self.list_namespaces(&cluster).await;
         create_empty_directory(&self.directory)?;
-        let entries = self.save_all(&sources).await.inspect_err(|_| {
+        let entries = self.save_all(&cluster, &sources).await.inspect_err(|_| {
             // Leave the directory empty, so that the command can be repeated.
             for (index, name) in sources.keys().enumerate() {
                 drop(std::fs::remove_file(self.directory.join(file_name(index, name))));
@@ -85,15 +86,14 @@ impl BackupSaveArgs {
     }
 
     /// The namespaces of the whole cluster, by name.
-    async fn list_namespaces(&self) -> CliResult<BTreeMap<String, Source>> {
-        let view = DirectorySession::open(&self.connect_args).await?.list().await?;
+    async fn list_namespaces(&self, view: &ClusterView) -> BTreeMap<String, Source> {
         if view.is_stale {
             print_message(MessageKind::Warning, "the directory has no quorum, so the backup may lack the newest namespaces");
         }
         let mut sources = BTreeMap::new();
-        add_sources(&mut sources, &view, &self.connect_args);
+        add_sources(&mut sources, view, &self.connect_args);
         if view.has_directory {
-            return Ok(sources);
+            return sources;
         }
         // Without a directory, each node knows only its own namespaces.
         let node_addresses = view.nodes.iter().map(|node| concur_tls::address(&node.client));
@@ -108,11 +108,11 @@ impl BackupSaveArgs {
                 }
             }
         }
-        Ok(sources)
+        sources
     }
 
     /// Writes the snapshots and then the manifest. Returns the manifest's entries.
-    async fn save_all(&self, sources: &BTreeMap<String, Source>) -> CliResult<Vec<Value>> {
+    async fn save_all(&self, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> CliResult<Vec<Value>> {
         let mut entries = Vec::new();
         for (index, (name, (namespace, connect_args))) in sources.iter().enumerate() {
             let file_name = file_name(index, name);
@@ -123,11 +123,11 @@ impl BackupSaveArgs {
                     let reason = format!("{} serves another namespace of that name; repeat the command", connection.endpoint);
                     return Err(Failure::new(ExitStatus::Failure, reason));
                 }
-                Ok(manifest::entry(namespace, &file_name, &summary, size_bytes))
+                Ok(manifest::entry(cluster, namespace, &file_name, &summary, size_bytes))
             };
             entries.push(save.await.map_err(|failure| failure.with_context(&format!("no backup was made, because {name} was not saved")))?);
         }
-        manifest::write(&self.directory, &entries)?;
+        manifest::write(&self.directory, cluster, &entries)?;
         Ok(entries)
     }
 }
@@ -136,7 +136,11 @@ impl BackupRestoreArgs {
     fn run(self) -> CliResult {
         let backup = manifest::read(&self.directory)?;
         let file_options = FileOptions { raise: self.bump_args.bump_revision, ..FileOptions::default() };
-        let member = self.new_member.restore_with(|system, name, data_dir| system.restore_backup(name, data_dir, &backup, file_options))?;
+        let member = self.new_member.restore_with(|system, name, data_dir| {
+            let restored = system.restore_backup(name, data_dir, &backup, file_options)?;
+            restored.warnings.iter().for_each(|warning| print_message(MessageKind::Warning, warning));
+            Ok(restored.namespaces)
+        })?;
         for restored in member.namespaces.iter().filter(|restored| restored.from.is_none()) {
             let message = format!("the backup has no namespace {}, so it starts empty and with auth disabled", restored.namespace);
             print_message(MessageKind::Warning, &message);

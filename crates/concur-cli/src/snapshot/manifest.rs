@@ -1,11 +1,12 @@
-//! The manifest lists the namespaces of a backup. It is written last, so a directory without one is not a backup.
+//! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
 use super::read_failure;
 use super::save::write_durably;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use concur::offline::{NamespaceBackup, Summary};
-use concur_client::directory::{NamespaceSettings, NamespaceView};
+use concur::offline::{Backup, NamespaceBackup, SavedPlacement, Summary};
+use concur_client::directory::{ClusterView, NamespaceSettings, NamespaceView, Placement, RegionRule, Survival};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -13,7 +14,7 @@ const FILE_NAME: &str = "manifest.json";
 const VERSION: u64 = 1;
 
 /// The manifest's entry for a namespace whose snapshot is in the file `file_name`.
-pub(super) fn entry(namespace: &NamespaceView, file_name: &str, summary: &Summary, size_bytes: u64) -> Value {
+pub(super) fn entry(cluster: &ClusterView, namespace: &NamespaceView, file_name: &str, summary: &Summary, size_bytes: u64) -> Value {
     let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } = &namespace.spec.settings;
     json!({
         "name": namespace.name,
@@ -23,6 +24,7 @@ pub(super) fn entry(namespace: &NamespaceView, file_name: &str, summary: &Summar
         "revision": summary.revision,
         "strategy": summary.configuration.strategy,
         "order": summary.order,
+        "placement": cluster.has_directory.then(|| placement_json(namespace)),
         "settings": {
             "quota_bytes": quota_bytes,
             "share": share,
@@ -34,11 +36,26 @@ pub(super) fn entry(namespace: &NamespaceView, file_name: &str, summary: &Summar
     })
 }
 
-pub(super) fn write(directory: &Path, entries: &[Value]) -> CliResult {
-    write_durably(&directory.join(FILE_NAME), format!("{:#}\n", json!({ "version": VERSION, "namespaces": entries })).as_bytes())
+fn placement_json(namespace: &NamespaceView) -> Value {
+    let mut value = json!({ "voters": namespace.voters });
+    if let Placement::Planned { replicas, survive } = namespace.spec.placement {
+        (value["replicas"], value["survive"]) = (json!(replicas), json!(if survive == Survival::Region { "region" } else { "node" }));
+    }
+    match &namespace.spec.regions {
+        RegionRule::Regions(regions) => value["regions"] = json!(regions),
+        RegionRule::Jurisdiction(jurisdiction) => value["jurisdiction"] = json!(jurisdiction),
+        _ => {}
+    }
+    value
 }
 
-pub(super) fn read(directory: &Path) -> CliResult<Vec<NamespaceBackup>> {
+pub(super) fn write(directory: &Path, cluster: &ClusterView, entries: &[Value]) -> CliResult {
+    let regions: BTreeMap<_, _> = cluster.regions.iter().map(|region| (&region.name, &region.jurisdictions)).collect();
+    let manifest = json!({ "version": VERSION, "regions": regions, "namespaces": entries });
+    write_durably(&directory.join(FILE_NAME), format!("{manifest:#}\n").as_bytes())
+}
+
+pub(super) fn read(directory: &Path) -> CliResult<Backup> {
     let path = directory.join(FILE_NAME);
     let invalid = |reason: &str| Failure::new(ExitStatus::InvalidInput, format!("{}: {reason}", path.display()));
     let contents = std::fs::read(&path).map_err(|error| match error.kind() {
@@ -51,7 +68,11 @@ pub(super) fn read(directory: &Path) -> CliResult<Vec<NamespaceBackup>> {
     }
     let entries = manifest["namespaces"].as_array().filter(|entries| !entries.is_empty());
     let parse = |entry| parse_entry(directory, entry).ok_or_else(|| invalid(&format!("this entry is invalid: {entry}")));
-    entries.ok_or_else(|| invalid("it lists no namespace"))?.iter().map(parse).collect()
+    let mut backup = Backup::default();
+    backup.namespaces = entries.ok_or_else(|| invalid("it lists no namespace"))?.iter().map(parse).collect::<CliResult<_>>()?;
+    let regions: Option<_> = serde_json::from_value(manifest["regions"].clone()).map_err(|_| invalid("its regions are invalid"))?;
+    backup.regions = regions.unwrap_or_default();
+    Ok(backup)
 }
 
 fn parse_entry(directory: &Path, entry: &Value) -> Option<NamespaceBackup> {
@@ -66,5 +87,23 @@ fn parse_entry(directory: &Path, entry: &Value) -> Option<NamespaceBackup> {
     backup.settings.reads = serde_json::from_value(setting("reads")).ok()?;
     backup.settings.etcd_port = serde_json::from_value(setting("etcd_port")).ok()?;
     backup.settings.move_interval_ms = serde_json::from_value(setting("move_interval_ms")).ok()?;
+    if !entry["placement"].is_null() {
+        backup.placement = Some(parse_placement(&entry["placement"])?);
+    }
     Some(backup)
+}
+
+fn parse_placement(value: &Value) -> Option<SavedPlacement> {
+    let mut saved = SavedPlacement::default();
+    saved.voters = serde_json::from_value(value["voters"].clone()).ok()?;
+    saved.placement = match (serde_json::from_value(value["replicas"].clone()).ok()?, value["survive"].as_str()) {
+        (None, None) => Placement::Pinned,
+        (Some(replicas), Some("node")) => Placement::Planned { replicas, survive: Survival::Node },
+        (Some(replicas), Some("region")) => Placement::Planned { replicas, survive: Survival::Region },
+        _ => return None,
+    };
+    let regions: Option<_> = serde_json::from_value(value["regions"].clone()).ok()?;
+    let jurisdiction: Option<_> = serde_json::from_value(value["jurisdiction"].clone()).ok()?;
+    saved.regions = regions.map(RegionRule::Regions).or(jurisdiction.map(RegionRule::Jurisdiction)).unwrap_or_default();
+    Some(saved)
 }

@@ -1,14 +1,14 @@
 //! `DirectoryHandle` carries out operators' requests. The first request that changes something founds the directory.
 
 use super::agent::{own_node, unreachable_nodes};
-use super::{AdminError, DirectoryContext, HostedGroups, directory_id};
+use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};
-use concur_peers::{Change, ChangeError, Outcome};
+use concur_peers::{Change, ChangeError, Configuration, Outcome};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -69,12 +69,14 @@ impl DirectoryHandle {
             let environment = self.environment(&preview, &snapshot, initial_commands.clone());
             self.prepare(&preview, request.clone(), &environment)?.map_or(Ok(()), |command| preview.execute(command))?;
             if is_read_only {
-                return Ok(AdminReply::new(preview, Default::default(), environment.availability));
+                return Ok(self.reply(preview, Configuration::default(), environment.availability));
             }
             self.found_directory(&snapshot, deadline).await?;
         }
         if request != AdminRequest::List {
             self.await_registrations(deadline).await?;
+            // The request must obey the jurisdictions of a directory that it has just founded.
+            PendingPlacements::load(&context.node.config).adopt(context, &self.local_copy().unwrap_or_default()).await?;
         }
         loop {
             let (mut directory, is_stale) = match self.local_copy().filter(|_| request == AdminRequest::List) {
@@ -96,10 +98,16 @@ impl DirectoryHandle {
             let snapshot = self.snapshot().await?;
             let members = snapshot.groups.get(&directory_id()).map(|group| (*group.configuration).clone()).unwrap_or_default();
             let availability = self.availability(&directory, &snapshot);
-            let mut reply = AdminReply::new(directory, members, availability);
+            let mut reply = self.reply(directory, members, availability);
             reply.is_stale = is_stale;
             return Ok(reply);
         }
+    }
+
+    fn reply(&self, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
+        let mut reply = AdminReply::new(directory, members, availability);
+        reply.configured_settings = self.0.node.config.groups.iter().map(|group| (group.id, group.settings.clone())).collect();
+        reply
     }
 
     /// Reads the directory linearizably, and copies it only if it differs from `copy`.
@@ -155,6 +163,9 @@ impl DirectoryHandle {
         let regions = self.0.node.config.jurisdictions.clone();
         // This fails only if the node has no group.
         let _ = directory.execute(Command::Register { node: own_node(&self.0, snapshot), incarnation: 1, groups, regions });
+        for command in PendingPlacements::load(&self.0.node.config).commands(&directory) {
+            let _ = directory.execute(command);
+        }
         let unreachable = unreachable_nodes(&self.0, &directory, snapshot);
         directory.nodes.iter_mut().for_each(|(name, node)| node.incarnation = u64::from(!unreachable.contains(name)));
         directory

@@ -4,7 +4,7 @@
 //! cluster's, because it depends on the files' contents as well as on the member names and the token.
 //!
 //! A *backup* names the namespace of each file, so it also restores namespaces that the configuration lacks. They get the ids of their
-//! names, and the file `hosted` makes the node start them.
+//! names, and the file `hosted` makes the node start them. Their placements wait in another file for the new cluster's directory.
 
 use super::staging::Staging;
 use super::{
@@ -16,12 +16,16 @@ use concur_core::{Corrupt, Epoch, GroupId, Ordering, ReplicaSet};
 use concur_kv::{Revision, RevisionBump, state_summary};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
-use concur_node::{GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, group_id, metadata_files};
+use concur_node::{
+    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, PendingPlacements, RestorePlanner, SavedPlacement,
+    group_id, metadata_files,
+};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Owner};
 use concur_store::engine::{Engine, RedbEngine, WriteBatch};
 use concur_store::snapshot::{SnapshotError, SnapshotReader};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -123,6 +127,26 @@ pub struct RestoredNamespace {
     pub after: Configuration,
 }
 
+/// The result of restoring a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoredBackup {
+    /// The namespaces of this member.
+    pub namespaces: Vec<RestoredNamespace>,
+    /// One message for each part of a specification that the new cluster cannot satisfy, and that was not kept.
+    pub warnings: Vec<String>,
+}
+
+/// The namespaces and the regions of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backup {
+    /// The namespaces.
+    pub namespaces: Vec<NamespaceBackup>,
+    /// The jurisdictions of each region, in lower case.
+    pub regions: BTreeMap<String, BTreeSet<String>>,
+}
+
 /// One namespace of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -135,12 +159,14 @@ pub struct NamespaceBackup {
     pub hash: u64,
     /// Its settings, which override those of the configuration.
     pub settings: NamespaceSettings,
+    /// Its placement, if its cluster had a directory.
+    pub placement: Option<SavedPlacement>,
 }
 
 impl NamespaceBackup {
-    /// A namespace without settings of its own.
+    /// A namespace without settings or a placement of its own.
     pub fn new(namespace: impl Into<String>, file: impl Into<PathBuf>, hash: u64) -> Self {
-        Self { namespace: namespace.into(), file: file.into(), hash, settings: NamespaceSettings::default() }
+        Self { namespace: namespace.into(), file: file.into(), hash, settings: NamespaceSettings::default(), placement: None }
     }
 }
 
@@ -239,24 +265,22 @@ pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileO
         };
         add_file(&mut files, config, id, path, info)?;
     }
-    restore_files(config, files, file_options, HostedGroups::default())
+    restore_files(config, files, file_options, HostedGroups::default(), &PendingPlacements::default())
 }
 
 /// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
-/// strategy. Any other keeps its strategy, and its voters are the first nine members.
+/// strategy. Any other keeps its strategy. Placements are kept where the members can satisfy them; a namespace without one is pinned to
+/// the first nine members in its regions.
 ///
 /// # Errors
 ///
 /// The same as for [`restore`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
-pub fn restore_backup(
-    options: &NodeOptions,
-    backup: &[NamespaceBackup],
-    file_options: FileOptions,
-) -> Result<Vec<RestoredNamespace>, OfflineError> {
+pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
     let mut config = options.node_config();
     check_available(&config.data_dir)?;
     let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
-    for NamespaceBackup { namespace, file, hash, settings } in backup {
+    let mut planner = RestorePlanner::new(&config, &backup.regions);
+    for NamespaceBackup { namespace, file, hash, settings, placement } in &backup.namespaces {
         let (id, info) = (group_id(namespace), inspect_file(file, file_options)?);
         let expected_hash =
             |summary: &Summary| if summary.is_bumped { hash_bytes(*hash, &file_options.raise.to_le_bytes()) } else { *hash };
@@ -269,8 +293,12 @@ pub fn restore_backup(
                 });
             }
         };
-        if config.groups.iter().all(|group| group.id != id) {
-            let group = unconfigured_group(&config, namespace, summary)?;
+        let configured_group = config.groups.iter().find(|group| group.id == id).cloned();
+        let is_configured = configured_group.is_some();
+        let mut group = configured_group.map_or_else(|| unconfigured_group(&config, namespace, summary), Ok)?;
+        let voters = placement.as_ref().map_or(group.quorums.voters, |placement| planner.place(&group, placement));
+        if !is_configured {
+            group.quorums = (group.strategy.quorums)(voters);
             if group.quorums.voters.contains(config.me) {
                 let (is_per_key, configuration) = (group.order != Ordering::Total, config.initial_configuration(&group));
                 hosted.groups.insert(id, HostedRecord { name: namespace.clone(), is_per_key, configuration, has_joined: false });
@@ -278,11 +306,14 @@ pub fn restore_backup(
             config.groups.push(group);
         }
         if *settings != NamespaceSettings::default() {
-            hosted.settings.insert(id, (0, settings.clone()));
+            let mut settings = settings.clone();
+            planner.drop_unknown_leaders(namespace, &mut settings);
+            hosted.settings.insert(id, (0, settings));
         }
         add_file(&mut files, &config, id, file, info)?;
     }
-    restore_files(&config, files, file_options, hosted)
+    let (placements, warnings) = planner.finish();
+    Ok(RestoredBackup { namespaces: restore_files(&config, files, file_options, hosted, &placements)?, warnings })
 }
 
 /// The options of a namespace that only a backup describes.
@@ -342,6 +373,7 @@ fn restore_files(
     mut files: Vec<InspectedFile<'_>>,
     file_options: FileOptions,
     mut hosted: HostedGroups,
+    placements: &PendingPlacements,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     files.sort_by_key(|(id, ..)| *id);
     let has_total_order = files.iter().any(|(.., info)| info.order() == ordering_name(concur_kv::Ordering::Total));
@@ -359,6 +391,7 @@ fn restore_files(
     if hosted != HostedGroups::default() {
         hosted.write(staging.path())?;
     }
+    placements.write(staging.path())?;
     staging.finish()?;
     Ok(restored_namespaces)
 }
