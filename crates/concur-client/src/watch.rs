@@ -1,6 +1,7 @@
 //! Watches that survive the failure of the member that serves them.
 //!
-//! A broken watch resumes at another member after the last revision seen, so no change is missed or duplicated.
+//! A broken watch resumes at another member after the last revision seen, so no change is missed or duplicated. It ends if its
+//! namespace is removed, even if another one has taken the name.
 
 use crate::client::{Client, RetryState};
 use crate::error::ClientError;
@@ -43,6 +44,8 @@ pub struct Change {
 pub struct Watcher {
     client: Client,
     watch: Watch,
+    /// The id of the namespace in which the watch began; 0 until a member has reported it.
+    namespace_id: u64,
     stream: Option<WatchStream>,
     /// Changes that arrived with the first reply.
     buffered_changes: Vec<Change>,
@@ -62,7 +65,7 @@ struct WatchStream {
 
 impl Watcher {
     pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        let mut watcher = Self { client, watch, stream: None, buffered_changes: Vec::new() };
+        let mut watcher = Self { client, watch, namespace_id: 0, stream: None, buffered_changes: Vec::new() };
         watcher.resume().await?;
         Ok(watcher)
     }
@@ -72,7 +75,7 @@ impl Watcher {
     /// # Errors
     ///
     /// - [`ClientError::NotDone`] if no member serves the watch within the client's timeout. Calling again retries.
-    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue.
+    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue, as after the removal of its namespace.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
             match self.next_from_stream().await? {
@@ -108,6 +111,9 @@ impl Watcher {
             self.stream = None;
             return if reply.elsewhere { Ok(None) } else { Err(ClientError::Refused(reply.ended)) };
         }
+        if self.namespace_id == 0 {
+            self.namespace_id = reply.namespace_id;
+        }
         self.watch.revision = self.watch.revision.max(reply.revision + 1);
         let changes: Vec<Change> = reply.events.into_iter().map(change_from_event).collect();
         Ok((!changes.is_empty()).then_some(changes))
@@ -131,7 +137,8 @@ impl Watcher {
         let options = &self.client.inner.options;
         let mut member = retry_state.begin_attempt().0.member_client();
         let Watch { key, range_end, revision, previous } = self.watch.clone();
-        let create_request = pb::WatchCreate { id: WATCH_ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
+        let (namespace, namespace_id) = (options.namespace.clone(), self.namespace_id);
+        let create_request = pb::WatchCreate { id: WATCH_ID, namespace, key, range_end, revision, previous, namespace_id };
         let open_stream = async {
             let (requests, stream) = mpsc::channel(1);
             let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };

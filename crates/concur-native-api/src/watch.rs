@@ -5,12 +5,15 @@
 
 use super::NativeFrontend;
 use super::access::store_of;
+use concur_core::GroupId;
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
+use concur_node::GroupEntry;
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as RequestKind;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
@@ -90,10 +93,7 @@ impl WatchSession {
         if self.watches.len() >= WATCHES_MAX {
             return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
-        let group = self.frontend.find_group(&create.namespace).map_err(|status| match status.code() {
-            tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
-            _ => EndReason::Final(status.message().to_owned()),
-        })?;
+        let group = self.find_group(&create)?;
         let Some(store) = store_of(&group) else {
             return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
         };
@@ -109,8 +109,29 @@ impl WatchSession {
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
-        self.watches.insert(id, self.tasks.spawn(bulk_task(forward_events(id, subscription, self.replies.clone()))));
+        self.watches.insert(id, self.tasks.spawn(bulk_task(forward_events(id, group.id, subscription, self.replies.clone()))));
         Ok(())
+    }
+
+    /// The group of a new watch, or the one in which a resumed watch began.
+    fn find_group(&self, create: &pb::WatchCreate) -> Result<Arc<GroupEntry>, EndReason> {
+        let (name, resumed_id) = (&create.namespace, Some(GroupId(create.namespace_id)).filter(|id| id.0 != 0));
+        let directory = resumed_id.and_then(|_| self.frontend.shared.directory.local_copy());
+        if resumed_id.zip(directory.as_ref()).is_some_and(|(id, directory)| directory.removed_ids.contains(&id)) {
+            return Err(EndReason::Final(format!(
+                "the namespace `{name}` was removed during the watch; read the keys again, and start a new watch"
+            )));
+        }
+        let group = self.frontend.find_group(name).map_err(|status| match status.code() {
+            tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
+            _ => EndReason::Final(status.message().to_owned()),
+        })?;
+        if resumed_id.is_none_or(|id| id == group.id) {
+            return Ok(group);
+        }
+        let reason = format!("the watch began in another namespace named `{name}`; read the keys again, and start a new watch");
+        // With a directory, this node's namespace may be the removed one.
+        Err(if directory.is_some() { EndReason::RetryElsewhere(reason) } else { EndReason::Final(reason) })
     }
 }
 
@@ -131,11 +152,12 @@ fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
 }
 
 /// Converts a watch's events to replies until either side ends.
-async fn forward_events(id: u64, mut subscription: Subscription, replies: ReplySender) {
+async fn forward_events(id: u64, group: GroupId, mut subscription: Subscription, replies: ReplySender) {
     while let Some(update) = subscription.next().await {
         let reply = match update {
             WatchUpdate::Changes(changes, revision) => {
-                pb::WatchReply { id, revision, events: changes.into_iter().map(event_to_proto).collect(), ..Default::default() }
+                let events = changes.into_iter().map(event_to_proto).collect();
+                pb::WatchReply { id, revision, events, namespace_id: group.0, ..Default::default() }
             }
             WatchUpdate::Compacted(oldest_revision) => pb::WatchReply {
                 compacted: oldest_revision,

@@ -166,6 +166,9 @@ pub struct WatchCreate {
     pub revision: u64,
     #[prost(bool, tag = "6")]
     pub previous: bool,
+    /// To resume a watch, the `namespace_id` of its replies. The watch then ends instead of continuing in another namespace of that name.
+    #[prost(uint64, tag = "7")]
+    pub namespace_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchCancel {
@@ -257,6 +260,9 @@ pub struct WatchReply {
     /// If a compaction ended the watch, the oldest remaining revision.
     #[prost(uint64, tag = "5")]
     pub compacted: u64,
+    /// The id of the namespace, unless the watch has ended. A namespace that is removed and created again gets another.
+    #[prost(uint64, tag = "7")]
+    pub namespace_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRequest {

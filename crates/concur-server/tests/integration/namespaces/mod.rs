@@ -3,6 +3,7 @@
 mod access;
 mod per_key;
 mod routing;
+mod watch;
 
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Cluster, Member, Namespace, System};
