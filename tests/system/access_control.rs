@@ -84,3 +84,34 @@ async fn quota_can_be_raised_while_auth_is_on() {
     cluster.process(0).wait_until_ready();
     wait_until!(cluster, http::get(cluster.client_address(0), "/metrics").contains("etcd_server_quota_backend_bytes 123456789"));
 }
+
+#[tokio::test]
+async fn restore_under_another_primary_namespace_leaves_root_in_charge() {
+    let config = "[etcd]\nnamespace = \"guarded\"\n[[namespace]]\nname = \"guarded\"\n";
+    let mut old = cluster("stand-in-old", 1).with_config(config).with_args(&["--bcrypt-cost", "4"]).start_all();
+    enable_auth(&old).await;
+    let command = |cluster: &Cluster, line: &str| {
+        let mut command = concur();
+        command.args(line.split(' ')).env("CONCUR_ENDPOINTS", cluster.client_address(0)).env("CONCUR_TIMEOUT", "60s");
+        command
+    };
+    let backup = old.dir().file("backup");
+    command(&old, &format!("backup save {backup} --user root:pw")).assert_success();
+    old.kill(0);
+
+    let mut new = cluster("stand-in-new", 1).with_args(&["--bcrypt-cost", "4"]);
+    let (members, data_dir) = (new.initial_cluster(), new.data_dir(0));
+    command(&new, &format!("backup restore {backup} --name n0 --initial-cluster {members} --data-dir {}", data_dir.display()))
+        .assert_success();
+    new.start(0);
+    new.process(0).wait_until_ready();
+    for line in ["put k open", "user add root:operator", "user grant-role root root"] {
+        command(&new, line).assert_success();
+    }
+    for line in ["namespace remove guarded", "auth enable", "auth enable --user root:operator"] {
+        let output = command(&new, line).output().unwrap();
+        assert!(!output.status.success() && concur_testkit::text(&output.stderr).contains("needs `root` of `guarded`"), "{output:?}");
+    }
+    command(&new, "auth enable --user root:pw").assert_success();
+    command(&new, "auth disable --user root:operator").assert_fails_with(1, &["first disable auth in `guarded`"]);
+}

@@ -59,7 +59,10 @@ impl AuthCommand {
     pub(crate) fn run(self) -> CliResult {
         let (Self::Enable(target) | Self::Disable(target) | Self::Status(target)) = &self;
         block_on(async {
-            let connection = target.connect().await?;
+            let connection = match (&self, &target.namespace_args.namespace) {
+                (Self::Enable(_), None) => target.connect_args.connect_as_operator().await?,
+                _ => target.connect().await?,
+            };
             let is_enabled = match self {
                 Self::Enable(_) => call_auth!(connection, Write, auth_enable(pb::AuthEnableRequest {})).map(|_| true),
                 Self::Disable(_) => call_auth!(connection, Write, auth_disable(pb::AuthDisableRequest {})).map(|_| false),

@@ -99,6 +99,9 @@ impl Etcd {
         credentials: &Credentials,
         deadline: Instant,
     ) -> Result<RequestContext, Status> {
+        if let Some(hosting) = self.hosting.as_ref().filter(|_| matches!(call, Call::AuthEnable | Call::AuthDisable)) {
+            hosting.access.authorize_auth_switch(&hosting.group, credentials, call == Call::AuthEnable).await?;
+        }
         match (admin_scope, &self.hosting) {
             // The store checks the user of an auth command again.
             (Some(AdminScope::Data), _) if self.store.serving_state().auth().is_enabled() => {

@@ -3,6 +3,11 @@
 //! Each namespace has its own users. A cluster is *protected* while auth is enabled in its primary namespace, and the `root` of that
 //! namespace is then the cluster's *operator*. Only members of the primary namespace can verify the operator. Any other node asks them
 //! whether the cluster is protected, and unless they deny it, refuses the calls that need the operator.
+//!
+//! Anybody can administer an open cluster, and so could move, copy or remove any of its namespaces. Another namespace can therefore be
+//! protected only while the cluster is ([`AccessControl::authorize_auth_switch`]). An earlier release, a restore or an embedding program
+//! can still leave a protected namespace in an open cluster. Its `root` then stands in for the operator
+//! ([`AccessControl::authorize_in_open_cluster`]).
 
 use crate::namespaces::Namespaces;
 use crate::status::{auth_status, kv_error_status, rejection_status};
@@ -15,8 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// How long a node waits to learn whether the cluster is protected.
+/// How long a node waits to learn from other nodes whether the cluster, or a namespace, is protected.
 const PROTECTION_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most namespaces that an error names. A status travels in a header.
+const LISTED_NAMES_MAX: usize = 10;
 
 /// The permission that a call requires in a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,13 +126,82 @@ impl AccessControl {
             self.store_with_auth(&primary).await;
         }
         let problem = match self.protection().await {
-            Protection::Open => return authorize_own_root().await,
+            Protection::Open => {
+                if scope == AdminScope::Node {
+                    self.authorize_in_open_cluster(credentials).await?;
+                }
+                return authorize_own_root().await;
+            }
             Protection::Local(primary) => return self.authorize(&primary, credentials, Requirement::Root).await,
             Protection::Remote => "it is not a member of the primary namespace",
             Protection::Unknown => "it is not a member of the primary namespace, and none of those has responded",
         };
         let members = self.namespaces.primary_members();
         Err(Status::failed_precondition(format!("this node cannot verify the caller, because {problem}; use one of {members}")))
+    }
+
+    /// Authorises a call that would need the operator if the cluster were protected. It needs `root` of every protected namespace, and
+    /// normally there is none.
+    pub async fn authorize_in_open_cluster(&self, credentials: &Credentials) -> Result<(), Status> {
+        for name in self.namespaces.directory.survey_protection(Level::Eventual, PROTECTION_QUERY_TIMEOUT).await.protected {
+            let rule =
+                format!("the namespace `{name}` is protected but the primary namespace is open, so this call needs `root` of `{name}`");
+            let Some(group) = self.namespaces.groups.get(&name).filter(|group| is_auth_enabled(group)) else {
+                let members = self.namespaces.members_of(&name).unwrap_or_else(|| "its members".into());
+                return Err(Status::failed_precondition(format!("this node cannot verify the caller: {rule}; use one of {members}")));
+            };
+            self.authorize(&group, credentials, Requirement::Root).await.map_err(|status| {
+                let remedy = "that user can protect the cluster with `concur auth enable`";
+                Status::new(status.code(), format!("{rule} ({}); {remedy}", status.message()))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Authorises enabling or disabling auth in a namespace, so that the primary namespace is the first to be protected and the last to be
+    /// opened.
+    pub async fn authorize_auth_switch(&self, group: &GroupEntry, credentials: &Credentials, enables: bool) -> Result<(), Status> {
+        let is_primary = self.namespaces.is_primary(group.id);
+        if !is_primary && (!enables || is_auth_enabled(group)) {
+            return Ok(());
+        }
+        // The primary namespace may have been switched a moment ago, through another member.
+        if let Some(primary) = self.namespaces.primary() {
+            let _ = primary.any_handle().probe_quorum(PROTECTION_QUERY_TIMEOUT).await;
+        }
+        if !is_primary {
+            return match self.protection().await {
+                Protection::Open => Err(Status::permission_denied(format!(
+                    "the primary namespace is open, so any client could move or remove `{}`; enable auth in the primary namespace first",
+                    group.name
+                ))),
+                _ => self.authorize_admin(group, credentials, AdminScope::Data).await,
+            };
+        }
+        match (is_auth_enabled(group), enables) {
+            // The caller would become the operator.
+            (false, true) => self.authorize_in_open_cluster(credentials).await,
+            (true, false) => {
+                self.authorize(group, credentials, Requirement::Root).await?;
+                self.check_other_namespaces_are_open().await
+            }
+            (false, false) | (true, true) => Ok(()),
+        }
+    }
+
+    async fn check_other_namespaces_are_open(&self) -> Result<(), Status> {
+        let survey = self.namespaces.directory.survey_protection(Level::Strong, PROTECTION_QUERY_TIMEOUT).await;
+        let rule = "the primary namespace must stay protected while another one is";
+        if !survey.protected.is_empty() {
+            return Err(Status::permission_denied(format!("{rule}; first disable auth in {}", name_list(survey.protected.iter()))));
+        }
+        if !survey.unverified.is_empty() {
+            let names = name_list(survey.unverified.values());
+            return Err(Status::permission_denied(format!(
+                "{rule}, and no quorum has responded for {names}; repair or remove those first"
+            )));
+        }
+        Ok(())
     }
 
     /// Finds out whether the cluster is protected.
@@ -166,4 +243,10 @@ impl AccessControl {
         }
         store.serving_state().auth().is_enabled().then_some(store)
     }
+}
+
+fn name_list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+    let omitted_count = names.len().saturating_sub(LISTED_NAMES_MAX);
+    let listed = names.take(LISTED_NAMES_MAX).map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+    if omitted_count == 0 { listed } else { format!("{listed} and {omitted_count} more") }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::Command;
+use concur_kv::{AuthCommand, Command};
 use concur_peers::Change;
 use tonic::{Request, Status};
 
@@ -91,11 +91,19 @@ impl NativeFrontend {
         if store_of(group).is_none() {
             return Ok(command);
         }
-        // An open store accepts these commands from all clients.
-        if !is_auth_enabled(group) && is_administrative(&command) {
-            Box::pin(self.shared.access.authorize_admin(group, credentials, AdminScope::Data)).await?;
+        if let Some(command) = decode_administrative(&command) {
+            Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
         concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
+    }
+
+    /// Applies the cluster's rules to a command that changes a store's users or its quota.
+    async fn authorize_administrative(&self, group: &GroupEntry, credentials: &Credentials, command: Box<Command>) -> Result<(), Status> {
+        if let Command::Auth(switch @ (AuthCommand::Enable | AuthCommand::Disable)) = &*command {
+            self.shared.access.authorize_auth_switch(group, credentials, matches!(switch, AuthCommand::Enable)).await?;
+        }
+        // An open store accepts these commands from all clients.
+        if is_auth_enabled(group) { Ok(()) } else { self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await }
     }
 
     /// Attaches the user's identity to a client's query.
@@ -107,9 +115,12 @@ impl NativeFrontend {
     }
 }
 
-/// Whether a command changes a store's users or its quota.
-fn is_administrative(command: &Bytes) -> bool {
-    !Command::is_encoded_key_write(command) && matches!(Command::from_bytes(command), Ok(Command::Auth(_) | Command::SetQuota { .. }))
+/// Decodes a command if it changes a store's users or its quota.
+fn decode_administrative(command: &Bytes) -> Option<Box<Command>> {
+    if Command::is_encoded_key_write(command) {
+        return None;
+    }
+    Command::from_bytes(command).ok().filter(|command| matches!(command, Command::Auth(_) | Command::SetQuota { .. })).map(Box::new)
 }
 
 fn embedded_user_error() -> Status {

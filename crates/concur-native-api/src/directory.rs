@@ -36,6 +36,9 @@ impl Directory for NativeFrontend {
                 return Err(Status::unavailable("auth was enabled meanwhile; retry"));
             }
         }
+        if is_unverified_change && !dry_run {
+            self.shared.access.authorize_in_open_cluster(&credentials).await?;
+        }
         Ok(Response::new(match self.shared.directory.request(request, dry_run, initial_commands).await {
             Ok(reply) => pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() },
             Err(AdminError::Rejected(error)) => pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() },

@@ -337,6 +337,9 @@ impl Concur for NativeFrontend {
                     if is_open && matches!(protection, Protection::Local(_)) {
                         status.warnings.push(open_namespace_warning(&group.name));
                     }
+                    if is_auth_enabled(group) && matches!(protection, Protection::Open) {
+                        status.warnings.push(open_cluster_warning(&group.name));
+                    }
                     groups.push(status);
                 }
                 // The group was stopped since it was listed.
@@ -360,6 +363,13 @@ fn open_namespace_warning(name: &str) -> String {
     format!(
         "the namespace `{name}` is open to all clients, although the cluster is protected; add its `root` user and run `concur auth enable \
          --namespace {name}`"
+    )
+}
+
+fn open_cluster_warning(name: &str) -> String {
+    format!(
+        "the namespace `{name}` is protected, but the primary namespace is open; add its `root` user, check its other users, and run `concur \
+         auth enable` as `root` of `{name}`"
     )
 }
 
@@ -450,7 +460,7 @@ fn is_lease_renewal(group: &GroupEntry, command: &Bytes) -> bool {
 fn overdue_status() -> Status {
     overload_status(
         OverloadCause::Backlog,
-        "this member's processor or disk is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
+        "this member's processor is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
     )
 }
 

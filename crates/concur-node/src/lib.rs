@@ -64,3 +64,5 @@ pub use peers::StreamProtocol;
 #[doc(hidden)]
 pub use peers::read_frames;
 pub use peers::{InProcessTransport, PeerTransport};
+#[cfg(feature = "serve")]
+pub use protection_query::ProtectionSurvey;

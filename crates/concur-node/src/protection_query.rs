@@ -1,16 +1,22 @@
-//! The peer query with which a node that is not a member of the primary namespace learns whether the cluster is protected.
+//! The peer queries with which a node learns whether the namespaces that it does not host are protected.
 //!
-//! A cluster is *protected* while auth is enabled in its primary namespace. Only the members of that namespace have this state, so other
-//! nodes ask them, at their peer addresses and for each request. A replicated copy would admit requests until it had caught up.
+//! A namespace is *protected* while its auth is enabled, and a cluster while its primary namespace is. Only a namespace's members have this
+//! state, so other nodes ask them, at their peer addresses and for each request. A replicated copy would admit requests until it had caught
+//! up.
 
 use crate::directory::DirectoryHandle;
-use crate::handle::{GroupStatus, MemberState};
+use crate::group_table::GroupEntry;
+use crate::handle::{GroupStatus, Level, MemberState};
 use crate::peers::GrpcChannel;
+use concur_core::{GroupId, Wire, wire_struct};
+use concur_directory::{Directory, Lifecycle};
 use concur_http::ResponseFuture;
-use futures_util::future::select_ok;
+use futures_util::future::{join_all, select_ok};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::{HeaderValue, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,14 +26,44 @@ use tower_service::Service;
 const PROTECTION_HEADER: &str = "concur-protected";
 /// How long a member tries to catch up before it responds from its applied state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a member tries to catch up for a survey.
+const SURVEY_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
+const SURVEY_REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// The namespaces, besides the primary one, that are not known to be open.
+#[derive(Debug, Default)]
+pub struct ProtectionSurvey {
+    /// Those that have auth enabled.
+    pub protected: BTreeSet<String>,
+    /// Those for which no member has responded.
+    pub unverified: BTreeMap<GroupId, String>,
+}
+
+/// One member's knowledge of a namespace.
+struct ProtectionReport {
+    id: GroupId,
+    name: String,
+    is_protected: bool,
+}
+
+wire_struct!(ProtectionReport { id, name, is_protected });
+
+impl ProtectionSurvey {
+    fn record(&mut self, reports: Vec<ProtectionReport>, directory: Option<&Directory>) {
+        for ProtectionReport { id, name, is_protected } in reports {
+            // Without a directory, a node may not know all namespaces. With one, a namespace that is not awaited may have been removed.
+            if (self.unverified.remove(&id).is_some() || directory.is_none()) && is_protected {
+                self.protected.insert(name);
+            }
+        }
+    }
+}
 
 impl DirectoryHandle {
     /// Asks the members of the primary namespace whether the cluster is protected. Returns `None` if none responds within `timeout`.
     pub async fn query_protection(&self, timeout: Duration) -> Option<bool> {
         let query_member = async |address: &str| {
-            let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.map_err(drop)?;
-            let request = Request::post(self.protection_path()).header("content-type", "application/grpc").body(Body::empty());
-            let response = channel.call(request.map_err(drop)?).await.map_err(drop)?;
+            let (_channel, response) = self.call_peer(address, &self.protection_path()).await.ok_or(())?;
             response.headers().get(PROTECTION_HEADER).map(|value| value != "false").ok_or(())
         };
         let query = async {
@@ -37,19 +73,82 @@ impl DirectoryHandle {
         tokio::time::timeout(timeout, query).await.ok().flatten()
     }
 
-    /// The peer addresses of the primary namespace's members. Without a directory, those of all nodes that this one knows.
-    async fn primary_peer_addresses(&self) -> BTreeSet<String> {
-        let mut addresses = BTreeSet::new();
-        if let Some((_, primary)) = self.local_copy().as_deref().and_then(|directory| directory.primary_namespace()) {
-            addresses.extend(primary.configuration.members.iter().map(|member| member.peer.clone()));
-        } else {
-            addresses.extend(self.0.node.config.members.iter().map(|member| member.peer.clone()));
-            for group in self.0.control.snapshot().await.iter().flat_map(|snapshot| snapshot.groups.values()) {
-                addresses.extend(group.configuration.members.iter().map(|member| member.peer.clone()));
+    /// Finds the protected namespaces besides the primary one, and waits up to `timeout` for other nodes. At [`Level::Strong`], a namespace
+    /// counts as open only if it has a quorum. At a weaker level, one member's applied state is enough, and unreachable nodes are skipped.
+    pub async fn survey_protection(&self, level: Level, timeout: Duration) -> ProtectionSurvey {
+        let directory = if level == Level::Strong { self.newest_copy().await } else { self.local_copy() };
+        let (directory, mut survey) = (directory.as_deref(), ProtectionSurvey::default());
+        for (id, namespace) in directory.iter().flat_map(|directory| directory.live_namespaces()) {
+            match &namespace.lifecycle {
+                Lifecycle::Creating(commands) => survey.protected.extend((!commands.is_empty()).then(|| namespace.name.clone())),
+                _ => drop(survey.unverified.insert(id, namespace.name.clone())),
             }
         }
-        addresses.retain(|address| !address.is_empty() && *address != self.0.node.local_identity.peer_address);
-        addresses
+        if directory.is_none() {
+            survey.unverified.extend(self.0.node.config.groups.iter().map(|group| (group.id, group.name.clone())));
+            survey.unverified.extend(self.0.groups.all().iter().map(|group| (group.id, group.name.clone())));
+        }
+        survey.unverified.remove(&self.primary_group());
+        survey.record(self.local_reports(level).await, directory);
+        let asks_all_nodes = level == Level::Strong && directory.is_none();
+        if survey.unverified.is_empty() && !asks_all_nodes {
+            return survey;
+        }
+        let addresses = match directory {
+            Some(directory) => self.holder_addresses(directory, &survey, level),
+            None => self.known_peer_addresses().await,
+        };
+        let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| self.fetch_reports(address, level)).collect();
+        let collect_replies = async {
+            while (asks_all_nodes || !survey.unverified.is_empty())
+                && let Some(reports) = replies.next().await
+            {
+                survey.record(reports.unwrap_or_default(), directory);
+            }
+        };
+        let _ = tokio::time::timeout(timeout, collect_replies).await;
+        survey
+    }
+
+    /// The peer addresses of the other nodes that hold an unverified namespace.
+    fn holder_addresses(&self, directory: &Directory, survey: &ProtectionSurvey, level: Level) -> BTreeSet<String> {
+        let (availability, own_name) = (self.0.availability.borrow(), &self.0.node.local_identity.name);
+        let holders = survey.unverified.keys().flat_map(|id| directory.namespaces[id].holders.keys());
+        let holders = holders.filter(|name| *name != own_name && (level == Level::Strong || !availability.unreachable.contains(*name)));
+        holders.filter_map(|name| Some(directory.nodes.get(name)?.peer.clone())).collect()
+    }
+
+    /// The peer addresses of the primary namespace's members. Without a directory, those of all nodes that this one knows.
+    async fn primary_peer_addresses(&self) -> BTreeSet<String> {
+        match self.local_copy().as_deref().and_then(|directory| directory.primary_namespace()) {
+            Some((_, primary)) => self.other_addresses(primary.configuration.members.iter().map(|member| &member.peer)),
+            None => self.known_peer_addresses().await,
+        }
+    }
+
+    /// The peer addresses in this node's configuration and in those of its groups.
+    async fn known_peer_addresses(&self) -> BTreeSet<String> {
+        let snapshot = self.0.control.snapshot().await;
+        let members = snapshot.iter().flat_map(|snapshot| snapshot.groups.values()).flat_map(|group| &group.configuration.members);
+        self.other_addresses(self.0.node.config.members.iter().map(|member| &member.peer).chain(members.map(|member| &member.peer)))
+    }
+
+    fn other_addresses<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
+        addresses.filter(|address| !address.is_empty() && **address != self.0.node.local_identity.peer_address).cloned().collect()
+    }
+
+    /// The response's body can be read only while the channel exists.
+    async fn call_peer(&self, address: &str, path: &str) -> Option<(GrpcChannel, Response<Body>)> {
+        let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.ok()?;
+        let request = Request::post(path).header("content-type", "application/grpc").body(Body::empty()).ok()?;
+        let response = channel.call(request).await.ok()?;
+        Some((channel, response))
+    }
+
+    async fn fetch_reports(&self, address: &str, level: Level) -> Option<Vec<ProtectionReport>> {
+        let (_channel, response) = self.call_peer(address, &self.survey_path(level)).await?;
+        let body = Limited::new(response.into_body(), SURVEY_REPLY_BYTES_MAX).collect().await.ok()?;
+        Vec::from_bytes(&body.to_bytes()).ok()
     }
 
     /// The path names the cluster, so that a node of another cluster at a reused address does not respond.
@@ -57,17 +156,42 @@ impl DirectoryHandle {
         format!("/concur.peer.v1.Protection/{:016x}", self.0.node.local_identity.link_cluster_id)
     }
 
+    fn survey_path(&self, level: Level) -> String {
+        format!("{}/{}", self.protection_path(), if level == Level::Strong { "current" } else { "applied" })
+    }
+
     /// Whether the cluster is protected, if this node is a member of the primary namespace.
     async fn local_protection(&self) -> Option<bool> {
         let primary = self.primary_entry()?;
         let _ = primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT).await;
-        let status = primary.any_handle().status().await.ok()?;
-        let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
-        is_member.then(|| status.gauges.get(GroupStatus::AUTH_ENABLED_GAUGE) == Some(&1))
+        applied_protection(&primary).await
+    }
+
+    /// The reports for this node's namespaces, except the primary one.
+    async fn local_reports(&self, level: Level) -> Vec<ProtectionReport> {
+        let (primary, groups) = (self.primary_group(), self.0.groups.all());
+        let reports = join_all(groups.iter().filter(|group| group.id != primary).map(|group| report(group, level))).await;
+        reports.into_iter().flatten().collect()
     }
 }
 
-/// The service of the peer listener: responds to the query, and passes all other requests on.
+async fn report(group: &GroupEntry, level: Level) -> Option<ProtectionReport> {
+    let mut is_protected = applied_protection(group).await?;
+    if is_protected || level == Level::Strong {
+        let is_current = group.any_handle().probe_quorum(SURVEY_CATCH_UP_TIMEOUT).await.is_ok();
+        is_protected = applied_protection(group).await.filter(|is_protected| *is_protected || is_current)?;
+    }
+    Some(ProtectionReport { id: group.id, name: group.name.clone(), is_protected })
+}
+
+/// Whether a group has auth enabled in this node's applied state; `None` unless this node is a member.
+async fn applied_protection(group: &GroupEntry) -> Option<bool> {
+    let status = group.any_handle().status().await.ok()?;
+    let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
+    is_member.then(|| status.gauges.get(GroupStatus::AUTH_ENABLED_GAUGE) == Some(&1))
+}
+
+/// The service of the peer listener: responds to the queries, and passes all other requests on.
 #[derive(Clone)]
 pub(crate) struct ProtectionResponder<S> {
     pub(crate) directory: DirectoryHandle,
@@ -84,10 +208,13 @@ impl<S: Service<Request<Incoming>, Future = ResponseFuture>> Service<Request<Inc
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        if request.uri().path() != self.directory.protection_path() {
+        let (path, directory) = (request.uri().path(), self.directory.clone());
+        if let Some(level) = [Level::Strong, Level::Eventual].into_iter().find(|level| path == directory.survey_path(*level)) {
+            return Box::pin(async move { Ok(Response::new(Body::new(Full::new(directory.local_reports(level).await.to_bytes())))) });
+        }
+        if path != directory.protection_path() {
             return self.peers.call(request);
         }
-        let directory = self.directory.clone();
         Box::pin(async move {
             let mut response = Response::new(Body::empty());
             match directory.local_protection().await.map(|is_protected| if is_protected { "true" } else { "false" }) {

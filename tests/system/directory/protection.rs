@@ -49,4 +49,11 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
     assert!(fleet.retry(&format!("status {ROOT}")).contains("orders"));
     fleet.run(&format!("namespace set orders --members n0,n1,n2 {ROOT}"));
     fleet.run(&format!("namespace remove orders {ROOT}"));
+
+    // A namespace that cannot respond may be protected.
+    fleet.run(&format!("namespace create remote --members n3 {ROOT}"));
+    fleet.cluster.kill(3);
+    fleet.command(&format!("auth disable {ROOT}")).assert_fails_with(1, &["no quorum has responded for `remote`"]);
+    fleet.run(&format!("namespace remove remote --force --wait false {ROOT}"));
+    fleet.run(&format!("auth disable {ROOT}"));
 }

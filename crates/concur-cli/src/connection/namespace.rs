@@ -1,17 +1,54 @@
 //! Connections to the etcd API of a namespace. `--user` names a user of that namespace, or of the primary one while that namespace is open.
 
 use super::{ConnectArgs, Connection, PRIMARY_NAMESPACE, RequestKind, TokenInterceptor, client};
+use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
+use concur_proto::concur::v1::LocateRequest;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
+use concur_proto::etcdserverpb::cluster_client::ClusterClient;
+use std::time::Duration;
+use tonic::Code;
+
+/// How long a server may take to say where the primary namespace is. After that, it gets the request itself.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ConnectArgs {
+    /// Connects to the first reachable server, or to a member of the primary namespace if the directory has placed that on other nodes.
+    pub(crate) async fn connect_to_primary(&self) -> CliResult<Connection> {
+        let connection = self.without_token().connect().await?;
+        match tokio::time::timeout(self.timeout.min(REDIRECT_TIMEOUT), connection.find_primary_elsewhere()).await {
+            Ok(Some(addresses)) => self.preferring(addresses.into_iter()).connect().await,
+            _ if self.user.is_none() && self.token.is_none() => Ok(connection),
+            _ => self.preferring(std::iter::once(connection.endpoint)).connect().await,
+        }
+    }
+
+    /// Connects to a member of the primary namespace. While that is open, `--user` may name the `root` of a protected namespace, who
+    /// stands in for the operator.
+    pub(crate) async fn connect_as_operator(&self) -> CliResult<Connection> {
+        let connection = self.connect_to_namespace(None).await?;
+        if self.user.is_none() || connection.interceptor.token.is_some() {
+            return Ok(connection);
+        }
+        let Ok(view) = (async { DirectorySession::open(self).await?.list().await }).await else { return Ok(connection) };
+        for namespace in view.namespaces.iter().filter(|namespace| !namespace.is_primary) {
+            if let Ok(member) = self.addressing(&namespace.name).await?.connect().await
+                && member.interceptor.token.is_some()
+            {
+                let at_member = Self { token: Some(member.interceptor), ..self.preferring(std::iter::once(member.endpoint)) };
+                return at_member.connect_to_primary().await;
+            }
+        }
+        Ok(connection)
+    }
+
     /// Connects to a member of a namespace, or of the primary one for `None`.
     pub(crate) async fn connect_to_namespace(&self, namespace: Option<&str>) -> CliResult<Connection> {
         let Some(name) = namespace else { return self.locate(PRIMARY_NAMESPACE).await.as_ref().unwrap_or(self).connect().await };
         let mut args = self.addressing(name).await?;
-        let no_token = TokenInterceptor { token: None, namespace: None };
-        let (connection, is_protected) = Self { token: Some(no_token), ..args.clone() }.connect_to_member().await?;
+        let (connection, is_protected) = args.without_token().connect_to_member().await?;
         if self.user.is_none() {
             return Ok(connection);
         }
@@ -42,6 +79,11 @@ impl ConnectArgs {
         }
     }
 
+    /// These flags, for connections that do not log in.
+    fn without_token(&self) -> Self {
+        Self { token: Some(TokenInterceptor { token: None, namespace: None }), ..self.clone() }
+    }
+
     /// These flags, with the namespace in every request and with its members as the first endpoints.
     async fn addressing(&self, name: &str) -> CliResult<Self> {
         let namespace = name.parse().map_err(|_| Failure::new(ExitStatus::InvalidInput, format!("{name:?} is not a namespace's name")))?;
@@ -64,5 +106,26 @@ impl ConnectArgs {
             }
         }
         Err(last_failure)
+    }
+}
+
+impl Connection {
+    /// The addresses of the primary namespace's voters, if the cluster has a directory and this server is not a member of that namespace.
+    async fn find_primary_elsewhere(&self) -> Option<Vec<String>> {
+        let request = LocateRequest { namespace: PRIMARY_NAMESPACE.into() };
+        let members = client!(DirectoryClient, self).locate(request).await.ok()?.into_inner().members;
+        if members.iter().any(|member| concur_tls::address(&member.client_url) == self.endpoint) {
+            return None;
+        }
+        // The endpoint may be a member's proxy or other address, and the only one that this client can reach.
+        let is_member = match client!(ClusterClient, self).member_list(pb::MemberListRequest { linearizable: false }).await {
+            Ok(response) => {
+                let pb::MemberListResponse { header, members } = response.into_inner();
+                header.is_some_and(|header| members.iter().any(|member| member.id == header.member_id))
+            }
+            Err(status) => status.code() != Code::Unavailable,
+        };
+        let voters = members.iter().filter(|member| member.is_voter);
+        (!is_member).then(|| voters.map(|member| concur_tls::address(&member.client_url)).collect())
     }
 }

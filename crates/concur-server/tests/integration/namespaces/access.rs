@@ -3,8 +3,9 @@
 use super::*;
 use crate::test_server::{bytes, delete, txn};
 use bytes::Bytes;
+use concur::directory::NewNode;
 use concur_core::{ReplicaId, Wire};
-use concur_kv::{Command, Put, Query, RangeQuery};
+use concur_kv::{AuthCommand, Command, Put, Query, RangeQuery};
 use concur_peers::Change;
 use concur_proto::concur::v1 as native;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
@@ -41,8 +42,9 @@ async fn every_rpc_refuses_a_caller_without_a_right() {
     cluster.create("rival", &["n1", "n2"]).await;
     // Only n1 can verify the operator, and n3 hosts nothing.
     await_error("does not host", async || cluster.get(2, anonymous(""), "k").await).await;
-    let (tenant_token, rival_token) = (cluster.protect(0, anonymous("tenant")).await, cluster.protect(0, anonymous("rival")).await);
     let operator_token = cluster.protect(0, anonymous("")).await;
+    let tenant_token = cluster.protect(0, Caller { namespace: "tenant", token: &operator_token }).await;
+    let rival_token = cluster.protect(0, Caller { namespace: "rival", token: &operator_token }).await;
 
     let pool = DescriptorPool::decode(concur_proto::DESCRIPTORS).unwrap();
     let mut failures = Vec::new();
@@ -72,6 +74,16 @@ async fn every_rpc_refuses_a_caller_without_a_right() {
             }
         }
         assert_eq!(cluster.get(0, root, "k").await.unwrap().unwrap(), "secret");
+    }
+    for request in directory_changes("tenant").into_iter().chain([DirectoryRequest::list()]) {
+        for request in [request.clone(), request.dry_run()] {
+            for (i, token) in (0..3).flat_map(|i| [(i, ""), (i, &*rival_token), (i, &*tenant_token)]) {
+                let result = administer(&cluster, i, token, request.clone()).await;
+                if !result.as_ref().is_err_and(|status| REFUSALS.iter().any(|refusal| status.message().contains(refusal))) {
+                    failures.push(format!("{request:?} at n{} with token {token:?}: {result:?}", i + 1));
+                }
+            }
+        }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 
@@ -128,6 +140,101 @@ async fn node_outside_the_primary_namespace_administers_only_an_open_cluster() {
     assert!(!warnings().await.contains("is open"));
     assert_refused(cluster.put(1, open, "k", "protected").await, "user name is empty");
     cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn primary_namespace_is_protected_first_and_opened_last() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    cluster.create("tenant", &["n2"]).await;
+    cluster.move_to("default", &["n1", "n2"]).await;
+    cluster.add_root(1, anonymous("tenant")).await;
+    let too_early = "enable auth in the primary namespace first";
+    assert_refused(cluster.switch_auth(1, anonymous("tenant"), true).await, too_early);
+    assert_refused(execute_auth(&cluster, 1, anonymous("tenant"), AuthCommand::Enable).await, too_early);
+
+    let token = cluster.protect(0, anonymous("")).await;
+    let operator = Caller { namespace: "default", token: &token };
+    assert_refused(cluster.switch_auth(1, anonymous("tenant"), true).await, "user name is empty");
+    cluster.switch_auth(1, Caller { namespace: "tenant", ..operator }, true).await.unwrap();
+    // n1 must ask n2 about the tenant.
+    for i in 0..2 {
+        assert_refused(cluster.switch_auth(i, operator, false).await, "first disable auth in `tenant`");
+        assert_refused(execute_auth(&cluster, i, operator, AuthCommand::Disable).await, "first disable auth in `tenant`");
+        assert_refused(cluster.switch_auth(i, anonymous(""), false).await, "user name is empty");
+    }
+
+    let tenant_token = cluster.login(1, "tenant").await;
+    cluster.switch_auth(1, Caller { namespace: "tenant", token: &tenant_token }, false).await.unwrap();
+    cluster.switch_auth(0, operator, false).await.unwrap();
+    cluster.put(0, anonymous(""), "k", "open").await.unwrap();
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn root_of_a_protected_namespace_stands_in_for_the_operator_of_an_open_cluster() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    cluster.create("tenant", &["n2"]).await;
+    cluster.move_to("default", &["n1", "n2"]).await;
+    cluster.add_root(0, anonymous("")).await;
+    cluster.add_root(1, anonymous("tenant")).await;
+    // An embedding program bypasses the frontends.
+    cluster.cluster.members()[1].store("tenant").unwrap().execute(&Command::Auth(AuthCommand::Enable)).await.unwrap();
+    let token = cluster.login(1, "tenant").await;
+
+    // n1 does not host the tenant, and n3 hosts nothing.
+    let refusals = ["needs `root` of `tenant`; use one of n2", "needs `root` of `tenant` (", "use one of n1, n2"];
+    await_error("does not host", async || cluster.get(2, anonymous(""), "k").await).await;
+    for (i, refusal) in refusals.into_iter().enumerate() {
+        for request in directory_changes("tenant") {
+            assert_refused(administer(&cluster, i, "", request).await, refusal);
+        }
+        assert_refused(change(&cluster, i, anonymous("default"), relocation()).await, refusal);
+        assert_refused(cluster.switch_auth(i, anonymous(""), true).await, refusal);
+        assert_refused(execute_auth(&cluster, i, anonymous("default"), AuthCommand::Enable).await, refusal);
+    }
+    cluster.put(0, anonymous(""), "k", "open").await.unwrap();
+    administer(&cluster, 0, "", DirectoryRequest::list()).await.unwrap();
+    let warnings = async |token: &str| {
+        let groups = cluster.status(1, Caller { namespace: "", token }).await.unwrap().groups;
+        groups.into_iter().flat_map(|group| group.warnings).collect::<String>()
+    };
+    assert!(warnings(&token).await.contains("the namespace `tenant` is protected, but the primary namespace is open"));
+
+    administer(&cluster, 1, &token, DirectoryRequest::add_region("basement", Vec::new())).await.unwrap();
+    cluster.switch_auth(1, Caller { namespace: "", token: &token }, true).await.unwrap();
+    assert!(!warnings(&cluster.login(1, "").await).await.contains("is open"));
+    cluster.cluster.stop().await.unwrap();
+}
+
+/// One request of each kind that changes the directory.
+fn directory_changes(namespace: &str) -> Vec<DirectoryRequest> {
+    let mut update = NamespaceUpdate::default();
+    update.members = Some(vec!["n3".into()]);
+    vec![
+        DirectoryRequest::add_region("elsewhere", vec!["us".into()]),
+        DirectoryRequest::add_node(NewNode::new("n4", free_address())),
+        DirectoryRequest::drain_node("n2"),
+        DirectoryRequest::remove_node("n2", true),
+        DirectoryRequest::rebuild_node("n2"),
+        DirectoryRequest::create_namespace(NewNamespace::new("new")),
+        DirectoryRequest::update_namespace(namespace, update),
+        DirectoryRequest::remove_namespace(namespace, true),
+    ]
+}
+
+/// Sends a request to one node, without the client's retries at others.
+async fn administer(cluster: &TestCluster, i: usize, token: &str, request: DirectoryRequest) -> Result<(), Status> {
+    let (request, dry_run) = request.into_parts(77);
+    let request = Caller { namespace: "", token }.request(native::AdministerRequest { request: request.to_bytes(), dry_run });
+    let reply = native::directory_client::DirectoryClient::new(cluster.channel(i)).administer(request).await?.into_inner();
+    assert!(reply.rejection.is_empty(), "{:?}", reply.rejection);
+    Ok(())
+}
+
+async fn execute_auth(cluster: &TestCluster, i: usize, caller: Caller<'_>, command: AuthCommand) -> Result<(), Status> {
+    let request =
+        native::ExecuteRequest { namespace: caller.namespace.into(), command: Command::Auth(command).to_bytes(), ..Default::default() };
+    ConcurClient::new(cluster.channel(i)).execute(caller.request(request)).await.map(drop)
 }
 
 /// A change that needs the operator. The group rejects it, because there is no such member.

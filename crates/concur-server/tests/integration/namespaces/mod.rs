@@ -88,12 +88,24 @@ impl TestCluster {
 
     /// Enables auth in the caller's namespace, and returns a token of its `root`.
     async fn protect(&self, i: usize, caller: Caller<'_>) -> String {
+        self.add_root(i, caller).await;
+        self.switch_auth(i, caller, true).await.unwrap();
+        self.login(i, caller.namespace).await
+    }
+
+    async fn switch_auth(&self, i: usize, caller: Caller<'_>, enables: bool) -> Result<(), Status> {
+        let mut auth = AuthClient::new(self.channel(i));
+        match enables {
+            true => auth.auth_enable(caller.request(pb::AuthEnableRequest {})).await.map(drop),
+            false => auth.auth_disable(caller.request(pb::AuthDisableRequest {})).await.map(drop),
+        }
+    }
+
+    async fn add_root(&self, i: usize, caller: Caller<'_>) {
         let mut auth = AuthClient::new(self.channel(i));
         let user = pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
         retry(async || auth.user_add(caller.request(user.clone())).await).await;
         auth.user_grant_role(caller.request(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() })).await.unwrap();
-        auth.auth_enable(caller.request(pb::AuthEnableRequest {})).await.unwrap();
-        self.login(i, caller.namespace).await
     }
 
     async fn login(&self, i: usize, namespace: &str) -> String {

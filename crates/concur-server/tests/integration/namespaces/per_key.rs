@@ -69,7 +69,8 @@ async fn per_key_namespace_serves_keys_and_refuses_what_needs_a_total_order() {
     let response = responses.message().await.unwrap().unwrap();
     assert!(response.canceled && response.cancel_reason.contains(REFUSAL), "{response:?}");
 
-    let token = cluster.protect(1, CARTS).await;
+    let operator_token = cluster.protect(1, anonymous("")).await;
+    let token = cluster.protect(1, Caller { token: &operator_token, ..CARTS }).await;
     assert_refused(kv.range(CARTS.request(range_all())).await, "user name is empty");
     assert_eq!(kv.range(Caller { token: &token, ..CARTS }.request(range_all())).await.unwrap().into_inner().count, 1);
     drop(responses);

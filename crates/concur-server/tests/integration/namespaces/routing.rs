@@ -1,6 +1,7 @@
 //! How etcd's clients reach a namespace, also while it moves.
 
 use super::*;
+use concur::directory::{Placement, Survival};
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_testkit::http;
 use std::net::{TcpListener, TcpStream};
@@ -55,5 +56,21 @@ async fn metadata_and_port_follow_a_namespace_that_moves() {
     let members = retry(async || client.member_list(anonymous("planned").request(pb::MemberListRequest::default())).await).await;
     let removal = anonymous("planned").request(pb::MemberRemoveRequest { id: members.get_ref().members[0].id });
     assert_refused(client.member_remove(removal).await, "the planner chooses the members of `planned`");
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn etcd_member_calls_cannot_change_a_planned_primary_namespace() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    let mut update = NamespaceUpdate::default();
+    update.placement = Some(Placement::Planned { replicas: 3, survive: Survival::Node });
+    cluster.administer("default", DirectoryRequest::update_namespace("default", update)).await;
+    let (mut client, refusal) = (ClusterClient::new(cluster.channel(1)), "the planner chooses the members of `default`");
+    let id = client.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members[2].id;
+    // Promoting a voter is harmless until the node has applied the placement.
+    await_error(refusal, async || client.member_promote(pb::MemberPromoteRequest { id }).await).await;
+    let addition = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{}", free_address())], is_learner: true };
+    assert_refused(client.member_add(addition).await, refusal);
+    assert_refused(client.member_remove(pb::MemberRemoveRequest { id }).await, refusal);
     cluster.cluster.stop().await.unwrap();
 }
