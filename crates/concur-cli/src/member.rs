@@ -385,7 +385,13 @@ impl ChangeArgs {
             let mut results: Vec<ChangeResult> = Vec::new();
             for (target, step) in steps {
                 let namespace = target.namespace.clone();
-                results.push(target.propose(step, &build_change).await.inspect_err(|_| print_partial_change_note(&results, &namespace))?);
+                match target.propose(step, &build_change).await {
+                    Err(failure) if node_change.as_ref().is_some_and(|node_change| node_change.can_defer(&namespace)) => {
+                        let context = format!("namespace {namespace} is not rebuilt; its leader does that once it has a quorum");
+                        print_message(MessageKind::Warning, &failure.with_context(&context).into_message());
+                    }
+                    result => results.push(result.inspect_err(|_| print_partial_change_note(&results, &namespace))?),
+                }
             }
             if let Some(node_change) = &node_change {
                 node_change.record(!results.is_empty()).await?;

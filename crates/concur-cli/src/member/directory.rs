@@ -86,6 +86,13 @@ impl<'a> NodeChange<'a> {
         Ok(actions)
     }
 
+    /// Whether the command continues if a namespace cannot take the change. A node that is rebuilt joins without the namespaces that the
+    /// directory has created, and their leaders demote it later.
+    pub(super) fn can_defer(&self, name: &str) -> bool {
+        let is_created = |namespace: &NamespaceView| namespace.id != concur::offline::group_id(name);
+        matches!(self.scope, ChangeScope::Rebuild(_)) && self.cluster.namespace(name).is_some_and(is_created)
+    }
+
     /// Tells the directory about the change. `is_listed` says whether a namespace lists the new member, which makes it a node.
     pub(super) async fn record(&self, is_listed: bool) -> CliResult {
         if let Some(newcomer) = self.scope.newcomer().filter(|_| !is_listed) {

@@ -55,8 +55,13 @@ impl JoinRecord {
         let own_entry =
             members().find(|member| addresses.contains(&member.peer)).or_else(|| members().find(|member| member.name == query.name));
         let name = own_entry.ok_or_else(decode_error)?.name.clone();
-        let is_voter = |group: &JoinedGroup| group.configuration.member_by_name(&name).is_some_and(|member| member.role.votes());
-        if groups.iter().any(is_voter) {
+        let role_in = |group: &JoinedGroup| group.configuration.member_by_name(&name).map(|member| member.role);
+        let is_rebuilding = groups.iter().any(|group| matches!(role_in(group), Some(concur_peers::Role::Promised { .. })));
+        // A namespace of the directory starts here only once it has demoted this node, so it need not delay the rebuilding of the others.
+        let needs_old_disk = |group: &JoinedGroup| {
+            role_in(group).is_some_and(|role| role.votes()) && !(is_rebuilding && is_created_by_directory(group.id, &group.namespace))
+        };
+        if groups.iter().any(needs_old_disk) {
             return Err(QueryError::Retryable(format!(
                 "{name} is a voter in this cluster, but this data directory is empty, so its earlier votes would be lost. Restore its data \
                 directory, or run `concur member replace {name}` to rebuild it from its peers"

@@ -9,7 +9,7 @@ use crate::directory::directory_id;
 use crate::ids::member_id;
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
-use concur_peers::{DiskRecord, DiskReport};
+use concur_peers::{DiskRecord, DiskReport, Member, Role};
 use concur_proto::concur::peer::v1::{Hello, Membership};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -124,7 +124,8 @@ impl SharedPeerState {
             if side == Side::Dialler {
                 self.check_dialler(&directory, hello, peer, &disk_record)?;
             }
-            check_disk(hello, peer, &disk_record)?;
+            let memberships = directory.groups.iter().filter_map(|group| group.configuration.member_by_name(&peer.name));
+            check_disk(hello, peer, &memberships.collect::<Vec<_>>(), &disk_record)?;
             directory.check_feature_level(hello)?;
             if let Some(reason) = decision_rules::find_mismatch(&directory.groups, &hello.rules, &self.local_identity.name, &peer.name) {
                 return Err(HelloRejection { kind: RejectionKind::Other, reason });
@@ -307,10 +308,25 @@ fn check_hello<'p>(identity: &LocalIdentity, hello: &Hello, peer: Option<&'p Pee
     Ok(peer)
 }
 
-fn check_disk(hello: &Hello, peer: &Peer, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
+/// Whether a peer's disk must be rejected because it lacks the peer's votes. `memberships` are the peer's entries in this node's groups.
+///
+/// A group whose configuration names another disk protects itself: the peer's replica does not vote there. Such a group, which may have no
+/// quorum to rebuild the peer, must not block the groups that have accepted the new disk. A configuration that names no disk yet has only
+/// this check, so it always decides.
+fn has_lost_votes(incarnation: u64, peer: &Peer, memberships: &[&Member], disk_record: &DiskRecord) -> bool {
+    let differs_from = |expected_incarnation: u64| expected_incarnation != 0 && expected_incarnation != incarnation;
+    if memberships.is_empty() {
+        return peer.is_voter && differs_from(if peer.incarnation != 0 { peer.incarnation } else { disk_record.incarnation });
+    }
+    let voter_disks = || memberships.iter().filter(|member| member.role.votes()).map(|member| member.incarnation);
+    let is_accepted =
+        voter_disks().any(|disk| disk == incarnation) || memberships.iter().any(|member| matches!(member.role, Role::Promised { .. }));
+    voter_disks().any(|disk| if disk == 0 { differs_from(disk_record.incarnation) } else { differs_from(disk) && !is_accepted })
+}
+
+fn check_disk(hello: &Hello, peer: &Peer, memberships: &[&Member], disk_record: &DiskRecord) -> Result<(), HelloRejection> {
     let reject = |kind, reason| Err(HelloRejection { kind, reason });
-    let expected_incarnation = if peer.incarnation != 0 { peer.incarnation } else { disk_record.incarnation };
-    if peer.is_voter && expected_incarnation != 0 && hello.incarnation != expected_incarnation {
+    if has_lost_votes(hello.incarnation, peer, memberships, disk_record) {
         return reject(
             RejectionKind::ReplacedDisk,
             format!(
@@ -327,6 +343,22 @@ fn check_disk(hello: &Hello, peer: &Peer, disk_record: &DiskRecord) -> Result<()
 mod tests {
     use super::*;
     use concur_peers::FEATURE_LEVEL;
+
+    #[test]
+    fn lost_disk_is_judged_per_group() {
+        let (old_disk, new_disk) = (5, 6);
+        let voter = |incarnation| Member { role: Role::Voter, incarnation, ..Member::default() };
+        let learner = Member { role: Role::Promised { replaces: None }, ..Member::default() };
+        let observer = Member { role: Role::Observer, ..Member::default() };
+        let (peer, disk_record) = (Peer::new(11, "n2", ""), DiskRecord { incarnation: old_disk, ..DiskRecord::default() });
+        let is_rejected = |disk, memberships: &[&Member]| has_lost_votes(disk, &peer, memberships, &disk_record);
+        assert!(!is_rejected(old_disk, &[&voter(0), &voter(old_disk)]));
+        assert!(is_rejected(new_disk, &[&voter(old_disk), &observer]), "no group has accepted the new disk");
+        for accepting in [&learner, &voter(new_disk)] {
+            assert!(!is_rejected(new_disk, &[accepting, &voter(old_disk)]), "a group that names the old disk blocks no other");
+            assert!(is_rejected(new_disk, &[accepting, &voter(0)]), "a group that names no disk would count a second vote");
+        }
+    }
 
     #[test]
     fn unknown_peers_and_replaced_or_stale_disks_are_rejected() {
@@ -354,7 +386,7 @@ mod tests {
             version: FRAMES_VERSION,
             ..Hello::default()
         };
-        let check = |hello: &Hello, peer| check_hello(&identity, hello, peer).and_then(|peer| check_disk(hello, peer, &known_entry));
+        let check = |hello: &Hello, peer| check_hello(&identity, hello, peer).and_then(|peer| check_disk(hello, peer, &[], &known_entry));
         assert_eq!(check(&hello, Some(&peer)), Ok(()));
         assert!(check(&Hello { boot: 3, run: 8, ..hello.clone() }, Some(&peer)).is_ok(), "the same run may reconnect");
         let observer = Peer { is_voter: false, ..peer.clone() };
