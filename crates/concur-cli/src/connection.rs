@@ -263,6 +263,15 @@ fn exit_status_for_code(code: Code) -> ExitStatus {
     }
 }
 
+/// A status's message. etcd's text for overload is fixed, so this adds the cause and the retry delay from the metadata.
+fn describe_rejection(status: &Status) -> String {
+    let metadata = |name: &str| status.metadata().get(name).and_then(|value| value.to_str().ok());
+    match (metadata("concur-cause"), metadata("grpc-retry-pushback-ms")) {
+        (Some(cause), Some(delay_ms)) => format!("{} (cause: {cause}); nothing was applied, retry after {delay_ms} ms", status.message()),
+        _ => status.message().to_owned(),
+    }
+}
+
 /// Returns the innermost source of an error, which is the most specific.
 fn root_cause(error: &dyn Error) -> String {
     let mut error = error;
@@ -349,7 +358,7 @@ impl Connection {
             ExitStatus::InvalidInput if status.message().starts_with(WRITE_APPLIED_PREFIX) => {
                 Failure::new(ExitStatus::Unreachable, status.message())
             }
-            exit_status => Failure::new(exit_status, status.message()),
+            exit_status => Failure::new(exit_status, describe_rejection(status)),
         }
     }
 
@@ -399,6 +408,15 @@ mod tests {
         for text in ["0", "", "-1", "five", "2 days", "25h", "5 5"] {
             assert!(parse_timeout(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn overload_rejection_names_its_cause_and_retry_delay() {
+        let mut status = Status::resource_exhausted("etcdserver: too many requests");
+        assert_eq!(describe_rejection(&status), "etcdserver: too many requests");
+        status.metadata_mut().insert("concur-cause", MetadataValue::from_static("queue"));
+        status.metadata_mut().insert("grpc-retry-pushback-ms", MetadataValue::from_static("200"));
+        assert_eq!(describe_rejection(&status), "etcdserver: too many requests (cause: queue); nothing was applied, retry after 200 ms");
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn parse_ttl(text: &str) -> Result<i64, String> {
 
 impl GrantArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect().await?;
+        let connection = self.connect_args.connect_to_primary().await?;
         let request = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
         let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(request)).await?;
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
@@ -80,7 +80,7 @@ pub(crate) struct RevokeArgs {
 
 impl RevokeArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect().await?;
+        let connection = self.connect_args.connect_to_primary().await?;
         connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
@@ -104,7 +104,7 @@ pub(crate) struct KeepAliveArgs {
 impl KeepAliveArgs {
     async fn run(self) -> CliResult {
         loop {
-            let connection = self.connect_args.connect().await?;
+            let connection = self.connect_args.connect_to_primary().await?;
             let seconds = connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?;
             if seconds <= 0 {
                 return Err(Failure::new(
@@ -148,7 +148,7 @@ pub(crate) struct TimeToLiveArgs {
 
 impl TimeToLiveArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect().await?;
+        let connection = self.connect_args.connect_to_primary().await?;
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
         if response.ttl < 0 {
@@ -179,7 +179,7 @@ pub(crate) struct ListArgs {
 
 impl ListArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect().await?;
+        let connection = self.connect_args.connect_to_primary().await?;
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
         let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());

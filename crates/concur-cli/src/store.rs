@@ -155,7 +155,7 @@ pub(crate) enum StoreClient {
 impl StoreClient {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> CliResult<Self> {
         match &namespace_args.namespace {
-            None => Ok(Self::Etcd(connect_args.connect().await?)),
+            None => Ok(Self::Etcd(connect_args.connect_to_primary().await?)),
             Some(namespace) => Ok(Self::Native(NativeStore::open(connect_args, namespace).await?)),
         }
     }

@@ -45,7 +45,7 @@ impl TxnArgs {
             return Err(Failure::new(ExitStatus::UsageError, "the transaction has no operations: add --then or --else"));
         }
         block_on(async {
-            let connection = self.connect_args.connect().await?;
+            let connection = self.connect_args.connect_to_primary().await?;
             let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
             let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
             let StampedResponse { response: txn_response, stamp } =

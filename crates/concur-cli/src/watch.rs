@@ -44,7 +44,7 @@ impl WatchArgs {
                 return self.run_native(namespace).await;
             }
             let mut state = WatchState { next_revision: self.revision, events_remaining: self.count, has_response: false };
-            let mut connection = self.connect_args.connect().await?;
+            let mut connection = self.connect_args.connect_to_primary().await?;
             loop {
                 state.has_response = false;
                 match self.print_events(&connection, &mut state).await {
@@ -59,7 +59,7 @@ impl WatchArgs {
                         &format!("lost the connection to {}; resuming the watch at revision {}", connection.endpoint, state.next_revision),
                     ),
                 }
-                connection = self.connect_args.connect().await?;
+                connection = self.connect_args.connect_to_primary().await?;
             }
         })
     }

@@ -3,7 +3,7 @@
 use super::{Fleet, names};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
-use concur_testkit::{CommandExt, grpc, text};
+use concur_testkit::{CommandExt, Process, grpc, text};
 
 const JOIN_ARGS: [&str; 2] = ["--initial-cluster-state", "existing"];
 
@@ -48,6 +48,44 @@ fn member_commands_cover_pinned_and_planned_namespaces() {
     fleet.command("member remove n3").assert_fails_with(5, &["namespace planned stays on n3"]);
     fleet.run("namespace set planned --replicas 2");
     assert!(fleet.cluster.process(3).wait_for_exit().success());
+}
+
+#[test]
+fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
+    let mut fleet = Fleet::start("directory-broken", 3, [0, 1, 2]);
+    fleet.run("namespace create broken --members n0,n1");
+    fleet.run("namespace create orders");
+    let namespaces = ["default", "orders"];
+    namespaces.iter().for_each(|namespace| drop(fleet.run(&format!("put key value --namespace {namespace}"))));
+
+    fleet.cluster.kill(1);
+    std::fs::remove_dir_all(fleet.cluster.data_dir(1)).unwrap();
+    fleet.cluster.start_with(1, &JOIN_ARGS);
+    let notes = text(&fleet.assert_success(&mut fleet.command("member replace n1")).stderr);
+    assert!(notes.contains("namespace broken is not rebuilt"), "{notes}");
+    // Now n0 and n1 are the quorum, and n0 still lists the old disk in `broken`.
+    fleet.cluster.kill(2);
+    namespaces.iter().for_each(|namespace| drop(fleet.retry(&format!("put key again --namespace {namespace}"))));
+    assert!(!fleet.command("put key value --namespace broken --timeout 1s").output().unwrap().status.success());
+}
+
+#[test]
+fn key_commands_follow_the_primary_namespace() {
+    let fleet = Fleet::start("directory-follow", 3, [0, 1, 2]);
+    let at_leaver = |arguments: &str| format!("{arguments} --endpoints {}", fleet.cluster.client_address(2));
+    let log = fleet.cluster.dir().join("watch.log");
+    let mut watch = Process::start(&mut fleet.command(&at_leaver("watch key --revision 1 --count 2")).with_shell_setup("exec 1>&2"), &log);
+    fleet.run(&at_leaver("put key before"));
+    watch.wait_for_log("before");
+    fleet.run("namespace set default --members n0,n1");
+    let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
+    fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
+
+    fleet.run(&at_leaver("put key after"));
+    assert!(fleet.run(&at_leaver("get key")).contains("after"));
+    fleet.run(&at_leaver("lease grant 60"));
+    fleet.run(&at_leaver("del key"));
+    assert!(watch.wait_for_exit().success() && watch.log().contains("after"), "{}", watch.log());
 }
 
 #[test]

@@ -104,7 +104,7 @@ impl SaveArgs {
     /// Connects to a member of the namespace.
     async fn connect(&self) -> CliResult<Connection> {
         match self.namespace.as_str() {
-            "" => self.connect_args.connect().await,
+            "" => self.connect_args.connect_to_primary().await,
             namespace => self.connect_args.connect_for_snapshot(namespace).await,
         }
     }
