@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Bounds the resources that one listener's connections may use.
 #[derive(Debug, Clone)]
 pub struct ServeLimits {
-    /// The maximum number of open connections.
+    /// The maximum number of open connections. A node's client listeners and the ports of its namespaces share it.
     pub connections_max: usize,
     /// The maximum number of concurrent requests and streams on one HTTP/2 connection.
     pub streams_max: u32,

@@ -88,6 +88,8 @@ pub struct Dispatch {
     /// Serves HTTP/2 requests instead of hyper.
     http2_service: Option<Arc<dyn Http2Service>>,
     threads: Arc<ClientThreads>,
+    /// The open connections of all listeners that have a clone of this value. [`ServeLimits::connections_max`] bounds their sum.
+    open_count: Arc<AtomicUsize>,
 }
 
 impl Dispatch {
@@ -97,10 +99,11 @@ impl Dispatch {
             interceptor: ConnectionInterceptor::default(),
             http2_service: Some(Arc::new(service)),
             threads: Arc::new(ClientThreads::start(threads)?),
+            open_count: Arc::default(),
         })
     }
 
-    /// Dispatches to another service on the same threads.
+    /// Dispatches to another service on the same threads, and within the same limit of connections.
     #[must_use]
     pub fn with_service(&self, service: impl Http2Service + 'static) -> Self {
         Self { http2_service: Some(Arc::new(service)), ..self.clone() }
@@ -135,7 +138,6 @@ where
     let Socket { listener, tls, traffic } = socket;
     let builder = Arc::new(connection_builder(&limits));
     let limits = Arc::new(limits);
-    let open_count = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     let handshake_permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
@@ -157,7 +159,7 @@ where
                 continue;
             }
         };
-        let slot = ConnectionSlot::acquire(&open_count);
+        let slot = ConnectionSlot::acquire(&dispatch.open_count);
         let slot_index = slot.index;
         let traffic = traffic.clone();
         let connection = Connection {

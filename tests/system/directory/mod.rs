@@ -9,6 +9,7 @@ mod life_cycle;
 mod machines;
 mod protection;
 mod recovery;
+mod settings;
 mod workload;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};

@@ -1,0 +1,55 @@
+//! The settings of namespaces: from flags and from the configuration file.
+
+use super::Fleet;
+use crate::{cluster, concur};
+use concur_testkit::{CommandExt, free_address, http, wait_until};
+use std::net::TcpStream;
+
+#[test]
+fn directory_adopts_the_jurisdiction_of_the_file_once_and_reports_a_violation() {
+    let config = "[[namespace]]\nname = \"orders\"\nmembers = [\"n0\", \"n1\"]\njurisdiction = \"EU\"\nshare = 7\n";
+    let mut fleet = Fleet::in_regions("file-jurisdiction", &["frankfurt", "paris", "virginia"], config);
+    (0..3).for_each(|i| fleet.cluster.start(i));
+    fleet.retry("put key value --namespace orders");
+    fleet.command("namespace set orders --members n1,n2").assert_fails_with(3, &["n2 cannot be a member", "outside the allowed regions"]);
+    // Without a directory, nothing checks a new member's jurisdiction.
+    fleet.run(&format!("member add n2 {} --region virginia --observer --namespace orders", fleet.cluster.peer_address(2)));
+    fleet.cluster.kill(2);
+    fleet.cluster.start(2);
+    fleet.retry("member promote n2 --namespace orders");
+
+    fleet.retry("region add basement");
+    let orders = fleet.json("namespace describe orders");
+    assert_eq!((&orders["jurisdiction"], &orders["share"]), (&"EU".into(), &7.into()));
+    assert!(orders["blocked"].as_str().unwrap().contains("n2"), "{orders}");
+    assert_eq!(fleet.voters("orders"), ["n0", "n1", "n2"]);
+
+    fleet.run("namespace set orders --any-region");
+    fleet.cluster.kill(0);
+    fleet.cluster.start(0);
+    fleet.retry(&format!("region add attic --endpoints {}", fleet.cluster.client_address(0)));
+    assert!(fleet.json("namespace describe orders")["jurisdiction"].is_null());
+}
+
+#[test]
+fn negative_share_is_rejected_with_the_valid_range() {
+    for flags in [&["--share=-1"][..], &["--share", "-1"]] {
+        concur().args(["namespace", "create", "orders"]).args(flags).assert_fails_with(64, &["a whole number from 1 to 100"]);
+    }
+}
+
+#[tokio::test]
+async fn client_port_and_namespace_ports_share_the_connection_limit() {
+    let port_address = free_address();
+    let config = format!("[[namespace]]\nname = \"orders\"\netcd_port = {}\n", port_address.rsplit_once(':').unwrap().1);
+    let mut cluster = cluster("shared-limit", 1).with_config(&config).with_args(&["--max-connections", "4"]).start_all();
+    cluster.process(0).wait_for_log("listening for etcd clients");
+    let connect = |address: &str| TcpStream::connect(address).unwrap();
+    let mut connections = vec![connect(&port_address), connect(&port_address)];
+    connections.extend([connect(cluster.client_address(0)), connect(cluster.client_address(0))]);
+    for address in [&port_address, cluster.client_address(0)] {
+        wait_until!(cluster, http::get(address, "/livez").contains("too many connections"));
+    }
+    drop(connections);
+    wait_until!(cluster, http::get(&port_address, "/livez").contains(" 200 OK"));
+}
