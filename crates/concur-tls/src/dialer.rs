@@ -40,12 +40,7 @@ impl Dialer {
 
     /// Returns a connector for tonic endpoints.
     pub fn connector(&self) -> Connector {
-        Connector(self.clone(), None)
-    }
-
-    /// Returns a connector that [dials](Self::dial) `address`, ignoring the URI that it is given.
-    pub fn connector_to(&self, address: &str) -> Connector {
-        Connector(self.clone(), Some(address.to_owned()))
+        Connector(self.clone())
     }
 
     /// Connects to `host:port` or `unix:PATH`, with TLS if the address is prefixed with `https://`.
@@ -91,7 +86,7 @@ impl Dialer {
 
 /// A tower service that connects to URIs through a [`Dialer`].
 #[derive(Debug, Clone)]
-pub struct Connector(Dialer, Option<String>);
+pub struct Connector(Dialer);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Stream>;
@@ -103,14 +98,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self(dialer, address) = self.clone();
-        Box::pin(async move {
-            match address {
-                Some(address) => dialer.dial(&address).await,
-                None => dialer.connect(uri).await,
-            }
-            .map(TokioIo::new)
-        })
+        let dialer = self.0.clone();
+        Box::pin(async move { dialer.connect(uri).await.map(TokioIo::new) })
     }
 }
 
