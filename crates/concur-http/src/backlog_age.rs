@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 /// How long a backlog must last before it is measured, and the minimum interval between pings.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many slices in a row must empty the socket to end a backlog while a ping is unacknowledged. One is no proof, because the rest of
-/// the backlog may still be in the client's send buffer.
-const DRAINED_SLICES_MIN: u32 = 8;
+/// How many slices in a row must empty the socket to end a backlog. One is no proof, because the rest of the backlog may still be in the
+/// client's send buffer. An unacknowledged ping is further evidence of that.
+const DRAINED_SLICES_MIN: u32 = 2;
+const DRAINED_SLICES_DURING_PING_MIN: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct BacklogAge {
@@ -29,7 +30,7 @@ impl BacklogAge {
         let is_ping_in_flight = self.last_ping_at.is_some() && self.ping_delay.is_none();
         if has_backlog {
             self.backlog_since.get_or_insert_with(now);
-        } else if !is_ping_in_flight || self.drained_slice_count >= DRAINED_SLICES_MIN {
+        } else if self.drained_slice_count >= if is_ping_in_flight { DRAINED_SLICES_DURING_PING_MIN } else { DRAINED_SLICES_MIN } {
             self.backlog_since = None;
         }
     }
@@ -79,9 +80,14 @@ mod tests {
         backlog.record_ping(at(5000));
         backlog.record_slice(false, || at(5010));
         assert_eq!(age_ms(&backlog, 5300), 300, "the ping is still behind other requests");
-        (1..DRAINED_SLICES_MIN).for_each(|_| backlog.record_slice(false, || at(5300)));
+        (1..DRAINED_SLICES_DURING_PING_MIN).for_each(|_| backlog.record_slice(false, || at(5300)));
         assert!(age_ms(&backlog, 6000) == 0 && !backlog.needs_ping(at(6000)));
         backlog.record_slice(true, || at(6000));
         assert_eq!(age_ms(&backlog, 6020), 20, "no request is older than the backlog");
+        backlog.record_pong(at(6020));
+        backlog.record_slice(false, || at(6030));
+        assert!(backlog.needs_ping(at(6050)), "a small receive window empties the socket now and then");
+        backlog.record_slice(false, || at(6040));
+        assert!(!backlog.needs_ping(at(6050)));
     }
 }

@@ -4,7 +4,7 @@
 //! a slice has ended, reads here return `Pending` and the task is woken again. The rest stays in the socket, where TCP slows the client.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for SlicedReader<S> {
             Slice::Drained | Slice::Expired => return Poll::Pending,
             Slice::Open { ends_at } if self.bytes_left == 0 || Instant::now() >= ends_at => {
                 self.slice = Slice::Expired;
-                cx.waker().wake_by_ref();
+                // This wakes the task after Tokio has polled the sockets. After a short read, it would otherwise report an empty socket
+                // that the client has already refilled, and the backlog would go unnoticed.
+                let _ = pin!(tokio::task::yield_now()).poll(cx);
                 return Poll::Pending;
             }
             Slice::Open { .. } | Slice::Unused => {}

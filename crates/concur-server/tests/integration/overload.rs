@@ -66,6 +66,13 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
+/// Removes the first frame if it is complete, and returns its type and payload.
+fn take_frame(bytes: &mut Vec<u8>) -> Option<(u8, Vec<u8>)> {
+    let head = bytes.get(..9)?;
+    let (kind, end) = (head[3], 9 + u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize);
+    (bytes.len() >= end).then(|| (kind, bytes.drain(..end).skip(9).collect()))
+}
+
 /// The frames of a connection's put with this index, which is also its key.
 fn put_frames(index: u32, grpc_timeout: &str) -> Vec<u8> {
     let literal = |(name, value): (&str, &str)| [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat();
@@ -136,31 +143,35 @@ async fn gateway_rejection_has_a_retry_delay_and_a_cause() {
 #[tokio::test]
 async fn lasting_backlog_is_rejected_and_then_closed() {
     let mut node = MockNode::start().await;
-    let mut writer = std::net::TcpStream::connect(node.address).unwrap();
-    let mut reader = writer.try_clone().unwrap();
+    let mut stream = std::net::TcpStream::connect(node.address).unwrap();
+    stream.set_nonblocking(true).unwrap();
     // The client sends frames of an unknown type, which are slow to read and have no effect. It never acknowledges a ping.
-    std::thread::spawn(move || {
-        let filler = frame(0xee, 0, 0, &[]).repeat(4000);
-        writer.write_all(CLIENT_PREFACE)?;
-        (0..).try_for_each(|index| writer.write_all(&[&filler[..], &put_frames(index, "100m")].concat()))
-    });
-    // Accepted puts get no reply, so every response is a rejection.
-    let read_until_goaway = tokio::task::spawn_blocking(move || {
-        reader.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let filler = frame(0xee, 0, 0, &[]).repeat(4000);
+    let (mut unsent, mut received, mut put_indexes) = (CLIENT_PREFACE.to_vec(), Vec::new(), 0..);
+    // It shares the server's thread and refills the socket after every slice, so the backlog does not depend on the scheduler.
+    let flood_until_goaway = async {
         let mut rejection_count = 0;
         loop {
-            let mut head = [0; 9];
-            reader.read_exact(&mut head).unwrap();
-            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-            reader.read_exact(&mut payload).unwrap();
-            match head[3] {
-                1 => rejection_count += 1,
-                7 => return (rejection_count, payload),
-                _ => {}
+            while let Ok(sent_bytes) = stream.write(&unsent) {
+                unsent.drain(..sent_bytes);
+                if unsent.is_empty() {
+                    unsent = [&filler[..], &put_frames(put_indexes.next().unwrap(), "100m")].concat();
+                }
             }
+            // This ends with an error once the socket is empty.
+            let _ = stream.read_to_end(&mut received);
+            while let Some((kind, payload)) = take_frame(&mut received) {
+                match kind {
+                    // Accepted puts get no reply, so every response is a rejection.
+                    1 => rejection_count += 1,
+                    7 => return (rejection_count, payload),
+                    _ => {}
+                }
+            }
+            tokio::task::yield_now().await;
         }
-    });
-    let (rejection_count, goaway) = timeout(TIMEOUT, read_until_goaway).await.unwrap().unwrap();
+    };
+    let (rejection_count, goaway) = timeout(TIMEOUT, flood_until_goaway).await.unwrap();
     assert!(rejection_count > 0);
     let last_stream = u32::from_be_bytes(goaway[..4].try_into().unwrap()) as usize;
     assert!(node.requests.len() + rejection_count <= last_stream.div_ceil(2), "GOAWAY covers every put that the server handled");
