@@ -47,6 +47,12 @@ fn join_is_timed_until_the_new_member_serves() {
 }
 
 #[test]
+fn missing_output_directory_is_reported_before_the_run() {
+    let output = concur().args(["bench", "flood", "--dir", "/nonexistent", "--json-file", "/nonexistent/report.json"]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "error: /nonexistent/report.json: its directory does not exist\n");
+}
+
+#[test]
 fn flood_suite_follows_its_schedule_and_draws_both_systems() {
     let dir = TempDir::new("flood");
     let svg_file = dir.join("goodput.svg");

@@ -35,7 +35,7 @@ mod sync_trace;
 mod workload;
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use args::{
     BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs,
@@ -69,7 +69,7 @@ pub type FloodChart = fn(&FloodReport) -> String;
 
 /// Like [`run`], with the renderer that `concur bench flood --svg-file` needs.
 pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
-    let result = match &args.command {
+    let result = check_output_files(&args).and_then(|()| match &args.command {
         Some(BenchCommand::Compare(compare)) => run_compare(compare),
         Some(BenchCommand::Scale(scale)) => run_scale(scale),
         Some(BenchCommand::Pauses(pauses)) => run_pauses(pauses),
@@ -77,13 +77,31 @@ pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
         Some(BenchCommand::Large(large)) => run_large(large),
         Some(BenchCommand::Flood(flood)) => run_flood(flood, chart),
         None => run_load(&args.load),
-    };
+    });
     match result {
         Ok(()) => 0,
         Err(error) => {
             print_progress(&format!("error: {error}"));
             error.exit_code()
         }
+    }
+}
+
+/// Fails before a long run whose results could not be saved.
+fn check_output_files(args: &BenchArgs) -> Result<(), BenchError> {
+    let files = match &args.command {
+        Some(BenchCommand::Compare(compare)) => vec![&compare.json_file],
+        Some(BenchCommand::Scale(scale)) => vec![&scale.json_file],
+        Some(BenchCommand::Pauses(pauses)) => vec![&pauses.json_file],
+        Some(BenchCommand::Regions(regions)) => vec![&regions.json_file],
+        Some(BenchCommand::Large(large)) => vec![&large.json_file],
+        Some(BenchCommand::Flood(flood)) => vec![&flood.json_file, &flood.svg_file],
+        None => Vec::new(),
+    };
+    let has_no_directory = |file: &&PathBuf| file.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
+    match files.into_iter().flatten().find(has_no_directory) {
+        Some(file) => Err(BenchError::MeasurementFailed(format!("{}: its directory does not exist", file.display()))),
+        None => Ok(()),
     }
 }
 
@@ -129,6 +147,9 @@ fn run_flood(args: &FloodArgs, chart: Option<FloodChart>) -> Result<(), BenchErr
     }
     let report = flood::run(args, print_progress)?;
     write_report(&report, FloodReport::to_markdown, args.json_file.as_deref(), args.output)?;
+    if report.ours.phases.iter().all(|phase| phase.goodput == 0.0) {
+        return Err(BenchError::MeasurementFailed("no put succeeded in any phase; lower --value-bytes or raise --timeout".into()));
+    }
     let Some((file, chart)) = args.svg_file.as_ref().zip(chart) else { return Ok(()) };
     std::fs::write(file, chart(&report)).map_err(|error| BenchError::MeasurementFailed(format!("{}: {error}", file.display())))
 }
