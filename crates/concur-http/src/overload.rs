@@ -17,7 +17,7 @@ pub const CAUSE_HEADER: &str = "concur-cause";
 pub enum OverloadCause {
     /// The namespace's queue is full or drains too slowly.
     Queue,
-    /// The request waited too long to be read from its connection, because the thread was computing or syncing the log.
+    /// The request waited too long to be read from its connection, because the thread was busy.
     Backlog,
     /// Partially received requests hold too much memory.
     RequestMemory,

@@ -46,7 +46,7 @@ impl Shedding {
         if was_read {
             self.backlog.record_slice(self.connection.finish_slice(), has_backlog);
         }
-        // A backlog behind slow syncs is soon rejected. Closing would only lose the replies of the calls in flight.
+        // A backlog behind a pause of the thread is soon rejected. Closing would only lose the replies of the calls in flight.
         self.backlog.must_close(backlog_age, Instant::now) && (!was_read || self.connection.is_thread_busy())
     }
 }

@@ -14,7 +14,8 @@ use crate::config::NodeConfig;
 use crate::control::{ControlRequest, NodeControl};
 use crate::directory::{Agent, DIRECTORY_KIND, DirectoryContext, DirectoryHandle, DirectoryKind, HostedGroups};
 use crate::driver::{
-    Driver, GroupPlacement, Host, HostLink, HostResources, SharedWriteBehind, WriteBehindQueue, spawn_idle_driver, start_on_threads,
+    Driver, GroupPlacement, Host, HostLink, HostResources, LogWriter, NodeLog, SharedWriteBehind, WriteBehindQueue, spawn_idle_driver,
+    start_on_threads,
 };
 use crate::error::{NodeError, io};
 use crate::frontend::{Frontend, FrontendContext};
@@ -30,12 +31,14 @@ use bytes::Bytes;
 use concur_core::GroupId;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
-use concur_store::log::{FileDisk, Log};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
+
+/// A write or sync of the log that takes this long, and at least an election timeout, is a stall.
+const LOG_STALL_TIME_MIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A node that is ready to run. It is not `Send`: open it on the thread that runs it.
 pub struct Node {
@@ -43,7 +46,7 @@ pub struct Node {
     /// The client-visible ids at startup.
     public_identity: Identity,
     placement: GroupPlacement,
-    log: Log<FileDisk>,
+    log: NodeLog,
     write_behind: SharedWriteBehind,
     /// Declared after its users, because dropping it releases the directory lock.
     data_dir: DataDir,
@@ -229,7 +232,8 @@ impl Node {
             threads,
             threads_max: config.threads_max,
             spawn_thread: Box::new(move |thread_index| spawn_idle_driver(thread_index, &write_behind, clock)),
-            log: self.log,
+            log_writer: LogWriter::start(self.log)?,
+            log_stall_time: config.election_timeout.max(LOG_STALL_TIME_MIN),
             write_behind: self.write_behind.clone(),
             data_dir: self.data_dir,
             engine_events: self.engine_events,

@@ -2,7 +2,7 @@
 
 use crate::config::{ClusterIdentity, NodeConfig};
 use crate::directory::HostedGroups;
-use crate::driver::{Clock, GroupLaunch};
+use crate::driver::{Clock, GroupLaunch, NodeLog};
 use crate::error::{NodeError, io};
 use crate::etcd_guard::reject_etcd_directory;
 use crate::handle::InFlightBudget;
@@ -17,13 +17,13 @@ use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
 use concur_store::dir::{DataDir, Owner};
 use concur_store::engine::RedbEngine;
-use concur_store::log::{FileDisk, Log, LogOptions};
+use concur_store::log::{DeferredDisk, Log, LogOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// An open data directory, and the groups that start with the node.
 pub(crate) struct OpenedStorage {
-    pub(crate) log: Log<FileDisk>,
+    pub(crate) log: NodeLog,
     pub(crate) engine: RedbEngine,
     /// Declared after its users, because dropping it releases the directory lock.
     pub(crate) data_dir: DataDir,
@@ -107,11 +107,11 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
     Ok(dir)
 }
 
-fn open_log(config: &NodeConfig, dir: &mut DataDir) -> Result<(Log<FileDisk>, concur_store::log::RecoveredLog), NodeError> {
+fn open_log(config: &NodeConfig, dir: &mut DataDir) -> Result<(NodeLog, concur_store::log::RecoveredLog), NodeError> {
     let log_options = LogOptions { segment_bytes: config.segment_bytes, ..dir.log_options() };
     let disk = dir.log_disk()?;
     let disk = if config.log_dsync { disk.with_dsync().map_err(io("cannot open the log"))? } else { disk };
-    let (log, recovered_log) = Log::open(disk, log_options)?;
+    let (log, recovered_log) = Log::open(DeferredDisk::new(disk), log_options)?;
     dir.mark_log_created()?;
     if let Some(path) = dir.find_exposed_file() {
         tracing::warn!(file = %path.display(), "other users can read the data: run `chmod -R go-rwx {}`", dir.root().display());

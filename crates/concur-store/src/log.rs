@@ -47,6 +47,7 @@
 //! read once, on open. It does not repair damage; a node is rebuilt from its peers. It cannot detect that an older copy of the whole disk
 //! was restored; peers can, because they remember each other's incarnations and boot counts.
 
+pub mod deferred_disk;
 mod disk;
 mod error;
 pub mod file_disk;
@@ -64,6 +65,7 @@ use bytes::Bytes;
 use crate::files::is_out_of_space;
 pub use concur_core::GroupId;
 
+pub use self::deferred_disk::{DeferredDisk, DiskBatch};
 pub use self::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 pub use self::error::{Damage, LogError};
 pub use self::file_disk::FileDisk;

@@ -34,6 +34,42 @@ async fn expect_new_leader(cluster: &Cluster, old_leader: usize, failed_at: Inst
 
 #[tokio::test]
 #[ignore = "needs strace; `cargo xtask full overload` runs it"]
+async fn leader_with_a_stalled_disk_is_replaced_and_names_the_disk() {
+    let mut cluster = start(cluster("gray-stall", MEMBER_COUNT).with_args(&["--strategy", "raft"])).await;
+    let (leader, channels) = (wait_for_leader(&cluster).await, all_channels(&cluster));
+    let _writers = spawn_writers(&channels, MEMBER_COUNT, 256, SECOND);
+    let (tracer, failed_at) = (delay_syncs(&mut cluster, leader, None, 120 * SECOND), Instant::now());
+    let get = |path| http::get(cluster.client_address(leader), path);
+    expect_within(&cluster, failed_at, REACTION_TIME_MAX, "/health names the disk", async || {
+        get("/health").contains("the disk has stalled")
+    })
+    .await;
+    assert_eq!(get("/livez").split(' ').nth(1), Some("200"));
+    assert_eq!(put(channels[leader].clone(), 1, 5 * SECOND).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
+    expect_new_leader(&cluster, leader, failed_at, "a leader with a stalled disk is replaced").await;
+    drop(tracer);
+    let accepts_writes = async || put(channels[leader].clone(), 1, SECOND).await.is_ok();
+    expect_within(&cluster, Instant::now(), REACTION_TIME_MAX, "the member serves again", accepts_writes).await;
+}
+
+#[tokio::test]
+#[ignore = "needs strace; `cargo xtask full overload` runs it"]
+async fn leader_survives_new_segments_when_all_disks_are_slow() {
+    let mut cluster = start(cluster("gray-segments", MEMBER_COUNT).with_args(&["--strategy", "raft"])).await;
+    let leader = wait_for_leader(&cluster).await;
+    let _tracers: Vec<_> = (0..MEMBER_COUNT).map(|i| delay_syncs(&mut cluster, i, None, SLOW_SYNC * 3 / 4)).collect();
+    let status =
+        async || pb::maintenance_client::MaintenanceClient::new(channel(&cluster, leader)).status(pb::StatusRequest::default()).await;
+    let term = status().await.unwrap().get_ref().raft_term;
+    // These writes fill three segments. Starting one takes several syncs, which together outlast the election timeout.
+    for _ in 0..30 {
+        put(channel(&cluster, leader), 100_000, 30 * SECOND).await.unwrap();
+    }
+    assert_eq!(status().await.unwrap().get_ref().raft_term, term, "an election took place\n{}", cluster.log_tails());
+}
+
+#[tokio::test]
+#[ignore = "needs strace; `cargo xtask full overload` runs it"]
 async fn leader_with_a_slow_disk_transfers_its_leadership() {
     let mut cluster = start(cluster("gray-disk", MEMBER_COUNT).with_args(&["--strategy", "raft"])).await;
     let (leader, channels) = (wait_for_leader(&cluster).await, all_channels(&cluster));

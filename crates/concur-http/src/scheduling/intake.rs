@@ -63,7 +63,7 @@ impl ClientConnection {
         intake.slice.count += 1;
         intake.slice.overdue_age = intake.slice.overdue_age.max(overdue_age);
         let is_overdue = intake.backlog_age >= overdue_age;
-        // A backlog behind a slow sync is no reason to read less.
+        // A backlog behind a pause of the thread is no reason to read less.
         let backlog_age = Some(intake.backlog_age).filter(|age| !age.is_zero() && self.is_thread_busy()).unwrap_or_default();
         self.with_read_throttle(|throttle| {
             if is_overdue {

@@ -36,7 +36,7 @@ use crate::random::random;
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_network::Envelope;
-use concur_store::log::LogError;
+use log::{LogState, SyncWaiter};
 use resource_load::SyncHistory;
 use state::{DiskSpace, HostedGroup, NodeMembership, PendingEngineRequests, ShutdownPhase};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,8 +73,7 @@ impl Host {
             has_stale_disk: false,
             needs_flush: false,
             flush_waiters: Vec::new(),
-            unsynced_tickets: Vec::new(),
-            has_unsynced_erasure: false,
+            log_state: LogState::default(),
             awaited_checkpoint: None,
             membership,
             engine_requests: PendingEngineRequests::default(),
@@ -94,14 +93,15 @@ impl Host {
         host
     }
 
-    /// Polls peers, additional threads and the engine. Returns whether there were any events.
+    /// Polls the log, peers, additional threads and the engine. Returns whether there were any events.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
-        let mut has_events = self.poll_peers(cx) | self.poll_threads(cx)? | self.poll_shutdown(cx) | self.poll_control(cx);
+        let mut has_events =
+            self.poll_log(cx)? | self.poll_peers(cx) | self.poll_threads(cx)? | self.poll_shutdown(cx) | self.poll_control(cx);
         while let Poll::Ready(Some(event)) = self.resources.engine_events.poll_recv(cx) {
             has_events = true;
             self.handle_engine_event(event);
         }
-        Ok(has_events || !self.notices.is_empty())
+        Ok(has_events || self.needs_flush || !self.notices.is_empty())
     }
 
     /// The next notice for the driver of this thread.
@@ -111,10 +111,11 @@ impl Host {
 
     pub(super) fn handle_report(&mut self, report: Report) {
         match report {
+            Report::Send { .. } | Report::SendDeferred { .. } if self.log_state.is_stalled => {}
             Report::Send { to, is_urgent, bytes } => self.resources.peers.send(to, is_urgent, bytes),
             Report::SendDeferred { to, bytes } => self.resources.peers.send_deferred(to, bytes),
             Report::AppendRecord(group, record) => self.append_record(group, &record),
-            Report::LastTicket(group, ticket) => self.unsynced_tickets.push((group, ticket)),
+            Report::LastTicket(group, ticket) => self.after_sync(SyncWaiter::Ticket(group, ticket)),
             Report::Checkpoint(group, records) => self.checkpoint(group, records.into_iter()),
             Report::ConfigurationChanged(group, configuration) => self.handle_configuration(group, configuration),
             Report::ConditionChanged(group, condition) => self.handle_condition(group, condition),
@@ -122,11 +123,11 @@ impl Host {
             Report::UnstoredBytes(bytes) => self.count_unstored_bytes(bytes),
             Report::EngineFailed(error) => self.handle_engine_failure(&error),
             Report::GroupStarted(group, result) => self.handle_started(group, *result),
-            Report::GroupStopped(group, records) => self.handle_stopped(group, records),
+            Report::GroupStopped(group, records) => self.after_sync(SyncWaiter::StoppedGroup(group, records)),
         }
     }
 
-    /// Whether additional threads have sent reports since the links and the log were last flushed.
+    /// Whether the links or the log must be flushed even if this thread's groups have no effects.
     pub(super) fn needs_flush(&self) -> bool {
         self.needs_flush
     }
@@ -139,9 +140,10 @@ impl Host {
     /// Runs the periodic work that is due, and acts on the groups' conditions.
     pub(super) fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
         if is_tick_due {
-            if self.resources.log.is_checkpointing() {
-                self.persist_log()?;
+            if self.resources.log_writer.log.is_checkpointing() {
+                self.start_log_sync()?;
             }
+            self.check_log_stall(now);
             self.check_peer_verdicts();
             self.publish_storage_status();
             self.publish_resource_load();
@@ -172,17 +174,18 @@ impl Host {
     }
 
     /// Requests an engine sync, and attests the log.
-    pub(super) fn sync_storage(&mut self) -> Result<(), NodeError> {
+    fn sync_storage(&mut self) -> Result<(), NodeError> {
         self.with_engine(WriteBehindQueue::sync);
-        match self.resources.log.attest() {
-            Ok(true) => {
-                self.resources.log.sync()?;
-            }
-            Ok(false) => {}
-            Err(LogError::Full { .. }) => self.set_log_full(true),
-            Err(error) => return Err(error.into()),
-        }
-        Ok(())
+        self.attest_log()
+    }
+
+    /// Makes the log durable before the node exits.
+    pub(super) fn close(&mut self) -> Result<(), NodeError> {
+        self.wait_for_log(Duration::MAX)?;
+        self.start_log_sync()?;
+        self.wait_for_log(Duration::MAX)?;
+        self.sync_storage()?;
+        self.wait_for_log(Duration::MAX)
     }
 
     fn poll_peers(&mut self, cx: &mut Context<'_>) -> bool {
@@ -200,6 +203,7 @@ impl Host {
         }
         for event in events.drain(..) {
             match event {
+                PeerEvent::Frames(..) if self.log_state.is_stalled => {}
                 PeerEvent::Frames(from, frames) => {
                     for bytes in frames {
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
@@ -246,7 +250,7 @@ impl Host {
 
     /// Reports the durable log position to peers, and checks whether they reject this node's disk. A rejected node is not ready.
     fn check_peer_verdicts(&mut self) {
-        self.resources.peers.report_durable(self.resources.log.synced_position().0);
+        self.resources.peers.report_durable(self.resources.log_writer.durable_position().0);
         self.disk_rejection = self.resources.peers.disk_rejection();
         if self.disk_rejection.is_some() {
             self.resources.ready_sender.send_if_modified(std::mem::take);

@@ -32,7 +32,7 @@ impl HostLink {
         }
     }
 
-    /// Whether other threads wait for this driver to flush the links and the log.
+    /// Whether the host needs this driver to flush the links and the log.
     pub(super) fn needs_flush(&self) -> bool {
         matches!(self, Self::Direct(host) if host.needs_flush())
     }
@@ -45,8 +45,8 @@ impl HostLink {
         }
     }
 
-    /// Returns once the reported records are durable or are waiting for disk space. `has_outgoing` is true if tasks on this thread have
-    /// data to send.
+    /// Starts making the reported records durable, and waits for that if the disk is fast. `has_outgoing` is true if tasks on this thread
+    /// have data to send.
     pub(super) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
         match self {
             Self::Direct(host) => host.flush_log(has_outgoing).await,
@@ -65,7 +65,7 @@ impl HostLink {
     /// Called after the driver's last iteration.
     pub(super) fn close(&mut self) -> Result<(), NodeError> {
         match self {
-            Self::Direct(host) => host.sync_storage(),
+            Self::Direct(host) => host.close(),
             Self::Proxy(_) => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! The queues between the host and the driver of an additional thread. [`Proxy`] is the driver's end and [`GroupThread`] is the host's.
 //!
-//! Reports are sent in batches. If a batch contains records, the driver waits for the sync as if it had written them itself, and events
+//! Reports are sent in batches. If a batch contains records, the driver waits as long as the host's own driver does, and events
 //! that arrive meanwhile form its next batch. The host writes the batches of all threads in one frame.
 //!
 //! Neither queue drops messages, and the host never blocks on a running driver, so the two cannot deadlock.

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 const SLOW_DISK_ERROR: &str = "the disk is too slow for the write load";
+const STALLED_DISK_ERROR: &str = "the disk has stalled: a write or sync of the log does not complete";
 /// How often the node checks a full disk for free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REWRITE_BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -105,14 +106,16 @@ impl Host {
     pub(super) fn publish_storage_status(&mut self) {
         let is_full = self.disk_space.is_full();
         let is_unusable = is_full || self.engine_error.is_some();
-        let is_disk_slow = !is_unusable && self.resources.write_behind.lock().is_over_limit();
+        let is_stalled = self.log_state.is_stalled;
+        let is_disk_slow = !is_unusable && (is_stalled || self.resources.write_behind.lock().is_over_limit());
         let rejects_growth = is_unusable || is_disk_slow;
-        if is_disk_slow && !self.published_status.is_disk_slow {
+        if is_disk_slow && !is_stalled && !self.published_status.is_disk_slow {
             tracing::warn!("{SLOW_DISK_ERROR}: writes that need space are rejected until it has caught up");
         }
         self.resources.write_behind.lock().defers_maintenance =
             rejects_growth || self.disk_space.is_reserve_released || self.engine_requests.is_defragmenting();
-        let disk_error = is_full.then_some("the disk is full").or(is_disk_slow.then_some(SLOW_DISK_ERROR)).map(str::to_owned);
+        let disk_errors = [(is_full, "the disk is full"), (is_stalled, STALLED_DISK_ERROR), (is_disk_slow, SLOW_DISK_ERROR)];
+        let disk_error = disk_errors.into_iter().find_map(|(applies, error)| applies.then(|| error.to_owned()));
         let errors = disk_error.iter().chain(&self.engine_error).chain(&self.disk_rejection).cloned().collect();
         let status = StorageStatus { rejects_growth, is_disk_slow, is_engine_stalled: self.engine_error.is_some(), errors };
         if status != self.published_status {
@@ -136,15 +139,14 @@ impl Host {
             (self.disk_space.rewrite_at, self.disk_space.free_bytes_at_last_rewrite) = (None, free_bytes);
             self.with_engine(|write_behind| write_behind.enqueue(EngineCommand::Rewrite(free_bytes)));
         }
-        let segment_bytes = self.resources.log.segment_bytes();
+        let segment_bytes = self.resources.log_writer.log.segment_bytes();
         if self.disk_space.is_log_full && free_bytes >= segment_bytes {
-            self.resources.log.refill_spares()?;
-            if self.resources.log.pending_bytes() > 0 {
-                self.persist_log()?;
-            }
+            self.wait_for_log(Duration::MAX)?;
+            self.resources.log_writer.log.refill_spares()?;
+            self.start_log_sync()?;
         }
         let engine_full = self.disk_space.is_engine_full && (self.engine_error.is_some() || free_bytes < ENGINE_FREE_BYTES_MIN);
-        self.set_disk_full(self.resources.log.is_full(), engine_full);
+        self.set_disk_full(self.resources.log_writer.log.is_full(), engine_full);
         let reserve_bytes = self.resources.reserve_bytes.min(8 * segment_bytes);
         if !self.disk_space.is_full() && free_bytes > reserve_bytes + 2 * segment_bytes {
             self.disk_space.is_reserve_released = !self.resources.data_dir.ensure_reserve(reserve_bytes)?;

@@ -3,6 +3,7 @@
 //! The engine has its own thread, so neither request blocks the node. Changes applied in the meantime are buffered in `write_behind`; the
 //! node rejects commands only when that backlog is very large.
 
+use super::log::SyncWaiter;
 use super::state::Host;
 use crate::control::GroupError;
 use crate::driver::group::GroupNotice;
@@ -79,7 +80,7 @@ impl Host {
             }
             EngineRequest::OpenView(view) => self.notify_group(group, GroupNotice::OpenView(view)),
             EngineRequest::StartGroup => self.launch_group(group),
-            EngineRequest::Erase(reply) => self.finish_erase(reply),
+            EngineRequest::Erase(reply) => self.after_sync(SyncWaiter::Erasure(reply)),
         }
     }
 

@@ -95,7 +95,7 @@ impl Host {
 
     fn try_launch_group(&mut self, id: GroupId) -> Result<(), GroupError> {
         let Some(starting_group) = self.starting_groups.get(&id) else { return Ok(()) };
-        let has_unsynced_records = self.unsynced_tickets.iter().any(|(group, _)| *group == id);
+        let has_unsynced_records = self.log_state.has_unsynced_ticket(id);
         if self.engine_error.is_some() || self.disk_space.is_full() || has_unsynced_records {
             return Err(GroupError::StorageUnavailable);
         }
@@ -212,15 +212,15 @@ impl Host {
             return drop(reply.send(Err(GroupError::StorageUnavailable)));
         }
         self.stopped_groups.remove(&id);
-        self.resources.log.remove_group(id);
-        (self.needs_flush, self.has_unsynced_erasure) = (true, true);
+        self.resources.log_writer.log.remove_group(id);
+        self.needs_flush = true;
         self.with_engine(|write_behind| write_behind.erase_group(id));
         self.submit_engine_request(id, EngineRequest::Erase(reply));
     }
 
-    /// Reports an erasure that the engine has completed. The log must have recorded it too, or a restart would find the old votes.
+    /// Reports an erasure that the engine and then the log have completed. Without the log's record, a restart would find the old votes.
     pub(super) fn finish_erase(&mut self, reply: StopReply) {
-        let is_durable = !self.has_unsynced_erasure && !self.disk_space.is_full() && self.engine_error.is_none();
+        let is_durable = !self.disk_space.is_full() && self.engine_error.is_none();
         let _ = reply.send(if is_durable { Ok(()) } else { Err(GroupError::StorageUnavailable) });
     }
 }

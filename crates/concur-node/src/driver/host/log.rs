@@ -1,87 +1,227 @@
 //! The node's write-ahead log. The records of all threads share one frame and one sync.
 //!
+//! A sync runs in the background, so heartbeats continue on a slow disk. A leader whose disk has stopped would then lead forever. So while
+//! a single write or sync is *stalled*, the node drops all envelopes in both directions, as in a partition, and reports the cause.
+//!
 //! Once the log has grown enough and the engine has stored more than at the last checkpoint, the host replaces a group's records with a
 //! checkpoint, so that the earlier log can be truncated. It requests one checkpoint at a time. A checkpoint arrives in order with its
 //! group's records, so it replaces exactly the records that it covers.
 
 use super::state::{Host, HostedGroup};
+use crate::control::StopReply;
 use crate::driver::group::GroupNotice;
+use crate::driver::log_writer::BatchTimes;
 use crate::error::NodeError;
 use crate::sync_observer::SyncTarget;
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_core::{GroupId, Ticket};
 use concur_store::log::{BLOCK_BYTES, LogError};
-use std::time::Instant;
+use std::future::poll_fn;
+use std::task::Context;
+use std::time::{Duration, Instant};
 
 /// An idle group is checkpointed once it prevents the truncation of this many checkpoint intervals of the log.
 const IDLE_CHECKPOINT_INTERVALS: u64 = 4;
 
+/// A driver blocks for this long on a sync, so that the requests that arrive meanwhile form one batch. It does not wait for a slower disk.
+const SYNC_WAIT_MAX: Duration = Duration::from_millis(5);
+/// If this much is buffered behind a running sync, the drivers wait for it.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
+
+/// What the host does once the records that were appended so far are durable.
+pub(super) enum SyncWaiter {
+    Ticket(GroupId, Ticket),
+    /// A group has left its driver. It may start again from these records.
+    StoppedGroup(GroupId, Vec<Bytes>),
+    Erasure(StopReply),
+}
+
+/// The progress of the log's syncs.
+#[derive(Default)]
+pub(in crate::driver) struct LogState {
+    /// The waiters of the buffered records, and those of the running sync.
+    buffered_waiters: Vec<SyncWaiter>,
+    syncing_waiters: Vec<SyncWaiter>,
+    /// The size of the records in the running sync; `None` if it has none.
+    syncing_bytes: Option<usize>,
+    /// The last sync took too long to wait for.
+    is_slow: bool,
+    pub(super) is_stalled: bool,
+}
+
+impl LogState {
+    pub(super) fn has_unsynced_ticket(&self, id: GroupId) -> bool {
+        self.buffered_waiters
+            .iter()
+            .chain(&self.syncing_waiters)
+            .any(|waiter| matches!(waiter, SyncWaiter::Ticket(group, _) if *group == id))
+    }
+}
+
 impl Host {
     pub(super) fn append_record(&mut self, group: GroupId, record: &[u8]) {
         self.hosted_group_mut(group).logged_bytes += record.len() as u64;
-        self.resources.log.append(group, record);
+        self.resources.log_writer.log.append(group, record);
     }
 
-    /// Persists the appended records and releases the drivers that wait for them. `has_outgoing` is true if tasks on this thread have data
-    /// to send.
+    pub(super) fn after_sync(&mut self, waiter: SyncWaiter) {
+        self.log_state.buffered_waiters.push(waiter);
+        self.needs_flush = true;
+    }
+
+    /// Starts making the appended records durable, and releases the drivers that wait. `has_outgoing` is true if tasks on this thread have
+    /// data to send.
     pub(crate) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
-        if self.resources.log.pending_bytes() > 0 {
-            if has_outgoing {
-                // Let messages and replies be sent while the disk is busy.
-                tokio::task::yield_now().await;
-            }
-            self.persist_log()?;
+        if self.resources.log_writer.is_busy() && self.resources.log_writer.log.pending_bytes() >= BUFFERED_BYTES_MAX {
+            let times = poll_fn(|cx| self.resources.log_writer.poll(cx)).await?;
+            self.finish_log_sync(times);
         }
         self.needs_flush = false;
+        if !self.resources.log_writer.is_busy() {
+            if self.resources.log_writer.log.pending_bytes() == 0 {
+                let waiters = std::mem::take(&mut self.log_state.buffered_waiters);
+                waiters.into_iter().for_each(|waiter| self.release(waiter));
+            } else {
+                self.start_log_sync()?;
+                if !self.log_state.is_slow {
+                    if has_outgoing {
+                        // Let messages and replies be sent while the disk is busy.
+                        tokio::task::yield_now().await;
+                    }
+                    self.wait_for_log(SYNC_WAIT_MAX)?;
+                }
+            }
+        }
         for waiter in self.flush_waiters.drain(..) {
             let _ = waiter.send(());
         }
         Ok(())
     }
 
-    /// Makes the appended records durable and notifies the replicas. If the disk is full, the records stay in the log's buffer.
-    pub(super) fn persist_log(&mut self) -> Result<(), NodeError> {
-        let resources = &mut self.resources;
-        let (frame_bytes, write_start) = (resources.log.pending_bytes(), Instant::now());
-        let padding_bytes = (BLOCK_BYTES - frame_bytes % BLOCK_BYTES) as u64;
-        match resources.log.write() {
-            Ok(_) => {}
-            Err(LogError::Full { .. }) => {
-                self.set_log_full(true);
-                return Ok(());
+    /// Writes and syncs the buffered records in the background, unless a sync is running. If the disk is full, they stay in the buffer.
+    pub(super) fn start_log_sync(&mut self) -> Result<(), NodeError> {
+        let writer = &mut self.resources.log_writer;
+        let frame_bytes = writer.log.pending_bytes();
+        if writer.is_busy() || (frame_bytes == 0 && !writer.log.is_checkpointing()) {
+            return Ok(());
+        }
+        match writer.log.write() {
+            Ok(_) => {
+                writer.log.sync()?;
+                self.log_state.syncing_bytes = Some(frame_bytes);
+                std::mem::swap(&mut self.log_state.syncing_waiters, &mut self.log_state.buffered_waiters);
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => self.handle_log_error(error)?,
         }
-        let start = Instant::now();
-        resources.log.sync()?;
-        let elapsed = start.elapsed();
-        (resources.sync_observer)(SyncTarget::Log, elapsed);
-        self.sync_history.record(frame_bytes, write_start.elapsed());
-        self.has_unsynced_erasure = false;
-        let mut synced_tickets = std::mem::take(&mut self.unsynced_tickets);
-        if let Some(first_group) = synced_tickets.first().and_then(|(id, _)| self.groups.get_mut(id)) {
-            // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints
-            // than the log recycles.
-            first_group.logged_bytes += padding_bytes;
-        }
-        synced_tickets.drain(..).for_each(|(group, ticket)| self.notify_group(group, GroupNotice::LogDurable(ticket)));
-        self.unsynced_tickets = synced_tickets;
-        self.set_log_full(self.resources.log.is_full());
-        self.request_due_checkpoint();
+        self.resources.log_writer.submit();
         Ok(())
+    }
+
+    /// Writes an empty frame after the last records, which shows that they are durable.
+    pub(super) fn attest_log(&mut self) -> Result<(), NodeError> {
+        if self.resources.log_writer.is_busy() {
+            return Ok(());
+        }
+        match self.resources.log_writer.log.attest() {
+            Ok(true) => drop(self.resources.log_writer.log.sync()?),
+            Ok(false) => {}
+            Err(error) => self.handle_log_error(error)?,
+        }
+        self.resources.log_writer.submit();
+        Ok(())
+    }
+
+    fn handle_log_error(&mut self, error: LogError) -> Result<(), NodeError> {
+        match error {
+            LogError::Full { .. } if self.resources.log_writer.log.disk().is_awaiting_spare() => {}
+            LogError::Full { .. } => {
+                self.set_log_full(true);
+                // Only tickets wait for space. The other waiters see the full disk, and fail or forbid a restart.
+                for waiter in std::mem::take(&mut self.log_state.buffered_waiters) {
+                    match waiter {
+                        SyncWaiter::Ticket(..) => self.log_state.buffered_waiters.push(waiter),
+                        _ => self.release(waiter),
+                    }
+                }
+            }
+            error => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Returns whether a sync has finished.
+    pub(super) fn poll_log(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+        Ok(self.resources.log_writer.poll(cx)?.map(|times| self.finish_log_sync(times)).is_ready())
+    }
+
+    /// Blocks until the running sync, if any, has finished.
+    pub(super) fn wait_for_log(&mut self, timeout: Duration) -> Result<(), NodeError> {
+        if let Some(times) = self.resources.log_writer.wait(timeout)? {
+            self.finish_log_sync(times);
+        }
+        Ok(())
+    }
+
+    fn finish_log_sync(&mut self, times: BatchTimes) {
+        self.check_log_stall(Instant::now());
+        if let Some(frame_bytes) = self.log_state.syncing_bytes.take() {
+            (self.resources.sync_observer)(SyncTarget::Log, times.sync);
+            self.sync_history.record(frame_bytes, times.total);
+            self.log_state.is_slow = times.total > SYNC_WAIT_MAX;
+            let mut waiters = std::mem::take(&mut self.log_state.syncing_waiters);
+            if let Some(SyncWaiter::Ticket(id, _)) = waiters.first()
+                && let Some(first_group) = self.groups.get_mut(id)
+            {
+                // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints
+                // than the log recycles.
+                first_group.logged_bytes += (BLOCK_BYTES - frame_bytes % BLOCK_BYTES) as u64;
+            }
+            waiters.drain(..).for_each(|waiter| self.release(waiter));
+            self.log_state.syncing_waiters = waiters;
+            self.set_log_full(self.resources.log_writer.log.is_full());
+            self.request_due_checkpoint();
+        }
+        self.needs_flush |= !self.log_state.buffered_waiters.is_empty();
+    }
+
+    fn release(&mut self, waiter: SyncWaiter) {
+        match waiter {
+            SyncWaiter::Ticket(group, ticket) => self.notify_group(group, GroupNotice::LogDurable(ticket)),
+            SyncWaiter::StoppedGroup(group, records) => self.handle_stopped(group, records),
+            SyncWaiter::Erasure(reply) => self.finish_erase(reply),
+        }
+    }
+
+    /// Isolates the node while its disk is stalled, and rejoins afterwards.
+    pub(super) fn check_log_stall(&mut self, now: Instant) {
+        let writer = &self.resources.log_writer;
+        let is_stalled = writer.is_busy() && writer.current_io_time(now) >= self.resources.log_stall_time;
+        if std::mem::replace(&mut self.log_state.is_stalled, is_stalled) == is_stalled {
+            return;
+        }
+        if is_stalled {
+            tracing::error!(
+                directory = %self.resources.data_dir.root().display(),
+                "the disk has not completed a write or sync of the log for {:.0?}: this member rejects writes and ignores its peers until it does",
+                self.resources.log_stall_time
+            );
+        } else {
+            tracing::info!("the disk responds again");
+        }
+        self.publish_storage_status();
     }
 
     /// Requests a checkpoint from a group that has logged enough since its last one, or that prevents old segments from being truncated.
     fn request_due_checkpoint(&mut self) {
         let checkpoint_bytes = self.resources.checkpoint_bytes;
-        if let Some((id, bytes)) = self.resources.log.take_completed_checkpoint()
+        if let Some((id, bytes)) = self.resources.log_writer.log.take_completed_checkpoint()
             && let Some(group) = self.groups.get_mut(&id)
         {
             tracing::debug!(group = group.name, bytes, "wrote a log checkpoint");
             // Each checkpoint rewrites the retained records, so large checkpoints come less often.
             group.checkpoint_threshold_bytes = checkpoint_bytes.max(2 * bytes);
         }
-        let log = &self.resources.log;
+        let log = &self.resources.log_writer.log;
         if self.awaited_checkpoint.is_some() || log.is_checkpointing() {
             return;
         }
@@ -90,7 +230,7 @@ impl Host {
             .filter(|(_, position)| log.written_position().0 - position.0 > IDLE_CHECKPOINT_INTERVALS * checkpoint_bytes)
             .map(|(id, _)| id);
         if let Some((&id, records)) = idle_group.and_then(|id| self.stopped_groups.get_key_value(&id)) {
-            return self.resources.log.checkpoint_lazily(id, records.clone().into_iter());
+            return self.resources.log_writer.log.checkpoint_lazily(id, records.clone().into_iter());
         }
         let is_due = |id, group: &HostedGroup| match group.logged_bytes >= group.checkpoint_threshold_bytes {
             true => group.condition.stored_position > group.stored_position_at_checkpoint,
@@ -105,7 +245,7 @@ impl Host {
     /// Starts replacing a group's records. The log writes the checkpoint incrementally, along with new records.
     pub(crate) fn checkpoint(&mut self, id: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
         self.awaited_checkpoint = None;
-        self.resources.log.checkpoint_lazily(id, records);
+        self.resources.log_writer.log.checkpoint_lazily(id, records);
         let group = self.hosted_group_mut(id);
         (group.logged_bytes, group.stored_position_at_checkpoint) = (0, group.condition.stored_position);
     }

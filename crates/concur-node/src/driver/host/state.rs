@@ -2,6 +2,7 @@
 
 use crate::control::{ControlRequest, GroupError, GroupSource, StartReply, StopReply};
 use crate::driver::group::{GroupLaunch, StorageStatus};
+use crate::driver::log_writer::LogWriter;
 use crate::driver::notices::Notice;
 use crate::driver::proxy::GroupThread;
 use crate::driver::reports::GroupRegistration;
@@ -13,11 +14,10 @@ use crate::handle::DefragmentError;
 use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
 use crate::sync_observer::SyncObserver;
 use bytes::Bytes;
-use concur_core::{GroupId, Ticket};
+use concur_core::GroupId;
 use concur_peers::Configuration;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
-use concur_store::log::{FileDisk, Log};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,7 +39,9 @@ pub(crate) struct HostResources {
     /// The limit on threads, including the host's own, and the function that spawns the thread with a given number.
     pub(crate) threads_max: usize,
     pub(crate) spawn_thread: Box<dyn Fn(usize) -> Result<GroupThread, NodeError>>,
-    pub(crate) log: Log<FileDisk>,
+    pub(crate) log_writer: LogWriter,
+    /// How long one write or sync of the log may take before the node isolates itself.
+    pub(crate) log_stall_time: Duration,
     pub(crate) write_behind: SharedWriteBehind,
     /// Declared after its writers, because dropping it releases the directory lock.
     pub(crate) data_dir: DataDir,
@@ -83,13 +85,10 @@ pub(crate) struct Host {
     pub(super) attributes: BTreeMap<u64, Attributes>,
     /// A peer detected that this node's disk is a stale copy.
     pub(super) has_stale_disk: bool,
-    /// Whether additional threads have sent reports since the last flush, and the drivers that wait for the next.
+    /// Whether the links or the log have work that this thread's groups did not cause, and the drivers that wait for the next flush.
     pub(super) needs_flush: bool,
     pub(super) flush_waiters: Vec<oneshot::Sender<()>>,
-    /// The tickets of records that are in the log's buffer and not yet durable.
-    pub(super) unsynced_tickets: Vec<(GroupId, Ticket)>,
-    /// The log's buffer holds the record of an erasure.
-    pub(super) has_unsynced_erasure: bool,
+    pub(super) log_state: super::log::LogState,
     /// The group whose checkpoint was requested and has not arrived yet.
     pub(super) awaited_checkpoint: Option<GroupId>,
     pub(super) membership: NodeMembership,
