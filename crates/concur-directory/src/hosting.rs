@@ -62,7 +62,10 @@ pub enum HostingAction<'a> {
 pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64, copy: LocalCopy<'_>) -> Option<HostingAction<'a>> {
     let holder = *namespace.holders.get(name)?;
     if let Holder::Leaver(epoch) = holder {
-        let is_later_member = copy.configuration.is_some_and(|current| current.epoch >= epoch && current.member_by_name(name).is_some());
+        // A replica that has left a later epoch must wait for that epoch's order.
+        let is_later =
+            |current: &Configuration| current.epoch > epoch || (current.epoch == epoch && current.member_by_name(name).is_some());
+        let is_later_member = copy.configuration.is_some_and(is_later);
         let is_old_order = copy.tombstone.is_some_and(|tombstone| tombstone > epoch);
         return Some(if is_later_member || is_old_order { HostingAction::ConfirmOnly(epoch) } else { HostingAction::Erase(epoch) });
     }
@@ -83,6 +86,12 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
 }
 
 impl HostingState {
+    /// Whether a running group may be shown to clients. One that is removed during its creation must stay hidden until it has stopped.
+    pub fn may_reveal(&self, id: GroupId) -> bool {
+        let is_being_erased = self.tombstones.contains_key(&id) && !self.groups.contains_key(&id);
+        !self.hidden.contains(&id) && !is_being_erased
+    }
+
     /// The commands that give a new directory the settings that were kept for these groups.
     pub fn adoption_commands(&self, groups: &[GroupReport]) -> Vec<Command> {
         let command = |group: &GroupReport| match self.settings.get(&group.id)? {

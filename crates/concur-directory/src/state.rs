@@ -136,7 +136,11 @@ impl Directory {
 
     /// The live namespaces of which a node is a member, or is about to become one.
     pub fn namespaces_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Namespace> {
-        let is_member = move |namespace: &&Namespace| matches!(namespace.holders.get(node), Some(Holder::Founder | Holder::Member));
+        let is_member = move |namespace: &&Namespace| {
+            // A target may name a leaver, which is added again once it has erased its copy.
+            let is_wanted = namespace.target.as_ref().is_some_and(|target| target.contains(node));
+            is_wanted || matches!(namespace.holders.get(node), Some(Holder::Founder | Holder::Member))
+        };
         self.live_namespaces().map(|(_, namespace)| namespace).filter(is_member)
     }
 

@@ -70,6 +70,13 @@ fn leaver_returns_only_after_it_has_erased_its_copy() {
     assert!(orders.voters().contains("n0") && orders.target.is_none());
     let copy = LocalCopy { configuration: Some(&orders.configuration), tombstone: Some(epoch) };
     assert_eq!(hosting_action(&with_erase_order, "n0", 1, copy), Some(HostingAction::ConfirmOnly(epoch)), "a late order erases nothing");
+    move_to(&mut model, id, &["n1", "n2", "n3"]);
+    let copy = LocalCopy { configuration: Some(&model.namespace("orders").configuration), tombstone: Some(epoch) };
+    assert_eq!(
+        hosting_action(&with_erase_order, "n0", 1, copy),
+        Some(HostingAction::ConfirmOnly(epoch)),
+        "nor after the node has left again"
+    );
 }
 
 #[test]

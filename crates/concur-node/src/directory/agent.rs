@@ -134,7 +134,7 @@ impl Agent {
                 let _ = self.context.control.configure_group(entry.id, settings).await;
             }
         }
-        if !self.hosted.hidden.contains(&entry.id) {
+        if self.hosted.may_reveal(entry.id) {
             self.context.groups.reveal(entry);
         }
     }
