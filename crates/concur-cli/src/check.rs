@@ -9,7 +9,7 @@ use crate::output::OutputArgs;
 use crate::serve::parse_strategy;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{Fault, Options, Progress, Report, SweepConfig, overload};
+use concur_sim::{Fault, Options, Progress, Report, SweepConfig, namespaces, overload};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -50,6 +50,9 @@ pub(crate) struct CheckArgs {
     /// Add a flood, a slow link, a slow disk or a cut-off follower to each run, and check goodput, leases and recovery
     #[arg(long, env = "CONCUR_OVERLOAD", conflicts_with_all = ["groups", "replay", "latency"])]
     overload: bool,
+    /// Run a cluster with a directory, whose nodes and namespaces come and go, and check their life cycle
+    #[arg(long, env = "CONCUR_NAMESPACES", conflicts_with_all = ["replicas", "groups", "overload", "replay", "latency"])]
+    namespaces: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -94,6 +97,7 @@ impl CheckArgs {
         }
         let report = match self.seed {
             Some(seed) if self.overload => overload::report_seed(&options, seed),
+            Some(seed) if self.namespaces => namespaces::report_seed(&options, seed),
             Some(seed) => Report::of_seed(&options, seed),
             None => self.run_sweep(options),
         };
@@ -133,7 +137,11 @@ impl CheckArgs {
                 print_progress(progress);
             }
         };
-        let report = if self.overload { overload::report(&sweep, on_progress) } else { Report::of(&sweep, on_progress) };
+        let report = match () {
+            () if self.overload => overload::report(&sweep, on_progress),
+            () if self.namespaces => namespaces::report(&sweep, on_progress),
+            () => Report::of(&sweep, on_progress),
+        };
         if is_terminal {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }

@@ -4,15 +4,15 @@
 
 use crate::fault::Fault;
 use crate::kind::{Kind, StoreKind};
-use crate::overload;
 use crate::report::Report;
 use crate::schedule::Options;
 use crate::simulator::Simulator;
 use crate::sweep::{Sweep, SweepConfig};
+use crate::{namespaces, overload};
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
+                     [--overload | --namespaces] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 /// Runs a sweep or replays one seed, depending on the flags, and prints the result. Returns 0 if every invariant held, 1 on a violation or
 /// insufficient coverage, 2 if a checker was inconclusive, and 64 if the flags are invalid.
@@ -52,24 +52,36 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
     if is_overload && (simulator.kind.name() != StoreKind.name() || options.groups > 1) {
         return Err("--overload runs one group of the key-value store".to_owned());
     }
+    let has_namespaces = args.iter().any(|arg| arg == "--namespaces");
+    if has_namespaces && (is_overload || simulator.kind.name() != StoreKind.name() || options.groups > 1 || options.replicas.is_some()) {
+        return Err("--namespaces chooses its own groups, replicas and state machine, and excludes --overload".to_owned());
+    }
     if let Some(seed) = flag_number("--seed")? {
         if let Some(seeds) = flag_number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
         }
-        return Ok(print_report(&if is_overload { overload::report_seed(&options, seed) } else { simulator.report_seed(&options, seed) }));
+        return Ok(print_report(&match () {
+            () if is_overload => overload::report_seed(&options, seed),
+            () if has_namespaces => namespaces::report_seed(&options, seed),
+            () => simulator.report_seed(&options, seed),
+        }));
     }
     let mut config = SweepConfig::new(options, flag_number("--first")?.unwrap_or(0), flag_number("--seeds")?.unwrap_or(1_000));
     config.threads = flag_number("--threads")?.map_or(config.threads, |threads| threads as usize);
     if args.iter().any(|arg| arg == "--first-violation") {
         let config = SweepConfig { failures_max: 1, ..config };
-        return Ok(print_first_violation(&if is_overload {
-            overload::report(&config, |_| {}).sweep
-        } else {
-            simulator.sweep(&config, |_| {})
+        return Ok(print_first_violation(&match () {
+            () if is_overload => overload::report(&config, |_| {}).sweep,
+            () if has_namespaces => namespaces::report(&config, |_| {}).sweep,
+            () => simulator.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = flag_number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
-    Ok(print_report(&if is_overload { overload::report(&config, |_| {}) } else { simulator.report(&config, |_| {}) }))
+    Ok(print_report(&match () {
+        () if is_overload => overload::report(&config, |_| {}),
+        () if has_namespaces => namespaces::report(&config, |_| {}),
+        () => simulator.report(&config, |_| {}),
+    }))
 }
 
 fn print_report(report: &Report) -> u8 {

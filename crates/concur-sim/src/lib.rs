@@ -22,7 +22,8 @@
 //! measures commit latencies, which must equal closed forms. [`check_strategy!`] combines these with simulations of the protocol cores
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
-//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery.
+//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery. [`namespaces`] runs a
+//! cluster with a directory, whose namespaces come and go.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
 //!
@@ -35,7 +36,7 @@
 //!
 //! Sockets, real time and the real engine's internals are not simulated. The simulated engine commits atomically after a delay, and is
 //! assumed to detect corruption when it opens; the real engine's tests cover that. An incompatible version is modelled as a node whose
-//! messages cannot be read in either direction. Groups exist for the whole run.
+//! messages cannot be read in either direction. Except in [`namespaces`], groups exist for the whole run.
 
 mod aliases;
 mod check;
@@ -50,6 +51,7 @@ pub mod kind;
 pub mod latency;
 pub mod literature;
 pub mod load;
+pub mod namespaces;
 mod nodes;
 mod observation;
 mod operator;

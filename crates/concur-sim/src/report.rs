@@ -140,6 +140,13 @@ pub(crate) fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Swee
     );
 }
 
+/// Writes each failure with the command that replays it.
+pub(crate) fn write_failures(text: &mut String, sweep: &Sweep) {
+    for failure in &sweep.failures {
+        let _ = writeln!(text, "seed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
+    }
+}
+
 /// The command that replays a seed. The CLI knows only the store and registered protocols; the crate of any other protocol or kind calls
 /// [`check`](fn@crate::check) or [`Simulator::check`].
 pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: u64) -> String {

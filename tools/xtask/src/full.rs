@@ -247,6 +247,12 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
             command(target_path("sweep/examples/check")).args(arguments).run()?;
         }
     }
+    // A seed with namespaces simulates several groups.
+    let namespace_seeds = (options.count / 10).max(3).to_string();
+    for strategy in &strategies {
+        let arguments = ["--namespaces", "--strategy", strategy, "--first", &first, "--seeds", &namespace_seeds];
+        command(target_path("sweep/examples/check")).args(arguments).run()?;
+    }
     // An overload seed simulates far more messages, and chooses the number of replicas itself.
     let overload_seeds = (options.count / 200).max(3).to_string();
     for strategy in &strategies {

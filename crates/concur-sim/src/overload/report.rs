@@ -5,7 +5,7 @@ use crate::outcome::Outcome;
 use crate::overload::measurements::Measurements;
 use crate::overload::run::{run, trace};
 use crate::overload::schedule::OverloadSchedule;
-use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_totals};
+use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_failures, write_totals};
 use crate::schedule::Options;
 use crate::simulator::Simulator;
 use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
@@ -76,10 +76,4 @@ fn write_ranges(text: &mut String, all_measurements: &[Measurements]) {
     write_range("quiet successes, %", |run| Some(run.quiet_success_percent?.into()));
     write_range("quiet median latency, ms", |run| Some(run.quiet_median_latency?.as_millis()));
     write_range("slowest renewal, ms", |run| Some(run.renewal_latency_max?.as_millis()));
-}
-
-fn write_failures(text: &mut String, sweep: &Sweep) {
-    for failure in &sweep.failures {
-        let _ = writeln!(text, "seed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
-    }
 }

@@ -1,0 +1,37 @@
+//! Runs of a whole cluster: the directory, and namespaces that are created, moved, removed and created again while clients write.
+//!
+//! Each node runs a real replica of the directory and of each namespace that it hosts. Every decision comes from `concur-directory`, as on
+//! a real node: the simulator only performs the operations that the agent requests. An operator adds, drains and removes nodes, and
+//! changes namespaces, while nodes crash between any two operations.
+//!
+//! ```no_run
+//! use concur_sim::{Options, Verdict, namespaces};
+//!
+//! let outcome = namespaces::run(&Options::new(concur_decision::registry()[0]), 7);
+//! assert_eq!(outcome.verdict, Verdict::Valid);
+//! ```
+//!
+//! These runs have a world of their own, because an ordinary run's groups and members are known in advance. `ledger` checks safety at every
+//! step, and `convergence` checks liveness after the faults have ended. The log is a list of records, and a namespace's state is a list of
+//! writes; ordinary runs cover the log's codec, the key-value store and reads. The handshake between nodes is not simulated.
+
+mod agent;
+mod capacity;
+mod clients;
+mod convergence;
+mod driver;
+mod engine;
+mod faults;
+mod ledger;
+mod machine;
+mod network;
+mod node;
+mod operator;
+mod process;
+mod report;
+mod run;
+mod world;
+
+pub use capacity::write_capacity;
+pub use report::{report, report_seed};
+pub use run::run;

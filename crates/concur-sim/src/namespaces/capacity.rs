@@ -1,0 +1,82 @@
+//! Measures the write throughput of a cluster that has grown to some number of nodes.
+
+use crate::checkers::ledger::Violation;
+use crate::load::Cost;
+use crate::namespaces::node::node_index;
+use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_ID, Parameters, World};
+use crate::panic_guard::catch_panic;
+use concur_core::{Rng, Strategy};
+use concur_directory::{AdminRequest, Directory, NODES_MAX};
+use std::time::Duration;
+
+const ONE_WAY_DELAY: Duration = Duration::from_micros(100);
+const CLIENTS_PER_MEMBER: usize = 32;
+const WARM_UP_TIME: Duration = Duration::from_millis(100);
+const MEASUREMENT_TIME: Duration = Duration::from_millis(400);
+
+/// The acknowledged writes per second of `namespace_count` busy namespaces with three replicas each.
+///
+/// The namespaces are created on three nodes. The cluster then grows to `node_count` nodes, and the planner balances it. Each member of
+/// each namespace gets 32 closed-loop clients. A node has one thread and one disk, whose time `cost` gives; the network adds 0.1 ms.
+///
+/// # Errors
+///
+/// A violation of any invariant, or of liveness if the namespaces do not fit on three nodes.
+///
+/// # Panics
+///
+/// If `node_count` is not between 3 and 64.
+pub fn write_capacity(strategy: Strategy, namespace_count: usize, node_count: usize, cost: Cost) -> Result<f64, Violation> {
+    assert!((FOUNDER_COUNT..=NODES_MAX).contains(&node_count), "a cluster has {FOUNDER_COUNT} to {NODES_MAX} nodes, not {node_count}");
+    let parameters = Parameters {
+        strategy,
+        find_strategy: concur_decision::find,
+        is_per_key: false,
+        node_count,
+        cost,
+        delay: (ONE_WAY_DELAY, ONE_WAY_DELAY),
+        absence_timeout: Duration::from_secs(600),
+        demotion_timeout: Duration::from_secs(600),
+        feed_bytes_max: 64 << 20,
+    };
+    let mut world = World::new(parameters, Rng::new(0), false);
+    catch_panic(|| world.grow(namespace_count).and_then(|()| world.measure_writes()))?
+}
+
+impl World {
+    fn grow(&mut self, namespace_count: usize) -> Result<(), Violation> {
+        self.run_until(|world| world.check_converged())?;
+        for name in (0..namespace_count).map(|index| format!("shard-{index}")) {
+            let request = self.creation(&name, 3);
+            self.carry_out(&request, |directory| directory.namespace(&name).is_some())?;
+        }
+        for node in FOUNDER_COUNT..self.nodes.len() {
+            let identity = self.nodes[node].identity.clone();
+            self.carry_out(&AdminRequest::AddNode(identity.clone()), |directory| directory.nodes.contains_key(&identity.name))?;
+        }
+        self.run_until(|world| world.check_converged())
+    }
+
+    /// Repeats a request until the directory shows its effect.
+    fn carry_out(&mut self, request: &AdminRequest, is_done: impl Fn(&Directory) -> bool) -> Result<(), Violation> {
+        self.run_until(|world| {
+            if is_done(&world.ledger.directory) {
+                return Ok(());
+            }
+            world.send_request(request.clone());
+            Err(format!("{request:?} has no effect"))
+        })
+    }
+
+    fn measure_writes(&mut self) -> Result<f64, Violation> {
+        for (group, namespace) in self.ledger.directory.namespaces.clone().into_iter().filter(|(group, _)| *group != PRIMARY_ID) {
+            for name in namespace.voters() {
+                (0..CLIENTS_PER_MEMBER).for_each(|_| self.send_write(node_index(&name), group, true));
+            }
+        }
+        self.run_for(WARM_UP_TIME)?;
+        let initial_count = self.ledger.acknowledged_count;
+        self.run_for(MEASUREMENT_TIME)?;
+        Ok((self.ledger.acknowledged_count - initial_count) as f64 / MEASUREMENT_TIME.as_secs_f64())
+    }
+}
