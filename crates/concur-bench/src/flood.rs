@@ -30,6 +30,8 @@ use schedule::Schedule;
 use traffic::{Traffic, TrafficCounts};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_WAIT_SECONDS_MAX: u32 = 120;
+const IDLE_BYTES_PER_SECOND_MAX: u64 = 512 << 10;
 
 /// Benchmarks each system, reporting progress through `log_progress`.
 pub(crate) fn run(args: &FloodArgs, log_progress: fn(&str)) -> Result<FloodReport, BenchError> {
@@ -66,6 +68,9 @@ fn flood_cluster(
     log_progress: fn(&str),
 ) -> Result<SystemFlood, BenchError> {
     let (endpoints, runtime, observer_runtime) = (cluster.endpoints(), load::build_runtime()?, load::build_runtime()?);
+    if matches!(args.limit, Some(ResourceLimit::Disk { .. })) {
+        wait_for_idle_disks(&cluster.pids())?;
+    }
     let mut traffic = Traffic::new(args, &endpoints, value_bytes);
     let capacity = args.capacity.map_or_else(|| runtime.block_on(traffic.measure_capacity(args.phase / 4)), Ok)?;
     log_progress(&format!("{} · capacity {capacity:.0}/s · the phases take at least {:.0?}", system.name, args.phase * 5));
@@ -101,6 +106,18 @@ fn flood_cluster(
         normal_latency_max_us: probes.normal_latency_max().as_secs_f64() * 1e6,
         recovery_seconds: probes.recovery_time().map(|time| time.as_secs_f64()),
     })
+}
+
+/// Waits while new members preallocate their logs. On a limited disk, that would lower the measured capacity severalfold.
+fn wait_for_idle_disks(pids: &[u32]) -> Result<(), BenchError> {
+    for _ in 0..IDLE_WAIT_SECONDS_MAX {
+        let written_before = resource_usage::written_bytes(pids)?;
+        std::thread::sleep(Duration::from_secs(1));
+        if resource_usage::written_bytes(pids)? < written_before + IDLE_BYTES_PER_SECOND_MAX {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn summarize_phase(phase: FloodPhase, schedule: &Schedule, counts: &TrafficCounts, probes: &Probes) -> PhaseResult {

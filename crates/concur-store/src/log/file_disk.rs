@@ -29,13 +29,14 @@ use std::time::{Duration, Instant};
 use super::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 use crate::files::sync_directory;
 
-/// The step size for zeroing a segment. Each step is synced and followed by a pause as long as the sync took, so that other syncs on the
+/// The step size for zeroing a segment. Each step is synced and followed by a pause as long as the step took, so that other syncs on the
 /// disk, including the log's, do not wait behind a whole segment. If the log is waiting for the segment, there is no pause.
 const ZERO_STEP_BYTES: u64 = 512 << 10;
+const ZERO_PAUSE_MAX: Duration = Duration::from_millis(200);
 const URGENT_ZERO_STEP_BYTES: u64 = 2 << 20;
 /// How much of a removed segment is freed at once.
 const FREE_STEP_BYTES: u64 = 1 << 20;
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+const FREE_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// A [`Disk`] backed by files. See the [module documentation](self).
 #[derive(Debug)]
@@ -344,7 +345,7 @@ fn free_in_steps(file: File) -> io::Result<()> {
     for remaining_steps in (0..file.metadata()?.len() / FREE_STEP_BYTES).rev() {
         let started_at = Instant::now();
         file.set_len(remaining_steps * FREE_STEP_BYTES)?;
-        thread::sleep((2 * started_at.elapsed()).min(PAUSE_MAX));
+        thread::sleep((2 * started_at.elapsed()).min(FREE_PAUSE_MAX));
     }
     Ok(())
 }
@@ -372,14 +373,15 @@ fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -
             return Err(ErrorKind::Interrupted.into());
         }
         let len = ZERO_STEP_BYTES.min(bytes - offset);
+        // With `O_DIRECT`, the write takes most of the time.
+        let started_at = Instant::now();
         file.write_all_at(&zeros.as_slice()[..len as usize], offset)?;
         offset += len;
         let is_urgent = flags.is_urgent.load(Ordering::Relaxed);
         if !is_urgent || offset.is_multiple_of(URGENT_ZERO_STEP_BYTES) {
-            let started_at = Instant::now();
             file.sync_data()?;
             if !is_urgent {
-                thread::sleep(started_at.elapsed().min(PAUSE_MAX));
+                thread::sleep(started_at.elapsed().min(ZERO_PAUSE_MAX));
             }
         }
     }
