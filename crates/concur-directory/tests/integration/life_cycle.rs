@@ -3,8 +3,8 @@
 use crate::model::{Model, names};
 use concur_core::{Epoch, GroupId, Wire};
 use concur_directory::{
-    Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, LocalCopy, NamespaceUpdate, NewNamespace, hosting_action,
-    next_change,
+    Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, LocalCopy, NamespaceUpdate, NewNamespace, NodeState,
+    hosting_action, next_change,
 };
 use concur_peers::Change;
 
@@ -77,6 +77,17 @@ fn leaver_returns_only_after_it_has_erased_its_copy() {
         Some(HostingAction::ConfirmOnly(epoch)),
         "nor after the node has left again"
     );
+}
+
+#[test]
+fn leaving_node_is_not_forgotten_while_a_target_names_it() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("orders", |_| {}).unwrap();
+    move_to(&mut model, id, &["n1", "n2", "n3"]);
+    move_to(&mut model, id, &["n0", "n1", "n2"]);
+    assert!(matches!(model.namespace("orders").holders["n0"], Holder::Leaver(_)));
+    model.directory.execute(Command::SetNodeState { name: "n0".into(), state: NodeState::Leaving }).unwrap();
+    assert_eq!(model.directory.execute(Command::ForgetNode { name: "n0".into() }), Err(DirectoryError::Conflict));
 }
 
 #[test]
