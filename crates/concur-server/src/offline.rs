@@ -77,8 +77,9 @@ pub enum OfflineError {
     },
     /// A snapshot belongs to a namespace that is not configured.
     #[error(
-        "{} belongs to the namespace with id {group:016x}, but the system has only {namespaces}. Add that namespace, or omit the file. \
-        If `concur namespace create` made the namespace, use `concur backup save` and `concur backup restore`",
+        "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). If `concur \
+        namespace create` made it, its id is random and no configuration can name it: use `concur backup save` and `concur backup \
+        restore`. Otherwise add the namespace to the configuration, or omit the file",
         path.display()
     )]
     NoNamespace {
