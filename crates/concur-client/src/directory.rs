@@ -10,7 +10,7 @@ use std::time::Instant;
 
 pub use concur_directory::{
     ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Placement, PlannedMove, RegionRule, RegionView, Survival,
+    NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
 };
 
 /// A client of the cluster's directory. If the primary namespace has auth enabled, [`Options::token`] must belong to its `root`.
@@ -73,6 +73,11 @@ impl Directory {
             let (node, timeout) = retry_state.begin_attempt();
             let reply = match crate::client::with_timeout(timeout, node.directory_client().administer(message)).await {
                 Ok(reply) => reply.into_inner(),
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
+                    retry_state.handle_failure(&tonic::Status::unimplemented(message)).await?;
+                    continue;
+                }
                 Err(status) => {
                     retry_state.handle_failure(&status).await?;
                     continue;

@@ -3,13 +3,14 @@
 use crate::planner::choose_voters;
 use crate::{
     Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX,
-    Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX, RegionRule,
+    Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX, RegionRule,
 };
 use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use bytes::Bytes;
 use concur_core::{Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 const NAME_CHARS_MAX: usize = 64;
 const NODE_NAME_CHARS_MAX: usize = 253;
@@ -103,6 +104,8 @@ pub struct AdminReply {
     pub is_stale: bool,
     /// The settings in the responding node's configuration file.
     pub configured_settings: BTreeMap<GroupId, NamespaceSettings>,
+    /// The namespaces that cannot serve clients, as far as the responding node can tell.
+    pub outages: BTreeMap<GroupId, Outage>,
 }
 
 /// What a request is validated against, besides the directory.
@@ -203,19 +206,43 @@ impl Directory {
         if !region.is_empty() {
             self.require_region(region)?;
         }
-        if let Some((other, _)) = self.nodes.iter().find(|(other, node)| *other != name && node.peer == *peer) {
-            return Err(AlreadyExists(format!("the peer address {peer} is already used by {other}; each node needs its own address")));
+        // A node that has started reports its own addresses.
+        if self.nodes.get(name).is_none_or(|node| node.incarnation == 0) {
+            self.check_addresses(&newcomer)?;
         }
         match self.nodes.get(name) {
             Some(node) if node.state == NodeState::Leaving => {
                 Err(NotReady(format!("{name} is still leaving the cluster; add it again once `concur node list` no longer shows it")))
             }
-            Some(node) if node.peer != *peer || (!region.is_empty() && node.region != *region) => {
-                Err(AlreadyExists(format!("a node named {name} already exists, with another address or region; choose another name")))
+            Some(node) if node.peer != *peer => {
+                Err(AlreadyExists(format!("a node named {name} already exists, with another address; choose another name")))
             }
+            Some(node) if !region.is_empty() && node.region != *region => Err(AlreadyExists(format!(
+                "a node named {name} already exists, and its region cannot change. Run `concur node drain {name}` and `concur node remove \
+                 {name}`, delete its data directory, and add it again with --region {region}"
+            ))),
             None if self.nodes.len() >= NODES_MAX => Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes"))),
             _ => Ok(Command::AddNode(newcomer)),
         }
+    }
+
+    fn check_addresses(&self, Newcomer { name, peer, client, .. }: &Newcomer) -> Result<(), DirectoryError> {
+        if without_scheme(peer) == without_scheme(client) {
+            return Err(Invalid(format!("{peer} cannot be both the peer address and the client address")));
+        }
+        for (kind, address) in [("peer", peer), ("client", client)].into_iter().filter(|(_, address)| !address.is_empty()) {
+            let host_port = without_scheme(address);
+            if host_port.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified() || socket.port() == 0) {
+                return Err(Invalid(format!("other machines cannot dial the {kind} address {address}; name the node's own host and port")));
+            }
+            let uses_address = |node: &Node| [&node.peer, &node.client].into_iter().any(|used| without_scheme(used) == host_port);
+            if let Some((other, _)) = self.nodes.iter().find(|(other, node)| *other != name && uses_address(node)) {
+                return Err(AlreadyExists(format!(
+                    "the {kind} address {address} is already used by {other}; each node needs its own address"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn prepare_node_removal(&self, name: String, force: bool) -> Result<Command, DirectoryError> {
@@ -436,6 +463,10 @@ impl AdminReply {
     }
 }
 
+fn without_scheme(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, host_port)| host_port)
+}
+
 fn check_name(kind: &str, name: &str, chars_max: usize) -> Result<(), DirectoryError> {
     let is_valid = (1..=chars_max).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if is_valid && !name.starts_with('.') {
@@ -457,4 +488,4 @@ wire_enum!(AdminRequest {
     8 => RemoveNamespace { name, force },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, settings });
-wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings });
+wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages });

@@ -1,6 +1,6 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
-use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, NodeState, PlannedMove};
+use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, NodeState, Outage, PlannedMove};
 use concur_core::GroupId;
 use std::collections::BTreeMap;
 
@@ -88,6 +88,8 @@ pub struct NamespaceView {
     pub leavers: Vec<String>,
     /// Why it needs a move that the planner cannot make.
     pub blocked: Option<String>,
+    /// Why it cannot serve clients, as far as the responding node can tell.
+    pub outage: Option<Outage>,
 }
 
 /// A namespace's stage of life.
@@ -96,7 +98,7 @@ pub struct NamespaceView {
 pub enum NamespaceState {
     /// It does not serve clients yet.
     Creating,
-    /// It serves clients.
+    /// It serves clients, unless it has an [outage](NamespaceView::outage).
     Ready,
     /// It serves clients while its members change.
     Moving,
@@ -140,7 +142,7 @@ impl NamespaceState {
 impl AdminReply {
     /// The reply as programs see it.
     pub fn into_view(self) -> ClusterView {
-        let Self { directory, directory_members, availability, plan, is_stale, configured_settings } = self;
+        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages } = self;
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked));
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
             let Namespace { name, configuration, holders, .. } = namespace;
@@ -169,6 +171,7 @@ impl AdminReply {
                 target: sorted(namespace.target.iter().flatten()),
                 leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
+                outage: outages.get(&id).cloned(),
             }
         };
         let mut namespaces: Vec<_> = directory.namespaces.iter().map(namespace_view).collect();

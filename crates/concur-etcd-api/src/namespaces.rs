@@ -123,9 +123,9 @@ impl EtcdNamespaces {
         };
         let name = String::from_utf8_lossy(name.as_bytes());
         let Some(group) = namespaces.groups.get(&name) else {
-            return Err(match namespaces.members_of(&name) {
+            return Err(match namespaces.absence_message(&name) {
                 // etcd's clients retry reads with this code at their other endpoints.
-                Some(members) => Status::unavailable(format!("concur: namespace `{name}` is not on this node; use one of {members}")),
+                Some(message) => Status::unavailable(format!("concur: {message}")),
                 None => Status::not_found(format!("concur: there is no namespace `{name}`")),
             });
         };

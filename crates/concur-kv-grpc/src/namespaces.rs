@@ -41,15 +41,24 @@ impl Namespaces {
     /// The members of a namespace, as a list for a message; `None` if there is no such namespace.
     pub fn members_of(&self, name: &str) -> Option<String> {
         match self.directory.local_copy() {
-            Some(directory) => directory.namespace(name).map(|(_, namespace)| holder_names(namespace)),
+            Some(directory) => directory.namespace(name).map(|(_, namespace)| holder_names(&directory, namespace)),
             None => self.configured_voters.get(name).cloned(),
+        }
+    }
+
+    /// Why this node cannot serve a namespace that it does not run; `None` if there is no such namespace.
+    pub fn absence_message(&self, name: &str) -> Option<String> {
+        let data_loss = self.directory.local_copy().and_then(|directory| directory.data_loss(directory.namespace(name)?.1));
+        match data_loss {
+            Some(outage) => Some(outage.message),
+            None => Some(format!("namespace `{name}` is not on this node; use one of {}", self.members_of(name)?)),
         }
     }
 
     /// The members of the primary namespace, as a list for a message.
     pub fn primary_members(&self) -> String {
         let members = match self.directory.local_copy() {
-            Some(directory) => directory.primary_namespace().map(|(_, namespace)| holder_names(namespace)),
+            Some(directory) => directory.primary_namespace().map(|(_, namespace)| holder_names(&directory, namespace)),
             None => self.configured_primary.as_ref().and_then(|name| self.configured_voters.get(name).cloned()),
         };
         members.unwrap_or_else(|| "its members".into())
@@ -63,9 +72,11 @@ pub fn planned_members_message(name: &str) -> String {
     )
 }
 
-fn holder_names(namespace: &Namespace) -> String {
+/// The members that may have a copy.
+fn holder_names(directory: &Directory, namespace: &Namespace) -> String {
+    let has_disk = |name: &&str| !namespace.configuration.member_by_name(name).is_some_and(|member| directory.has_lost_disk(member));
     let members = namespace.holders.iter().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member));
-    members.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+    members.map(|(name, _)| name.as_str()).filter(has_disk).collect::<Vec<_>>().join(", ")
 }
 
 /// A value that is computed again once the node's groups or its copy of the directory have changed.

@@ -118,8 +118,8 @@ impl NativeFrontend {
     #[allow(clippy::result_large_err)]
     fn find_group(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
         let (name, namespaces) = (if name.is_empty() { "default" } else { name }, &self.shared.access.namespaces);
-        namespaces.groups.get(name).ok_or_else(|| match namespaces.members_of(name) {
-            Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
+        namespaces.groups.get(name).ok_or_else(|| match namespaces.absence_message(name) {
+            Some(message) => Status::failed_precondition(message),
             None => Status::not_found(format!("there is no namespace `{name}`")),
         })
     }
@@ -348,6 +348,10 @@ impl Concur for NativeFrontend {
             }
         }
         unify_member_ids(&mut groups, namespaces.primary().as_ref().map(|primary| primary.name.as_str()));
+        let errors = match groups.first() {
+            Some(group) => group.errors.clone(),
+            None => self.shared.directory.storage_errors().await,
+        };
         let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted_namespaces)).collect();
         Ok(Response::new(pb::StatusReply {
             cluster: self.identity().cluster,
@@ -355,6 +359,7 @@ impl Concur for NativeFrontend {
             name: self.shared.name.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             groups,
+            errors,
         }))
     }
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 pub use concur_directory::{
     ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Placement, PlannedMove, RegionRule, RegionView, Survival,
+    NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
 };
 pub use concur_node::AdminError;
 

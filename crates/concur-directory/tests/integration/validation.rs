@@ -67,6 +67,29 @@ fn node_and_region_requests_are_validated() {
     assert_rejected(&mut model, DirectoryRequest::add_node(node), "there is no region `mars`");
     assert_rejected(&mut model, DirectoryRequest::add_node(NewNode::new("n3", "n0:2380")), "already used by n0");
     assert_rejected(&mut model, DirectoryRequest::add_node(NewNode::new("n0", "other:1")), "another address");
+    let bad_addresses = [
+        ("0.0.0.0:2380", "", "cannot dial the peer address"),
+        ("n3:2380", "https://[::]:2379", "cannot dial the client address"),
+        ("https://n0:2380", "", "already used by n0"),
+        ("n3:2380", "n0:2380", "client address n0:2380 is already used by n0"),
+        ("n3:2380", "n3:2380", "cannot be both"),
+        ("n4:2379", "", "peer address n4:2379 is already used by n4"),
+        ("n3:2380", "n4:2379", "client address n4:2379 is already used by n4"),
+    ];
+    let node_at = |name: &str, peer: &str, client: &str| {
+        let mut node = NewNode::new(name, peer);
+        node.client = client.into();
+        DirectoryRequest::add_node(node)
+    };
+    let mut larger_model = Model::with_nodes(&["a"]);
+    larger_model.send(node_at("n4", "n4:2380", "n4:2379")).unwrap();
+    for (peer, client, fragment) in bad_addresses {
+        assert_rejected(&mut larger_model, node_at("n3", peer, client), fragment);
+    }
+    larger_model.send(DirectoryRequest::add_region("b", Vec::new())).unwrap();
+    let mut moved_node = NewNode::new("n0", "n0:2380");
+    moved_node.region = "b".into();
+    assert_rejected(&mut larger_model, DirectoryRequest::add_node(moved_node), "add it again with --region b");
     assert_rejected(&mut model, DirectoryRequest::drain_node("n9"), "there is no node");
     assert_rejected(&mut model, DirectoryRequest::remove_node("n0", false), "concur node drain n0");
     assert_rejected(&mut model, DirectoryRequest::remove_node("n0", true), "pinned");

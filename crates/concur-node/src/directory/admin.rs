@@ -53,6 +53,12 @@ impl DirectoryHandle {
         self.0.groups.all().into_iter().find(|entry| entry.id == id)
     }
 
+    /// The errors of this node's storage, as its replica of the directory reports them. A node has one even if it hosts no namespace.
+    pub async fn storage_errors(&self) -> Vec<String> {
+        let Some(entry) = self.0.groups.get_including_hidden(concur_directory::DIRECTORY_NAME) else { return Vec::new() };
+        entry.any_handle().status().await.map(|status| status.errors).unwrap_or_default()
+    }
+
     /// Carries out a request, or with `is_dry_run` only computes its result. The reply comes once the directory has recorded the request;
     /// nodes and groups follow in the background. A new namespace executes `initial_commands` before any client's.
     ///
@@ -106,6 +112,7 @@ impl DirectoryHandle {
 
     fn reply(&self, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
         let mut reply = AdminReply::new(directory, members, availability);
+        reply.outages = reply.directory.outages(&reply.availability, self.0.node.config.find_strategy);
         reply.configured_settings = self.0.node.config.groups.iter().map(|group| (group.id, group.settings.clone())).collect();
         reply
     }

@@ -403,6 +403,9 @@ pub struct StatusReply {
     pub version: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub groups: ::prost::alloc::vec::Vec<GroupStatus>,
+    /// The errors of the node's storage, such as a full disk. They affect all its namespaces.
+    #[prost(string, repeated, tag = "6")]
+    pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,0 +1,70 @@
+//! [`Outage`] says why a namespace cannot serve clients. It is derived from the nodes' disks and reachability, and is not replicated.
+
+use crate::{Availability, Directory, Lifecycle, Namespace};
+use concur_core::{GroupId, ReplicaSet, Strategy, wire_struct};
+use concur_peers::Member;
+use std::collections::BTreeMap;
+
+/// Why a namespace cannot serve clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outage {
+    /// Whether every member has lost its disk. Otherwise the namespace lacks a quorum.
+    pub is_data_lost: bool,
+    /// The cause and the remedy, as a sentence that names the namespace.
+    pub message: String,
+}
+
+impl Outage {
+    /// The outage of a namespace whose `members` have all lost their disks.
+    #[doc(hidden)]
+    pub fn data_loss(name: &str, members: &str) -> Self {
+        let message = format!(
+            "the data of namespace {name} is lost: it was only on the old disks of {members}. Bring one of those data directories back, \
+             or run `concur namespace remove {name}` and create it again, empty"
+        );
+        Self { is_data_lost: true, message }
+    }
+}
+
+impl Directory {
+    /// The outages of the namespaces, as seen by a node with this `availability`.
+    pub fn outages(&self, availability: &Availability, find_strategy: fn(&str) -> Option<Strategy>) -> BTreeMap<GroupId, Outage> {
+        let outage = |(id, namespace): (GroupId, &Namespace)| {
+            let quorum_loss = || self.quorum_loss(namespace, availability, &find_strategy(&namespace.configuration.strategy)?);
+            Some((id, self.data_loss(namespace).or_else(quorum_loss)?))
+        };
+        self.live_namespaces().filter(|(_, namespace)| namespace.lifecycle == Lifecycle::Ready).filter_map(outage).collect()
+    }
+
+    /// The outage of a namespace, if all its members have lost their disks.
+    pub fn data_loss(&self, namespace: &Namespace) -> Option<Outage> {
+        let members = &namespace.configuration.members;
+        let names = || members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+        members.iter().all(|member| self.has_lost_disk(member)).then(|| Outage::data_loss(&namespace.name, &names()))
+    }
+
+    /// Whether the disk with which a member votes is lost.
+    pub fn has_lost_disk(&self, member: &Member) -> bool {
+        let Some(node) = self.nodes.get(&member.name).filter(|_| member.incarnation != 0) else { return false };
+        // A node remembers only its latest loss.
+        node.lost_incarnation.is_some_and(|lost| lost == member.incarnation || node.incarnation != member.incarnation)
+    }
+
+    fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {
+        let (mut available_voters, mut causes) = (ReplicaSet::default(), Vec::new());
+        for voter in namespace.configuration.members.iter().filter(|member| member.role.votes()) {
+            if self.has_lost_disk(voter) {
+                causes.push(format!("{} has lost its disk", voter.name));
+            } else if availability.unreachable.contains(&voter.name) {
+                causes.push(format!("{} is unreachable", voter.name));
+            } else {
+                available_voters.insert(voter.id);
+            }
+        }
+        let message = format!("namespace {} has no quorum: {}", namespace.name, causes.join(", "));
+        namespace.configuration.quorum_error(strategy, available_voters).map(|_| Outage { is_data_lost: false, message })
+    }
+}
+
+wire_struct!(Outage { is_data_lost, message });
