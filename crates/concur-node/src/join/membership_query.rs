@@ -57,18 +57,21 @@ impl JoinRecord {
         let name = own_entry.ok_or_else(decode_error)?.name.clone();
         let role_in = |group: &JoinedGroup| group.configuration.member_by_name(&name).map(|member| member.role);
         let is_rebuilding = groups.iter().any(|group| matches!(role_in(group), Some(concur_peers::Role::Promised { .. })));
-        // A namespace of the directory starts here only once it has demoted this node, so it need not delay the rebuilding of the others.
-        let needs_old_disk = |group: &JoinedGroup| {
-            role_in(group).is_some_and(|role| role.votes()) && !(is_rebuilding && is_created_by_directory(group.id, &group.namespace))
+        let needs_old_disk = |group: &JoinedGroup| role_in(group).is_some_and(|role| role.votes());
+        // The directory starts a namespace here once that has demoted this node, so the namespace need not delay the others.
+        let has_directory = groups.iter().any(|group| group.id == directory_id());
+        let can_start_later = |group: &JoinedGroup| {
+            let is_primary = !group.configuration.directory_founders.is_empty();
+            is_created_by_directory(group.id, &group.namespace) || (has_directory && group.id != directory_id() && !is_primary)
         };
-        if groups.iter().any(needs_old_disk) {
+        if groups.iter().any(|group| needs_old_disk(group) && !(is_rebuilding && can_start_later(group))) {
             return Err(QueryError::Retryable(format!(
                 "{name} is a voter in this cluster, but this data directory is empty, so its earlier votes would be lost. Restore its data \
                 directory, or run `concur member replace {name}` to rebuild it from its peers"
             )));
         }
         // The directory tells the node to host its own namespaces.
-        groups.retain(|group| !is_created_by_directory(group.id, &group.namespace));
+        groups.retain(|group| !is_created_by_directory(group.id, &group.namespace) && !needs_old_disk(group));
         if groups.is_empty() {
             return Err(QueryError::Retryable(format!("the cluster's directory does not list {name} yet")));
         }
