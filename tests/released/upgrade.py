@@ -23,6 +23,8 @@ import testkit
 
 if len(sys.argv) not in (3, 4, 5) or sys.argv[4:] not in ([], ["grpc"]):
     sys.exit(__doc__)
+DIRECTORY_LEVEL = 4
+
 old, new = (os.path.realpath(program) for program in sys.argv[1:3])
 strategy = sys.argv[3] if len(sys.argv) > 3 else "raft"
 uses_grpc_file = len(sys.argv) > 4
@@ -187,6 +189,11 @@ try:
         members["n1"].stop()
         start("n1", program)
         members["n1"].wait_until_serving()
+        if program == new and old_level < DIRECTORY_LEVEL:
+            for name in ("n1", "n2"):
+                command = [new, "namespace", "create", "early", "--timeout", "1s", "--endpoints", members[name].client]
+                create = lambda: subprocess.run(command, capture_output=True, text=True).stderr
+                wait_for(f"a directory command at {name} to name the old members", lambda: "upgrade n2, n3 first" in create())
     for name in members:
         members[name].stop(signal.SIGKILL if name == "n2" else signal.SIGTERM)
         load.wait_for_progress(f"writes while {name} is down")

@@ -40,6 +40,12 @@ fn one_self_signed_certificate_serves_peers_and_clients() {
     assert!(put.status.success(), "{}", text(&put.stderr));
     let get = run_with_certificate(&clients[1], "tls.crt", "tls", &["get", "a"]);
     assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
+
+    for (url, scheme) in [("127.0.0.1:2", "https"), ("http://127.0.0.1:2", "http")] {
+        let add = run_with_certificate(&clients[0], "tls.crt", "tls", &["node", "add", "n2", url, "--dry-run"]);
+        let urls = [format!("n2={scheme}://127.0.0.1:2 "), "--listen-client-urls https://127.0.0.1:1 ".into()];
+        assert!(urls.iter().all(|url| text(&add.stdout).contains(url)), "{add:?}");
+    }
 }
 
 #[test]

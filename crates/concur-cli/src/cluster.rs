@@ -19,7 +19,7 @@ use tonic::Code;
 #[derive(Debug, Args)]
 pub(crate) struct MembersArgs {
     /// Namespace to list [default: default]
-    #[arg(long, env = "CONCUR_NAMESPACE", default_value = "default", hide_default_value = true, value_name = "NAME")]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", default_value = "default", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
     connect_args: ConnectArgs,
@@ -45,7 +45,7 @@ struct MemberRow {
 impl MembersArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (connection, status) = match self.connect_args.at_members_of(&self.namespace).await? {
+            let (connection, status) = match self.connect_args.at_members_as_any_root(&self.namespace).await? {
                 Some(connect_args) => connect_to_host(&connect_args, &self.namespace).await?,
                 None => {
                     let connection = self.connect_args.connect().await?;
@@ -227,8 +227,11 @@ impl StatusArgs {
                 let namespaces = cluster.as_ref().map(|cluster| format!("\n{}", namespaces_text(cluster, is_wide)));
                 status_text(&reports, is_wide) + &namespaces.unwrap_or_default()
             })?;
-            check_health(&reports)?;
-            cluster.map_or(Ok(()), |cluster| check_namespaces(&cluster, &reports))
+            let namespace_health = cluster.map_or(Ok(()), |cluster| check_namespaces(&cluster, &reports));
+            match check_health(&reports) {
+                Err(failure) if !failure.has_status(ExitStatus::Unhealthy) => Err(failure),
+                member_health => namespace_health.and(member_health),
+            }
         })
     }
 
@@ -237,7 +240,7 @@ impl StatusArgs {
         let Some(connect_args) = self.connect_args.at_members_of(PRIMARY_NAMESPACE).await? else {
             return Ok((self.connect_args.clone(), None));
         };
-        let cluster = DirectorySession::open(&connect_args).await?.list().await.map_err(|failure| {
+        let cluster = DirectorySession::open(&connect_args).await?.list_with_stalls().await.map_err(|failure| {
             let reason = failure.into_message();
             print_message(MessageKind::Warning, &format!("only the members of the primary namespace are shown; the directory: {reason}"));
         });
@@ -292,7 +295,8 @@ fn check_namespaces(cluster: &ClusterView, reports: &[MemberReport]) -> CliResul
     for namespace in cluster.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
     {
         let leaders = groups().filter(|group| group.namespace == namespace.name).map(|group| group.leader);
-        problems.extend((leaders.max() == Some(0)).then(|| format!("namespace {} has no quorum", namespace.name)));
+        let leaderless = (leaders.max() == Some(0)).then(|| format!("namespace {} has no quorum", namespace.name));
+        problems.extend(namespace.outage.as_ref().map(|outage| outage.message.clone()).or(leaderless));
         problems.extend(namespace.blocked.iter().map(|reason| format!("namespace {} cannot move: {reason}", namespace.name)));
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Unhealthy, problems.join("\n"))) }
@@ -327,10 +331,12 @@ async fn fetch_report(mut connect_args: ConnectArgs, member: pb::Member, member_
     MemberReport { member, endpoint, etcd_status, native_status: native, namespace_errors, primary_namespace: None }
 }
 
-/// Returns the problems in a node's namespaces, except the alarms that the etcd API has already reported.
+/// Returns the problems of a node's storage and namespaces, except those that the etcd API has already reported.
 fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<&StatusReply>, listed_member_ids: &[u64]) -> Vec<String> {
     let groups = native.iter().flat_map(|native| &native.groups);
-    let mut errors: Vec<_> = groups.flat_map(|group| namespace_errors(group, listed_member_ids)).collect();
+    let is_new = |error: &&String| !etcd_status.as_ref().is_ok_and(|status| status.errors.contains(error));
+    let mut errors: Vec<_> = native.iter().flat_map(|native| &native.errors).filter(is_new).cloned().collect();
+    errors.extend(groups.flat_map(|group| namespace_errors(group, listed_member_ids)));
     let etcd_alarms = etcd_status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
     etcd_alarms.for_each(|(_, alarm)| errors.retain(|error| *error != format!("{alarm} in namespace default")));
     errors

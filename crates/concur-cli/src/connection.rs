@@ -101,6 +101,11 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<String, String> {
     validate_endpoint(text).map(|text| concur_tls::address(&text))
 }
 
+/// Validates a node's address but keeps its scheme, so that the caller can tell whether it has one.
+pub(crate) fn validate_address(text: &str) -> Result<String, String> {
+    parse_endpoint(text).map(|_| text.to_owned())
+}
+
 /// Validates an endpoint but keeps its scheme, because the TLS flags apply only to endpoints without one.
 fn validate_endpoint(text: &str) -> Result<String, String> {
     let is_port = |port: &str| port.parse::<u16>().is_ok();
@@ -142,15 +147,18 @@ impl ConnectArgs {
 
     /// Connects to the first reachable server. An authentication failure is final, since the other servers would fail too.
     pub(crate) async fn connect(&self) -> CliResult<Connection> {
-        let (endpoints, mut last_error) = (self.endpoints(), String::new());
+        let (endpoints, mut last_error, mut quorum_failure) = (self.endpoints(), String::new(), None);
         for endpoint in &endpoints {
             match self.connect_to(endpoint).await {
                 Ok(connection) => return Ok(connection),
                 Err(failure) if failure.has_status(ExitStatus::Unreachable) => last_error = failure.into_message(),
+                // Another server may be on the majority's side of a partition.
+                Err(failure) if failure.has_status(ExitStatus::NoQuorum) => quorum_failure = Some(failure),
                 Err(error) => return Err(error),
             }
         }
-        Err(Failure::new(ExitStatus::Unreachable, format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "))))
+        let message = format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "));
+        Err(quorum_failure.unwrap_or_else(|| unreachable_failure(message)))
     }
 
     /// Returns these flags with a namespace's voters as the first endpoints, or `None` if the cluster has no directory that lists it.
@@ -176,13 +184,18 @@ impl ConnectArgs {
     }
 
     async fn locate(&self, namespace: &str) -> Option<Self> {
+        Some(self.preferring(self.locate_voters(namespace).await?.into_iter()))
+    }
+
+    /// The client addresses of a namespace's voters, if a directory lists it.
+    async fn locate_voters(&self, namespace: &str) -> Option<Vec<String>> {
         for endpoint in self.endpoints() {
             let Ok(channel) = self.open_channel(&endpoint).await else { continue };
             let request = LocateRequest { namespace: namespace.into() };
             match tokio::time::timeout(self.timeout, DirectoryClient::new(channel).locate(request)).await {
                 Ok(Ok(reply)) => {
                     let voters = reply.into_inner().members.into_iter().filter(|member| member.is_voter);
-                    return Some(self.preferring(voters.map(|member| concur_tls::address(&member.client_url))));
+                    return Some(voters.map(|member| concur_tls::address(&member.client_url)).collect());
                 }
                 Ok(Err(status)) if status.source().is_none() => return None,
                 _ => {}
@@ -203,7 +216,7 @@ impl ConnectArgs {
         let channel = self.open_channel(endpoint).await?;
         let token = match &self.token {
             Some(interceptor) => interceptor.token.clone(),
-            None => self.authenticate(channel.clone()).await?,
+            None => self.authenticate(endpoint, channel.clone()).await?,
         };
         let interceptor = TokenInterceptor { token, namespace: self.namespace.clone() };
         let channel = InterceptedService::new(channel, interceptor.clone());
@@ -230,23 +243,45 @@ impl ConnectArgs {
     }
 
     /// Authenticates the user. Returns no token if authentication is disabled.
-    async fn authenticate(&self, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
+    async fn authenticate(&self, endpoint: &str, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
         let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         let mut client = AuthClient::with_interceptor(channel, TokenInterceptor { token: None, namespace: self.namespace.clone() });
-        match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
-            Ok(Ok(response)) => Ok(response.into_inner().token.parse().ok()),
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(None),
+        let failure = match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
+            Ok(Ok(response)) => return Ok(response.into_inner().token.parse().ok()),
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => return Ok(None),
             // This node has no primary store, but another endpoint may.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(unreachable_failure(status.message())),
-            Ok(Err(status)) => Err(Failure::new(exit_status_for_code(status.code()), status.message())),
-            Err(_) => Err(unreachable_failure(TIMEOUT_MESSAGE)),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(unreachable_failure(status.message())),
+            Ok(Err(status)) => Failure::new(exit_status_for_code(status.code()), status.message()),
+            Err(_) => unreachable_failure(TIMEOUT_MESSAGE),
+        };
+        if !failure.has_status(ExitStatus::Unreachable) {
+            return Err(failure);
         }
+        // A server's status needs a login too. A request that requires a leader is rejected at once, and needs none.
+        let mut probe = Request::new(pb::AuthStatusRequest {});
+        probe.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        match tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.auth_status(probe)).await {
+            Ok(Err(status)) if status.message() == NO_LEADER_MESSAGE => {
+                let own_name = self.namespace.as_ref().and_then(|name| name.to_str().ok());
+                let namespace = own_name.map_or("the primary namespace".into(), |name| format!("namespace {name}"));
+                let cause = format!("{endpoint} is running, but {namespace} has no quorum, which a login needs");
+                Err(Failure::new(ExitStatus::NoQuorum, format!("cannot log in as {name}: {cause}. Start its other voters")))
+            }
+            _ => Err(failure),
+        }
+    }
+
+    /// These flags, with a token that has been issued already. An empty one means none.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        let token = token.parse().ok().filter(|_| !token.is_empty());
+        Self { token: Some(TokenInterceptor { token, namespace: None }), ..self.clone() }
     }
 }
 
 /// The start of the status message for a write that was applied but whose response is too large.
 const WRITE_APPLIED_PREFIX: &str = "concur: the write was applied";
+const NO_LEADER_MESSAGE: &str = "etcdserver: no leader";
 const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
 const CONNECT_HINT: &str = "Check that the cluster is running, or set --endpoints";
 

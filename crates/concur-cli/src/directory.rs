@@ -11,18 +11,24 @@ pub(crate) use namespace::{NamespaceCommand, namespaces_text};
 pub(crate) use node::{NodeCommand, await_evacuation, default_client_address, start_command};
 pub(crate) use region::RegionCommand;
 
+use crate::cluster::{MEMBER_STATUS_TIMEOUT, fetch_native_status};
 use crate::connection::{ConnectArgs, RESPONSE_BYTES_MAX, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
-use concur_client::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, PlannedMove};
+use concur_client::directory::{
+    AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, PlannedMove,
+};
 use concur_client::{ClientError, Options};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The first and the longest interval between two listings while a command waits.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// How long a command waits before it asks the receiving nodes why a move does not finish.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The flags of a command that lists something.
 #[derive(Debug, Args)]
@@ -59,7 +65,11 @@ struct ProgressArgs {
 }
 
 /// A connection to the directory.
-pub(crate) struct DirectorySession(Directory);
+pub(crate) struct DirectorySession {
+    directory: Directory,
+    /// The flags for connections to single nodes, with the session's token.
+    connect_args: ConnectArgs,
+}
 
 /// The state of an operation that a command waits for.
 pub(crate) enum Progress {
@@ -81,11 +91,22 @@ impl DirectorySession {
             dialer: connect_args.dialer()?,
             ..defaults
         };
-        Directory::open(options).map(Self).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
+        let connect_args = connect_args.with_token(&options.token);
+        let directory = Directory::open(options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
+        Ok(Self { directory, connect_args })
     }
 
     pub(crate) async fn try_send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
-        self.0.send(request).await
+        let result = self.directory.send(request).await;
+        // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
+        if matches!(result, Err(AdminError::Client(_) | AdminError::Rejected(DirectoryError::NotReady(_))))
+            && let Ok(Ok(names)) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, self.connect_args.find_outdated_members()).await
+            && !names.is_empty()
+        {
+            let message = format!("upgrade {} first: this command needs the new release on every member", names.join(", "));
+            return Err(DirectoryError::NotReady(message).into());
+        }
+        result
     }
 
     pub(crate) async fn send(&self, request: DirectoryRequest) -> CliResult<ClusterView> {
@@ -94,6 +115,31 @@ impl DirectorySession {
 
     pub(crate) async fn list(&self) -> CliResult<ClusterView> {
         self.send(DirectoryRequest::list()).await
+    }
+
+    /// Like [`list`](Self::list), but also marks a move as blocked if a receiving node reports an error of its storage.
+    pub(crate) async fn list_with_stalls(&self) -> CliResult<ClusterView> {
+        let mut view = self.list().await?;
+        self.mark_stalled_moves(&mut view).await;
+        Ok(view)
+    }
+
+    async fn mark_stalled_moves(&self, view: &mut ClusterView) {
+        let receives = |namespace: &NamespaceView, node: &String| namespace.target.contains(node) && !namespace.voters.contains(node);
+        let receivers = view.nodes.iter().filter(|node| view.namespaces.iter().any(|namespace| receives(namespace, &node.name)));
+        let mut requests = Vec::new();
+        for node in receivers.filter(|node| node.is_reachable) {
+            let (connect_args, address) = (self.connect_args.clone(), node.client.clone());
+            let request = async move { fetch_native_status(&connect_args.connect_to(&address).await.ok()?).await };
+            requests.push((node.name.clone(), tokio::spawn(tokio::time::timeout(MEMBER_STATUS_TIMEOUT, request))));
+        }
+        for (node, request) in requests {
+            let Ok(Ok(Some(status))) = request.await else { continue };
+            let Some(error) = status.errors.first() else { continue };
+            for namespace in view.namespaces.iter_mut().filter(|namespace| receives(namespace, &node)) {
+                namespace.blocked = Some(format!("{node} cannot store it: {error}"));
+            }
+        }
     }
 
     /// Polls the directory, beginning with `view`, until an operation is done. Returns the last view.
@@ -121,13 +167,29 @@ impl DirectorySession {
             }
             tokio::time::sleep(interval).await;
             interval = (interval * 3 / 2).min(POLL_INTERVAL_MAX);
-            match self.try_send(DirectoryRequest::list()).await {
+            match self.directory.send(DirectoryRequest::list()).await {
                 Ok(next_view) => view = next_view,
                 Err(AdminError::Client(ClientError::NotDone(_))) => view.is_stale = true,
                 Err(error) => return Err(admin_failure(error)),
             }
+            if started_at.elapsed() >= STALL_TIMEOUT {
+                self.mark_stalled_moves(&mut view).await;
+            }
         }
     }
+}
+
+/// A progress message, followed by the reasons why the moves of these namespaces are slow or stalled.
+fn with_delays<'a>(message: String, namespaces: impl IntoIterator<Item = &'a NamespaceView>) -> String {
+    let delay = |namespace: &NamespaceView| {
+        let (name, interval) = (&namespace.name, namespace.spec.settings.move_interval());
+        let pause = || format!("{name} pauses for {} s between two changes of its members (--move-interval)", interval.as_secs_f64());
+        let outage = namespace.outage.as_ref().map(|outage| outage.message.clone());
+        let stall = namespace.blocked.as_ref().map(|reason| format!("{name} cannot move: {reason}"));
+        outage.or(stall).or_else(|| (!interval.is_zero()).then(pause))
+    };
+    let moving = namespaces.into_iter().filter(|namespace| namespace.state == NamespaceState::Moving);
+    moving.filter_map(delay).collect::<BTreeSet<_>>().iter().fold(message, |message, delay| format!("{message}; {delay}"))
 }
 
 pub(crate) fn admin_failure(error: AdminError) -> Failure {
@@ -143,7 +205,7 @@ pub(crate) fn admin_failure(error: AdminError) -> Failure {
 
 impl ListArgs {
     async fn fetch(&self) -> CliResult<ClusterView> {
-        let view = DirectorySession::open(&self.connect_args).await?.list().await?;
+        let view = DirectorySession::open(&self.connect_args).await?.list_with_stalls().await?;
         if view.is_stale {
             print_message(MessageKind::Warning, "the directory has no quorum, so this is one node's copy, which may be old");
         }

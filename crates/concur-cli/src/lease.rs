@@ -3,7 +3,7 @@
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes};
-use crate::store::{format_lease_id, parse_lease_id};
+use crate::store::{NamespaceArgs, format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
@@ -34,6 +34,24 @@ impl LeaseCommand {
     }
 }
 
+/// The namespace that has the lease, and how to reach it.
+#[derive(Debug, Args)]
+struct TargetArgs {
+    #[command(flatten)]
+    namespace_args: NamespaceArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+impl TargetArgs {
+    async fn connect(&self) -> CliResult<Connection> {
+        match self.namespace_args.namespace.as_deref() {
+            None => self.connect_args.connect_to_primary().await,
+            namespace => self.connect_args.connect_to_namespace(namespace).await,
+        }
+    }
+}
+
 /// Grant a lease
 #[derive(Debug, Args)]
 pub(crate) struct GrantArgs {
@@ -44,7 +62,7 @@ pub(crate) struct GrantArgs {
     #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
     id: Option<i64>,
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    target: TargetArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -58,7 +76,7 @@ fn parse_ttl(text: &str) -> Result<i64, String> {
 
 impl GrantArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect_to_primary().await?;
+        let connection = self.target.connect().await?;
         let request = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
         let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(request)).await?;
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
@@ -73,14 +91,14 @@ pub(crate) struct RevokeArgs {
     #[arg(value_parser = parse_lease_id)]
     id: i64,
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    target: TargetArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl RevokeArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect_to_primary().await?;
+        let connection = self.target.connect().await?;
         connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
@@ -96,7 +114,7 @@ pub(crate) struct KeepAliveArgs {
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    target: TargetArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -104,7 +122,7 @@ pub(crate) struct KeepAliveArgs {
 impl KeepAliveArgs {
     async fn run(self) -> CliResult {
         loop {
-            let connection = self.connect_args.connect_to_primary().await?;
+            let connection = self.target.connect().await?;
             let seconds = connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?;
             if seconds <= 0 {
                 return Err(Failure::new(
@@ -141,14 +159,14 @@ pub(crate) struct TimeToLiveArgs {
     #[arg(long, env = "CONCUR_KEYS")]
     keys: bool,
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    target: TargetArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl TimeToLiveArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect_to_primary().await?;
+        let connection = self.target.connect().await?;
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
         if response.ttl < 0 {
@@ -172,14 +190,14 @@ impl TimeToLiveArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    target: TargetArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl ListArgs {
     async fn run(self) -> CliResult {
-        let connection = self.connect_args.connect_to_primary().await?;
+        let connection = self.target.connect().await?;
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
         let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());

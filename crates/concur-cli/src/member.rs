@@ -62,7 +62,7 @@ pub(crate) enum StrategyCommand {
 #[derive(Debug, Args)]
 struct ChangeArgs {
     /// Change only this namespace [default: all of the member's namespaces; `default` for weights, leaders, quorums and strategies]
-    #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
     connect_args: ConnectArgs,
@@ -375,7 +375,7 @@ impl ChangeArgs {
                 (_, Some(node_change)) => node_change.plan_actions(&build_change).await?,
                 ("", None) => scope.plan_actions(&self.connect_args, &build_change).await?,
                 (namespace, None) => {
-                    let target = NamespaceTarget::locate(namespace, &self.connect_args).await?;
+                    let target = NamespaceTarget::locate(namespace, scope, &self.connect_args).await?;
                     // A script may run the command without `--namespace` and then once per namespace, so the change may be applied already.
                     let is_applied = namespace != "default" && scope.is_applied(&target.connect_to_voter().await?.1);
                     vec![(target, if is_applied { NamespaceAction::AwaitCompletion } else { NamespaceAction::Propose })]
@@ -392,6 +392,9 @@ impl ChangeArgs {
                     }
                     result => results.push(result.inspect_err(|_| print_partial_change_note(&results, &namespace))?),
                 }
+            }
+            if let Some((newcomer, last)) = scope.newcomer().zip(results.last()) {
+                warn_about_plaintext(newcomer, &last.configuration);
             }
             if let Some(node_change) = &node_change {
                 node_change.record(!results.is_empty()).await?;
@@ -415,6 +418,15 @@ impl ChangeArgs {
             let changed: Vec<&str> = results.iter().map(|result| result.target.namespace.as_str()).collect();
             node_change.finish(&changed, pending_voter.as_ref()).await
         })
+    }
+}
+
+/// Warns if a new member is the only one without TLS. In `concur member`, an address without a scheme has always meant plaintext.
+fn warn_about_plaintext(Newcomer { name, peer, .. }: &Newcomer, configuration: &Configuration) {
+    let mut others = configuration.members.iter().filter(|member| member.peer != *peer);
+    if !concur_tls::is_tls(peer) && others.all(|member| concur_tls::is_tls(&member.peer)) {
+        let remedy = format!("to encrypt its traffic, run `concur member move {name} https://{peer}`");
+        print_message(MessageKind::Warning, &format!("{name} has a plaintext peer address, but the other members use TLS; {remedy}"));
     }
 }
 
@@ -468,9 +480,13 @@ impl ChangeResult {
 
 impl NamespaceTarget {
     /// Finds a namespace's members through the directory, if the cluster has one.
-    async fn locate(namespace: &str, connect_args: &ConnectArgs) -> CliResult<Self> {
-        let connect_args = connect_args.at_members_of(namespace).await?.unwrap_or_else(|| connect_args.clone());
-        Ok(Self { namespace: namespace.into(), connect_args })
+    async fn locate(namespace: &str, scope: ChangeScope<'_>, connect_args: &ConnectArgs) -> CliResult<Self> {
+        // Only the operator may change members. Leaders, strategies, quorums and weights are also the namespace's own business.
+        let located = match scope {
+            ChangeScope::DefaultOnly => connect_args.at_members_as_any_root(namespace).await?,
+            _ => connect_args.at_members_of(namespace).await?,
+        };
+        Ok(Self { namespace: namespace.into(), connect_args: located.unwrap_or_else(|| connect_args.clone()) })
     }
 
     async fn propose(self, step: NamespaceAction, build_change: &impl Fn(&GroupView) -> CliResult<Change>) -> CliResult<ChangeResult> {

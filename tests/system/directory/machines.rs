@@ -1,6 +1,7 @@
 //! Machines that are lost, replaced, removed and added again in a cluster with a directory.
 
 use super::{Fleet, names};
+use crate::{SHORT_TIMEOUTS, cluster};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_testkit::{CommandExt, Process, grpc, text};
@@ -52,8 +53,14 @@ fn member_commands_cover_pinned_and_planned_namespaces() {
 
 #[test]
 fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
-    let mut fleet = Fleet::start("directory-broken", 3, [0, 1, 2]);
-    fleet.run("namespace create broken --members n0,n1");
+    let config = "[[namespace]]\nname = \"filed\"\nmembers = [\"n0\", \"n1\"]\n";
+    let mut fleet = Fleet::of(cluster("directory-broken", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
+    // A namespace of the file records its members' disks with its first change.
+    fleet.retry("put key value -n filed");
+    fleet.cluster.wait_for("n1 to catch up", || (fleet.json("members -n filed")[1]["lag"] == 0).then_some(()));
+    fleet.retry("strategy switch zab -n filed");
+    fleet.retry("namespace create broken --members n0,n1");
+    fleet.run("namespace create single --members n1");
     fleet.run("namespace create orders");
     let namespaces = ["default", "orders"];
     namespaces.iter().for_each(|namespace| drop(fleet.run(&format!("put key value --namespace {namespace}"))));
@@ -61,8 +68,17 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     fleet.cluster.kill(1);
     std::fs::remove_dir_all(fleet.cluster.data_dir(1)).unwrap();
     fleet.cluster.start_with(1, &JOIN_ARGS);
-    let notes = text(&fleet.assert_success(&mut fleet.command("member replace n1")).stderr);
-    assert!(notes.contains("namespace broken is not rebuilt"), "{notes}");
+    fleet.cluster.wait_for("n1 to be unreachable", || (fleet.json("node list")[1]["reachable"] == false).then_some(()));
+    let data_loss = "the data of namespace single is lost";
+    let notes = ["namespace broken has no quorum", "namespace filed has no quorum", data_loss, "concur namespace remove single"];
+    fleet.command("member replace n1").assert_fails_with(5, &notes);
+    let state_of = |namespace: &str| fleet.json(&format!("namespace describe {namespace}"))["state"].clone();
+    fleet.cluster.wait_for("the directory to learn of the new disk", || (state_of("single") == "lost").then_some(()));
+    assert_eq!(["broken", "filed", "orders"].map(state_of), ["unavailable", "unavailable", "ready"]);
+    fleet.command("status").assert_fails_with(5, &["namespace broken has no quorum: n1 has lost its disk", data_loss]);
+    let read_error = || text(&fleet.command("get key -n single --timeout 1s").output().unwrap().stderr);
+    fleet.cluster.wait_for("a read to report the loss", || read_error().contains(data_loss).then_some(()));
+    assert!(fleet.run("namespace remove single").contains("not overwritten"));
     // Now n0 and n1 are the quorum, and n0 still lists the old disk in `broken`.
     fleet.cluster.kill(2);
     namespaces.iter().for_each(|namespace| drop(fleet.retry(&format!("put key again --namespace {namespace}"))));
@@ -100,6 +116,11 @@ fn node_leaves_and_is_added_again() {
         fleet.run(&format!("namespace set orders --members {members}"));
     }
     assert_stores_key(&fleet, 3, "orders");
+    let paced_move = "namespace set orders --members n0,n1,n2 --move-interval 1h --wait-time 1us";
+    fleet.command(paced_move).assert_fails_with(2, &["orders pauses for 3600 s", "--move-interval"]);
+    fleet.run("namespace set orders --members n0,n1,n3 --move-interval 0");
+    let lease = fleet.json("lease grant 600 -n orders")["id"].as_str().unwrap().to_owned();
+    assert!(fleet.run("lease list -n orders").contains(&lease) && !fleet.run("lease list").contains(&lease));
     fleet.command("node remove n3").assert_fails_with(1, &["n3 is a member of orders", "concur node drain n3"]);
     fleet.command("node drain n3").assert_fails_with(1, &["namespace orders has nowhere to go", "pinned"]);
     fleet.run("namespace set orders --replicas 3");
@@ -124,6 +145,8 @@ fn node_that_is_removed_while_it_is_down_stops_when_it_returns() {
     fleet.run("namespace set orders --replicas 3");
     fleet.run("put key value --namespace orders");
     fleet.cluster.kill(3);
+    let outage = "namespace gone has no quorum: n3 is unreachable";
+    fleet.cluster.wait_for(outage, || fleet.run("namespace list").contains(outage).then_some(()));
     fleet.run("namespace remove gone --force --wait false");
     fleet.run("node remove n3 --force");
     assert_eq!((fleet.voters("orders"), fleet.json("namespace list").as_array().unwrap().len()), (node_names(&fleet), 2));
@@ -154,4 +177,30 @@ async fn member_that_etcd_adds_joins_the_directory_and_leaves_with_its_removal()
     assert!(fleet.cluster.process(3).wait_for_exit().success());
     fleet.cluster.wait_for("the directory to forget n3", || (node_names(&fleet) == ["n0", "n1", "n2"]).then_some(()));
     assert_eq!(fleet.voters("orders"), ["n0", "n1", "n2"]);
+}
+
+/// A file size limit emulates the full disk, as in `disk_full.rs`.
+#[cfg(target_os = "linux")]
+#[test]
+fn full_disk_outside_the_primary_namespace_is_reported_and_explains_a_stalled_move() {
+    let mut fleet = Fleet::of(cluster("directory-full", 3).with_args(&SHORT_TIMEOUTS));
+    (0..2).for_each(|i| fleet.cluster.start(i));
+    let mut command = fleet.cluster.command(2).with_shell_setup("trap '' XFSZ");
+    fleet.cluster.spawn(2, &mut command);
+    fleet.retry("status");
+    fleet.retry("namespace set default --members n0,n1");
+    fleet.run("namespace create large --members n0");
+    let value_path = fleet.cluster.dir().join("value");
+    std::fs::write(&value_path, vec![b'v'; 1 << 20]).unwrap();
+    for i in 0..8 {
+        fleet.assert_success(fleet.command(&format!("put key{i} -n large")).stdin(std::fs::File::open(&value_path).unwrap()));
+    }
+    fleet.cluster.process(2).limit_file_size(Some(6 << 20));
+    fleet.run("namespace set large --members n2 --wait false");
+    let is_explained = || {
+        let status = fleet.command("status").output().unwrap();
+        let has_alarm = text(&status.stdout).lines().any(|row| row.starts_with("n2") && row.contains("the disk is full"));
+        has_alarm && status.status.code() == Some(5) && text(&status.stdout).contains("large cannot move: n2 cannot store it")
+    };
+    fleet.cluster.wait_for("the status to report the full disk", || is_explained().then_some(()));
 }

@@ -47,13 +47,30 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
     }
     fleet.command("get key --namespace @directory").assert_fails_with(3, &["there is no namespace"]);
     assert!(fleet.retry(&format!("status {ROOT}")).contains("orders"));
+    fleet.run(&format!("user add owner:own -n orders {ROOT}"));
+    fleet.run(&format!("user grant-role owner root -n orders {ROOT}"));
+    for command in ["strategy switch zab", "members"] {
+        fleet.retry(&format!("{command} -n orders --user owner:own"));
+    }
+    fleet.command("members -n orders --user owner:wrong").assert_fails_with(3, &["invalid user ID or password"]);
+    fleet.command("member remove n1 -n orders --user owner:own").assert_fails_with(3, &["invalid user ID or password"]);
     fleet.run(&format!("namespace set orders --members n0,n1,n2 {ROOT}"));
     fleet.run(&format!("namespace remove orders {ROOT}"));
 
     // A namespace that cannot respond may be protected.
     fleet.run(&format!("namespace create remote --members n3 {ROOT}"));
+    fleet.run(&format!("strategy switch zab -n remote {ROOT}"));
     fleet.cluster.kill(3);
     fleet.command(&format!("auth disable {ROOT}")).assert_fails_with(1, &["no quorum has responded for `remote`"]);
     fleet.run(&format!("namespace remove remote --force --wait false {ROOT}"));
     fleet.run(&format!("auth disable {ROOT}"));
+
+    fleet.run("auth enable");
+    (0..2).for_each(|i| fleet.cluster.kill(i));
+    for command in ["status", "node list"] {
+        let attempt = || fleet.command(&format!("{command} --timeout 1s {ROOT}")).output().unwrap();
+        let output =
+            fleet.cluster.wait_for("a login without a quorum", || Some(attempt()).filter(|output| output.status.code() == Some(4)));
+        assert!(concur_testkit::text(&output.stderr).contains("the primary namespace has no quorum"), "{output:?}");
+    }
 }

@@ -1,6 +1,6 @@
 //! Connections to the etcd API of a namespace. `--user` names a user of that namespace, or of the primary one while that namespace is open.
 
-use super::{ConnectArgs, Connection, PRIMARY_NAMESPACE, RequestKind, TokenInterceptor, client};
+use super::{ConnectArgs, Connection, PRIMARY_NAMESPACE, RequestKind, client};
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur_proto::concur::v1::LocateRequest;
@@ -61,6 +61,45 @@ impl ConnectArgs {
         Ok(args.connect_to_member().await?.0)
     }
 
+    /// Like [`at_members_of`](Self::at_members_of), for a call that the namespace's own users may make as well as the operator.
+    pub(crate) async fn at_members_as_any_root(&self, name: &str) -> CliResult<Option<Self>> {
+        if self.user.is_none() || self.token.is_some() {
+            return self.at_members_of(name).await;
+        }
+        let (voters, primary_voters) = (self.locate_voters(name).await, self.locate_voters(PRIMARY_NAMESPACE).await);
+        let located = self.preferring(voters.iter().flatten().cloned());
+        let is_listed = voters.is_some();
+        // The operator comes first, because its login works while the namespace has no quorum. Only the primary's members can verify it.
+        let can_verify_operator = voters.zip(primary_voters).is_none_or(|(own, primary)| own.iter().any(|voter| primary.contains(voter)));
+        let operator = match self.authenticate_at_primary().await {
+            Ok(operator) if operator.token.is_some() && can_verify_operator => {
+                return Ok(is_listed.then(|| Self { token: Some(operator), ..located }));
+            }
+            result => result,
+        };
+        let token = match self.addressing(name).await?.connect().await {
+            Ok(connection) if connection.interceptor.token.is_some() => connection.interceptor,
+            _ if !is_listed => return operator.map(|_| None),
+            Err(failure) if operator.is_err() => return Err(failure),
+            _ => operator?,
+        };
+        Ok(Some(Self { token: Some(token), ..located }))
+    }
+
+    /// The members of the primary namespace whose release has no directory, by name.
+    pub(crate) async fn find_outdated_members(&self) -> CliResult<Vec<String>> {
+        let mut names = Vec::new();
+        for member in self.connect().await?.list_members().await? {
+            let mut addresses = member.client_ur_ls.iter().map(|url| concur_tls::address(url));
+            let Some(address) = addresses.find(|address| self.may_dial(address)) else { continue };
+            let Ok(channel) = self.open_channel(&address).await else { continue };
+            let reply = DirectoryClient::new(channel).locate(LocateRequest { namespace: PRIMARY_NAMESPACE.into() }).await;
+            names.extend(reply.is_err_and(|status| status.code() == Code::Unimplemented).then_some(member.name));
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
     /// Like [`connect_to_namespace`](Self::connect_to_namespace), but without a user it needs neither a quorum nor a key-value store.
     pub(crate) async fn connect_for_snapshot(&self, name: &str) -> CliResult<Connection> {
         if self.user.is_some() { self.connect_to_namespace(Some(name)).await } else { self.addressing(name).await?.connect().await }
@@ -73,7 +112,7 @@ impl ConnectArgs {
         }
         match self.addressing(name).await?.connect().await.map(|connection| connection.interceptor.token) {
             Ok(Some(token)) => Ok(token.to_str().unwrap_or_default().to_owned()),
-            Err(failure) if !failure.has_status(ExitStatus::Unreachable) => Err(failure),
+            Err(failure) if !failure.has_status(ExitStatus::Unreachable) && !failure.has_status(ExitStatus::NoQuorum) => Err(failure),
             // An open namespace serves some reads without a quorum, which a login needs.
             Ok(None) | Err(_) => self.auth_token().await,
         }
@@ -81,7 +120,7 @@ impl ConnectArgs {
 
     /// These flags, for connections that do not log in.
     fn without_token(&self) -> Self {
-        Self { token: Some(TokenInterceptor { token: None, namespace: None }), ..self.clone() }
+        self.with_token("")
     }
 
     /// These flags, with the namespace in every request and with its members as the first endpoints.

@@ -1,6 +1,6 @@
 //! `concur namespace`: the life cycle of namespaces.
 
-use super::{ListArgs, Progress, ProgressArgs, admin_failure, or_dash};
+use super::{ListArgs, Progress, ProgressArgs, admin_failure, or_dash, with_delays};
 use crate::connection::{block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::Table;
@@ -24,7 +24,7 @@ pub(crate) enum NamespaceCommand {
     Describe(DescribeArgs),
     /// Change a namespace's placement or settings
     Set(SetArgs),
-    /// Remove a namespace and erase its data
+    /// Remove a namespace and delete its data; the freed disk space is not overwritten
     Remove(RemoveArgs),
 }
 
@@ -224,7 +224,7 @@ impl SetArgs {
             Some(_) if !changes_placement => Progress::Done,
             Some(namespace) if !view.is_settled(&name) => {
                 let target = if namespace.target.is_empty() { String::new() } else { format!(" to {}", namespace.target.join(", ")) };
-                Progress::Pending(format!("moving {name} from {}{target}", namespace.voters.join(", ")))
+                Progress::Pending(with_delays(format!("moving {name} from {}{target}", namespace.voters.join(", ")), [namespace]))
             }
             Some(NamespaceView { blocked: Some(reason), .. }) => Progress::Blocked(format!("{name} cannot move: {reason}")),
             Some(_) => Progress::Done,
@@ -236,7 +236,8 @@ impl SetArgs {
 fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliResult {
     let namespace = require_namespace(view, name)?;
     let target = if namespace.target.is_empty() { String::new() } else { format!("   target {}", namespace.target.join(",")) };
-    let text = format!("{name} is {}   {}   voters {}{target}", namespace.state.as_str(), namespace.strategy, namespace.voters.join(","));
+    let text = format!("{name} is {}   {}   voters {}{target}", state_name(namespace), namespace.strategy, namespace.voters.join(","));
+    namespace.outage.iter().for_each(|outage| print_message(MessageKind::Warning, &outage.message));
     progress.request.print(view, namespace_json(namespace), &text)
 }
 
@@ -256,8 +257,10 @@ impl RemoveArgs {
         };
         let view = progress.follow(&session, view, progress_of).await?;
         let (state, text) = match holders(&view).join(", ") {
-            nodes if nodes.is_empty() => ("removed", format!("{name} is removed and erased")),
-            nodes => ("erasing", format!("{name} is removed, and not yet erased on {nodes}")),
+            nodes if nodes.is_empty() => {
+                ("removed", format!("{name} is removed; its copies are deleted, but their disk space is not overwritten"))
+            }
+            nodes => ("erasing", format!("{name} is removed, and not yet deleted on {nodes}")),
         };
         progress.request.print(&view, json!({ "name": name, "state": state, "leavers": holders(&view) }), &text)
     }
@@ -268,19 +271,31 @@ async fn list(args: ListArgs) -> CliResult {
     args.output.print(&view.namespaces.iter().map(namespace_json).collect(), |is_wide| namespaces_text(&view, is_wide))
 }
 
-/// A table of the namespaces, and the reasons why some cannot move.
+/// A table of the namespaces, and the reasons why some cannot serve or move.
 pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
     let headers = ["NAMESPACE", "STATE", "STRATEGY", "ORDER", "VOTERS", "PLACEMENT", "REGIONS", "EPOCH", "LEARNERS", "TARGET", "LEAVERS"];
     let column_count = if is_wide { headers.len() } else { 7 };
     let (mut table, mut notes) = (Table::new(&headers[..column_count]), String::new());
     for namespace in &view.namespaces {
-        let NamespaceView { name, state, strategy, spec, epoch, .. } = namespace;
+        let NamespaceView { name, strategy, spec, epoch, .. } = namespace;
         let [voters, learners, target, leavers] =
             [&namespace.voters, &namespace.learners, &namespace.target, &namespace.leavers].map(|names| names.join(","));
         let (placement, regions, epoch) = (spec.placement.to_string(), spec.regions.to_string(), epoch.to_string());
-        let cells =
-            [name, state.as_str(), strategy, order_name(namespace), &voters, &placement, &regions, &epoch, &learners, &target, &leavers];
+        let cells = [
+            name,
+            state_name(namespace),
+            strategy,
+            order_name(namespace),
+            &voters,
+            &placement,
+            &regions,
+            &epoch,
+            &learners,
+            &target,
+            &leavers,
+        ];
         table.add_row(cells.into_iter().take(column_count).map(or_dash));
+        notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
         notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
     }
     table.render() + &notes
@@ -310,6 +325,15 @@ fn require_namespace<'a>(view: &'a ClusterView, name: &str) -> CliResult<&'a Nam
     view.namespace(name).ok_or_else(|| Failure::new(ExitStatus::InvalidInput, message()))
 }
 
+/// The stage of life, unless the namespace cannot serve clients.
+fn state_name(namespace: &NamespaceView) -> &'static str {
+    match &namespace.outage {
+        Some(outage) if outage.is_data_lost => "lost",
+        Some(_) => "unavailable",
+        None => namespace.state.as_str(),
+    }
+}
+
 fn order_name(namespace: &NamespaceView) -> &'static str {
     if namespace.is_per_key { "per-key" } else { "total" }
 }
@@ -326,10 +350,12 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
     };
     let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } =
         namespace.spec.settings.or(&namespace.configured_settings);
+    let default_interval_ms = u64::try_from(namespace.spec.settings.move_interval().as_millis()).ok().filter(|interval| *interval > 0);
     json!({
         "name": namespace.name,
         "id": format!("{:x}", namespace.id.0),
-        "state": namespace.state.as_str(),
+        "state": state_name(namespace),
+        "outage": namespace.outage.as_ref().map(|outage| &outage.message),
         "primary": namespace.is_primary,
         "strategy": namespace.strategy,
         "order": order_name(namespace),
@@ -349,7 +375,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "share": share,
         "reads": reads,
         "etcd_port": etcd_port,
-        "move_interval_ms": move_interval_ms,
+        "move_interval_ms": move_interval_ms.or(default_interval_ms),
     })
 }
 

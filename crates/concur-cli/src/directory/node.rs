@@ -1,7 +1,7 @@
 //! `concur node`: the machines of a cluster, which the planner fills with namespaces.
 
-use super::{DirectorySession, ListArgs, Progress, ProgressArgs, RequestArgs, or_dash};
-use crate::connection::{block_on, parse_endpoint, parse_timeout};
+use super::{DirectorySession, ListArgs, Progress, ProgressArgs, RequestArgs, or_dash, with_delays};
+use crate::connection::{block_on, parse_timeout, validate_address};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::Table;
 use crate::serve::is_loopback;
@@ -30,11 +30,11 @@ pub(crate) enum NodeCommand {
 pub(crate) struct AddArgs {
     /// Name of the node
     name: String,
-    /// Peer URL of the node
-    #[arg(value_parser = parse_endpoint)]
+    /// Peer URL of the node; without a scheme, it uses TLS if other nodes do
+    #[arg(value_parser = validate_address)]
     peer_url: String,
     /// Client URL of the node [default: the peer URL with the port before]
-    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = parse_endpoint, value_name = "URL")]
+    #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = validate_address, value_name = "URL")]
     client_url: Option<String>,
     /// Region of the node (see `concur region list`)
     #[arg(long, env = "CONCUR_REGION", default_value = "", hide_default_value = true, value_name = "REGION")]
@@ -87,10 +87,15 @@ impl NodeCommand {
 
 impl AddArgs {
     async fn run(self) -> CliResult {
-        let mut new_node = NewNode::new(&self.name, &self.peer_url);
-        new_node.client = self.client_url.map_or_else(|| default_client_address(&self.peer_url), Ok)?;
-        new_node.region = self.region;
-        let view = self.request.open().await?.send(self.request.prepare(DirectoryRequest::add_node(new_node.clone()))).await?;
+        let derived_client = || default_client_address(concur_tls::host_port(&concur_tls::address(&self.peer_url)));
+        let client_url = self.client_url.map_or_else(derived_client, Ok)?;
+        let session = self.request.open().await?;
+        let nodes = session.list().await?.nodes;
+        let peer = with_cluster_scheme(&self.peer_url, nodes.iter().map(|node| &node.peer));
+        let mut new_node = NewNode::new(&self.name, &peer);
+        let clients = nodes.iter().map(|node| if node.client.is_empty() { &node.peer } else { &node.client });
+        (new_node.client, new_node.region) = (with_cluster_scheme(&client_url, clients), self.region);
+        let view = session.send(self.request.prepare(DirectoryRequest::add_node(new_node.clone()))).await?;
         let node = view.node(&self.name);
         let (mut value, command) = (node.map_or(Value::Null, node_json), start_command(&view, &new_node));
         value["command"] = command.clone().into();
@@ -102,6 +107,17 @@ impl AddArgs {
             print_message(MessageKind::Note, &format!("{} is added. {note}", self.name));
         }
         self.request.print(&view, value, &command)
+    }
+}
+
+/// The address of a URL. One without a scheme keeps the scheme under which the cluster knows it, or else uses TLS if any of `known` does.
+fn with_cluster_scheme<'a>(url: &str, mut known: impl Iterator<Item = &'a String> + Clone) -> String {
+    let address = concur_tls::address(url);
+    match known.clone().find(|known| concur_tls::host_port(known) == address) {
+        _ if url.contains("://") => address,
+        Some(known) => known.clone(),
+        None if known.any(|known| concur_tls::is_tls(known)) => format!("https://{address}"),
+        None => address,
     }
 }
 
@@ -161,7 +177,7 @@ fn settling_progress(view: &ClusterView) -> Progress {
     match view.moves.len() + view.namespaces.iter().filter(is_changing).count() {
         _ if !absent_nodes.is_empty() => Progress::Pending(format!("waiting for {} to join", absent_nodes.join(", "))),
         0 => Progress::Done,
-        count => Progress::Pending(format!("moves left: {count}")),
+        count => Progress::Pending(with_delays(format!("moves left: {count}"), &view.namespaces)),
     }
 }
 
@@ -210,7 +226,10 @@ pub(crate) async fn await_evacuation(
         let has_copies = view.namespaces.iter().any(|namespace| namespace.leavers.contains(&node.name));
         match node.state {
             NodeState::Active => Progress::Blocked(format!("another command has ended the drain of {name}")),
-            _ if count > stranded.len() => Progress::Pending(format!("namespaces left on {name}: {count}")),
+            _ if count > stranded.len() => {
+                let namespaces = node.namespaces.iter().filter_map(|namespace| view.namespace(namespace));
+                Progress::Pending(with_delays(format!("namespaces left on {name}: {count}"), namespaces))
+            }
             _ if count > 0 => Progress::Blocked(format!("{name} is not empty:\n{}", stranded.join("\n"))),
             _ if has_copies && node.is_reachable => Progress::Pending(format!("{name} is erasing its copies")),
             NodeState::Leaving => Progress::Pending(format!("{name} is leaving the directory")),

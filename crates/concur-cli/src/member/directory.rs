@@ -9,7 +9,7 @@ use crate::connection::{ConnectArgs, PRIMARY_NAMESPACE};
 use crate::directory::{DirectorySession, Progress, admin_failure, await_evacuation, default_client_address, start_command};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use concur_client::directory::{
-    AdminError, ClusterView, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, NewNode, Placement,
+    AdminError, ClusterView, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, NewNode, Outage, Placement,
 };
 use concur_peers::{Change, ChangeError, Newcomer};
 
@@ -61,12 +61,23 @@ impl<'a> NodeChange<'a> {
         }
         let mut actions = Vec::new();
         for namespace in namespaces {
+            // A proposal would wait out its timeout, and a node that waits to be rebuilt gives up after a few of those.
+            if let Some(outage) = namespace.outage.as_ref().filter(|_| self.can_defer(&namespace.name)) {
+                if !outage.is_data_lost && !self.has_only_copy(namespace) {
+                    let remedy = "its leader does that once it has a quorum";
+                    print_message(MessageKind::Warning, &format!("{}. It is not rebuilt; {remedy}", outage.message));
+                }
+                continue;
+            }
             let explain = |_: &Failure| print_message(MessageKind::Note, &format!("nothing was changed, because of {}:", namespace.name));
             let target = target_of(&self.cluster, namespace, &self.connect_args);
             let view = match target.connect_to_voter().await {
                 Err(_) if matches!(self.scope, ChangeScope::Rebuild(_)) => {
-                    let note = format!("namespace {} is not awaited: its leader rebuilds {} in the background", namespace.name, self.node);
-                    print_message(MessageKind::Note, &note);
+                    if !self.has_only_copy(namespace) {
+                        let (name, node) = (&namespace.name, &self.node);
+                        let note = format!("namespace {name} did not respond; its leader rebuilds {node} if it has a quorum");
+                        print_message(MessageKind::Warning, &note);
+                    }
                     continue;
                 }
                 result => result.inspect_err(explain)?.1,
@@ -86,11 +97,10 @@ impl<'a> NodeChange<'a> {
         Ok(actions)
     }
 
-    /// Whether the command continues if a namespace cannot take the change. A node that is rebuilt joins without the namespaces that the
-    /// directory has created, and their leaders demote it later.
+    /// Whether the command continues if a namespace cannot take the change. A node that is rebuilt needs only the primary
+    /// namespace to join, and the leaders of the others demote it later.
     pub(super) fn can_defer(&self, name: &str) -> bool {
-        let is_created = |namespace: &NamespaceView| namespace.id != concur::offline::group_id(name);
-        matches!(self.scope, ChangeScope::Rebuild(_)) && self.cluster.namespace(name).is_some_and(is_created)
+        matches!(self.scope, ChangeScope::Rebuild(_)) && self.cluster.namespace(name).is_some_and(|namespace| !namespace.is_primary)
     }
 
     /// Tells the directory about the change. `is_listed` says whether a namespace lists the new member, which makes it a node.
@@ -130,8 +140,25 @@ impl<'a> NodeChange<'a> {
                 await_evacuation(&self.session, view, name, wait_time).await.map(drop)
             }
             ChangeScope::Removal(_) => self.remove_node(changed).await.and_then(|view| self.check_nothing_stays(&view)),
+            ChangeScope::Rebuild(_) => self.check_no_data_is_lost(&self.session.list().await?, changed),
             _ => Ok(()),
         }
+    }
+
+    fn has_only_copy(&self, namespace: &NamespaceView) -> bool {
+        namespace.learners.is_empty() && namespace.voters == [self.node.as_str()]
+    }
+
+    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from.
+    fn check_no_data_is_lost(&self, view: &ClusterView, changed: &[&str]) -> CliResult {
+        let data_loss = |namespace: &NamespaceView| match self.has_only_copy(namespace) {
+            // The node may not have told the directory of its new disk yet.
+            true => Some(Outage::data_loss(&namespace.name, &self.node)),
+            false => namespace.outage.clone().filter(|outage| outage.is_data_lost),
+        };
+        let is_left_out = |namespace: &&NamespaceView| self.covers(namespace) && !changed.contains(&namespace.name.as_str());
+        let lines: Vec<String> = view.namespaces.iter().filter(is_left_out).filter_map(data_loss).map(|outage| outage.message).collect();
+        if lines.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Unhealthy, lines.join("\n"))) }
     }
 
     fn covers(&self, namespace: &NamespaceView) -> bool {

@@ -82,7 +82,7 @@ impl SetArgs {
 fn show(ChangeArgs { namespace, connect_args, output }: ChangeArgs) -> CliResult {
     let namespace = if namespace.is_empty() { "default".into() } else { namespace };
     block_on(async {
-        let (_, view) = NamespaceTarget::locate(&namespace, &connect_args).await?.connect_to_voter().await?;
+        let (_, view) = NamespaceTarget::locate(&namespace, ChangeScope::DefaultOnly, &connect_args).await?.connect_to_voter().await?;
         let strategy = strategy_of(&view)?;
         let quorums = Configuration { quorums_by_region: view.group.quorums_by_region, ..view.configuration }.quorums(&strategy);
         let by = match quorums.rule {

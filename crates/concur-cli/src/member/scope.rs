@@ -74,7 +74,7 @@ impl<'a> ChangeScope<'a> {
     ) -> CliResult<Vec<(NamespaceTarget, NamespaceAction)>> {
         let default_target = NamespaceTarget { namespace: "default".into(), connect_args: connect_args.clone() };
         if matches!(self, Self::DefaultOnly) {
-            return Ok(vec![(NamespaceTarget::locate("default", connect_args).await?, NamespaceAction::Propose)]);
+            return Ok(vec![(NamespaceTarget::locate("default", self, connect_args).await?, NamespaceAction::Propose)]);
         }
         let (connection, default_view) = default_target.connect_to_voter().await?;
         let mut actions = Vec::new();

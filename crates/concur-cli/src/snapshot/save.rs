@@ -34,7 +34,7 @@ pub(crate) struct SaveArgs {
     #[arg(long = "format", env = "CONCUR_SNAPSHOT_FORMAT", value_enum, default_value = "concur", value_name = "FORMAT")]
     file_format: SnapshotFormat,
     /// Namespace to save [default: default]
-    #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
     connect_args: ConnectArgs,
