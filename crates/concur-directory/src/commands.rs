@@ -46,6 +46,8 @@ pub enum Command {
     /// Gives a namespace that existed before the directory the placement and the rule of its configuration file or backup, where an operator
     /// has chosen none. The rule may refer to these regions.
     AdoptPlacement { id: GroupId, placement: Placement, rule: RegionRule, regions: BTreeMap<String, BTreeSet<String>> },
+    /// A namespace's leader has found its auth enabled, or disabled.
+    ReportProtection { id: GroupId, is_protected: bool },
 }
 
 /// A group, and one of its configurations.
@@ -97,6 +99,7 @@ impl Directory {
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch),
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
+            Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
         }
         self.version += 1;
         Ok(())
@@ -196,6 +199,7 @@ impl Directory {
                 first_configuration,
                 holders,
                 has_adopted_placement: false,
+                is_protected: false,
             },
         );
     }
@@ -261,6 +265,7 @@ impl Directory {
                 first_configuration,
                 holders,
                 has_adopted_placement: false,
+                is_protected: false,
             },
         );
         Ok(())
@@ -379,4 +384,5 @@ wire_enum!(Command {
     11 => ConfirmErase { id, node, epoch },
     12 => Adopt { group, settings },
     13 => AdoptPlacement { id, placement, rule, regions },
+    14 => ReportProtection { id, is_protected },
 });

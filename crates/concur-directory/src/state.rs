@@ -87,6 +87,8 @@ pub struct Namespace {
     pub holders: BTreeMap<String, Holder>,
     /// Whether it has taken a placement from a configuration file or a backup. It does so at most once.
     pub has_adopted_placement: bool,
+    /// Whether it had auth enabled when its leader last reported. This counts only while none of its members can be asked.
+    pub is_protected: bool,
 }
 
 /// A namespace's stage of life.
@@ -208,7 +210,8 @@ wire_struct!(Namespace {
     configuration,
     first_configuration,
     holders,
-    has_adopted_placement
+    has_adopted_placement,
+    is_protected
 });
 wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });

@@ -90,6 +90,8 @@ pub struct NamespaceView {
     pub blocked: Option<String>,
     /// Why it cannot serve clients, as far as the responding node can tell.
     pub outage: Option<Outage>,
+    /// Whether it has auth enabled, as of a few seconds ago.
+    pub is_protected: bool,
 }
 
 /// A namespace's stage of life.
@@ -172,6 +174,7 @@ impl AdminReply {
                 leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
                 outage: outages.get(&id).cloned(),
+                is_protected: namespace.is_protected,
             }
         };
         let mut namespaces: Vec<_> = directory.namespaces.iter().map(namespace_view).collect();

@@ -76,7 +76,7 @@ impl DirectoryContext {
         Ok(self.handle()?.read_with(Level::Strong, Footprint::Everything, self.timeout(), Directory::clone).await?.0)
     }
 
-    async fn execute(&self, command: Command, fingerprint: Option<u64>) -> Result<(), AdminError> {
+    pub(crate) async fn execute(&self, command: Command, fingerprint: Option<u64>) -> Result<(), AdminError> {
         let reply = self.handle()?.execute(None, command.encode(fingerprint), self.timeout()).await?;
         Ok(Command::decode_reply(&reply.body)?)
     }

@@ -225,6 +225,8 @@ impl Node {
         // Dropping the set stops the agent.
         let (group_changes, mut agent_task) = (Arc::new(Notify::new()), JoinSet::new());
         agent_task.spawn(self.directory.clone().adopt_placements());
+        #[cfg(feature = "serve")]
+        agent_task.spawn(self.directory.clone().report_protection());
         agent_task.spawn(Agent::new(self.directory.0, group_changes.clone(), self.hosted).run());
 
         let (GroupPlacement { groups, threads, registrations }, write_behind) = (self.placement, self.write_behind.clone());

@@ -2,14 +2,14 @@
 //!
 //! A namespace is *protected* while its auth is enabled, and a cluster while its primary namespace is. Only a namespace's members have this
 //! state, so other nodes ask them, at their peer addresses and for each request. A replicated copy would admit requests until it had caught
-//! up.
+//! up. The directory has such a copy only as a fallback, so that a namespace does not become open when its members are down.
 
 use crate::directory::DirectoryHandle;
 use crate::group_table::GroupEntry;
 use crate::handle::{GroupStatus, Level, MemberState};
 use crate::peers::GrpcChannel;
 use concur_core::{GroupId, Wire, wire_struct};
-use concur_directory::{Directory, Lifecycle};
+use concur_directory::{Command, Directory, Lifecycle};
 use concur_http::ResponseFuture;
 use futures_util::future::{join_all, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -28,12 +28,13 @@ const PROTECTION_HEADER: &str = "concur-protected";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member tries to catch up for a survey.
 const SURVEY_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const SURVEY_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The namespaces, besides the primary one, that are not known to be open.
 #[derive(Debug, Default)]
 pub struct ProtectionSurvey {
-    /// Those that have auth enabled.
+    /// Those that have auth enabled, or had it when their members last responded.
     pub protected: BTreeSet<String>,
     /// Those for which no member has responded.
     pub unverified: BTreeMap<GroupId, String>,
@@ -107,7 +108,31 @@ impl DirectoryHandle {
             }
         };
         let _ = tokio::time::timeout(timeout, collect_replies).await;
+        if level != Level::Strong {
+            let unverified = survey.unverified.keys().filter_map(|id| directory?.namespaces.get(id));
+            survey.protected.extend(unverified.filter(|namespace| namespace.is_protected).map(|namespace| namespace.name.clone()));
+        }
         survey
+    }
+
+    /// Keeps the directory's record of protection current for the namespaces that this node leads. Runs until the node stops.
+    pub(crate) async fn report_protection(self) {
+        if self.subscribe().wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        while let Some((snapshot, directory)) = self.0.control.snapshot().await.ok().zip(self.local_copy()) {
+            for (id, namespace) in directory.live_namespaces() {
+                let Some(group) = snapshot.groups.get(&id).filter(|group| group.is_leader) else { continue };
+                // A deposed leader may have old state, so a difference is confirmed by a quorum.
+                if applied_protection(&group.entry).await == Some(!namespace.is_protected)
+                    && let Some(ProtectionReport { is_protected, .. }) = report(&group.entry, Level::Strong).await
+                    && self.0.execute(Command::ReportProtection { id, is_protected }, None).await.is_err()
+                {
+                    break;
+                }
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
     }
 
     /// The peer addresses of the other nodes that hold an unverified namespace.

@@ -364,6 +364,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "survive": survive,
         "regions": regions,
         "jurisdiction": jurisdiction,
+        "protected": namespace.is_protected,
         "epoch": namespace.epoch,
         "voters": namespace.voters,
         "learners": namespace.learners,

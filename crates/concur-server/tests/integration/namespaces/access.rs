@@ -206,6 +206,26 @@ async fn root_of_a_protected_namespace_stands_in_for_the_operator_of_an_open_clu
     cluster.cluster.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn protected_namespace_of_an_open_cluster_stays_protected_while_its_members_are_down() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    cluster.create("tenant", &["n3"]).await;
+    cluster.add_root(2, anonymous("tenant")).await;
+    let members = cluster.cluster.members();
+    members[2].store("tenant").unwrap().execute(&Command::Auth(AuthCommand::Enable)).await.unwrap();
+    retry(async || {
+        let view = members[0].directory().send(DirectoryRequest::list()).await.map_err(|error| error.to_string())?;
+        view.namespace("tenant").unwrap().is_protected.then_some(()).ok_or(String::from("not reported yet"))
+    })
+    .await;
+    members[2].request_stop();
+    retry(async || tokio::net::TcpStream::connect(members[2].client_addresses()[0]).await.err().ok_or("still running")).await;
+    for request in directory_changes("tenant") {
+        assert_refused(administer(&cluster, 0, "", request).await, "needs `root` of `tenant`");
+    }
+    cluster.cluster.stop().await.unwrap();
+}
+
 /// One request of each kind that changes the directory.
 fn directory_changes(namespace: &str) -> Vec<DirectoryRequest> {
     let mut update = NamespaceUpdate::default();
