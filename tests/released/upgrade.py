@@ -165,6 +165,14 @@ def hashes():
     return {json.loads(text)[0]["HashKV"]["hash"] for text in outputs} if all(outputs) else set()
 
 
+def wait_for_upgrade_advice(name):
+    command = [new, "namespace", "create", "early", "--timeout", "1s", "--endpoints", members[name].client]
+    wait_for(
+        f"a directory command at {name} to name the old members",
+        lambda: "upgrade n2, n3 first" in subprocess.run(command, capture_output=True, text=True, check=False).stderr,
+    )
+
+
 def grant_lease(seconds):
     return ctl("lease", "grant", str(seconds)).split()[1]
 
@@ -191,9 +199,7 @@ try:
         members["n1"].wait_until_serving()
         if program == new and old_level < DIRECTORY_LEVEL:
             for name in ("n1", "n2"):
-                command = [new, "namespace", "create", "early", "--timeout", "1s", "--endpoints", members[name].client]
-                create = lambda: subprocess.run(command, capture_output=True, text=True).stderr
-                wait_for(f"a directory command at {name} to name the old members", lambda: "upgrade n2, n3 first" in create())
+                wait_for_upgrade_advice(name)
     for name in members:
         members[name].stop(signal.SIGKILL if name == "n2" else signal.SIGTERM)
         load.wait_for_progress(f"writes while {name} is down")
