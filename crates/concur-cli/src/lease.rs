@@ -3,7 +3,7 @@
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes};
-use crate::store::{NamespaceArgs, format_lease_id, parse_lease_id};
+use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
@@ -37,15 +37,17 @@ impl LeaseCommand {
 /// The namespace that has the lease, and how to reach it.
 #[derive(Debug, Args)]
 struct TargetArgs {
-    #[command(flatten)]
-    namespace_args: NamespaceArgs,
+    // Released scripts may set `CONCUR_NAMESPACE` and expect leases of the primary namespace.
+    /// Namespace; CONCUR_NAMESPACE does not apply [default: the etcd API's namespace]
+    #[arg(long, short = 'n', env = "CONCUR_LEASE_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
 }
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
-        match self.namespace_args.namespace.as_deref() {
+        match self.namespace.as_deref() {
             None => self.connect_args.connect_to_primary().await,
             namespace => self.connect_args.connect_to_namespace(namespace).await,
         }

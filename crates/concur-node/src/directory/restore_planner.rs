@@ -25,7 +25,7 @@ pub struct SavedPlacement {
     pub voters: Vec<String>,
 }
 
-/// See the [module](self).
+/// Places the namespaces of a backup on the members of a new cluster, by the planner's rules.
 #[derive(Debug)]
 pub struct RestorePlanner {
     directory: Directory,
