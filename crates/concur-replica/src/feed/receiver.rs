@@ -117,7 +117,9 @@ impl FeedReceiver {
         if self.expected_position.is_some() && cx.now < self.progressed_at + allowance {
             return;
         }
-        self.unanswered_request_count += 1;
+        // The first chunk may be waiting too. Another source would be no faster, and this replica would never receive any.
+        let awaits_slow_link = !allowance.is_zero() && cx.now < self.progressed_at + cx.settings.config.election + allowance;
+        self.unanswered_request_count += u32::from(!awaits_slow_link);
         let Some(source) = self.source else { return };
         let frontier = (!cx.lifecycle.is_empty()).then(|| self.received_frontier(group.sequencer, cx));
         cx.send_body(ReplicaSet::one(source), false, Body::FeedRequest { frontier, is_start: true }, out);
