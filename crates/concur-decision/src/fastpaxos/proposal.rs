@@ -37,10 +37,13 @@ impl FastPaxos {
     /// Proposes a value that has no slot yet in the current kind of round, or redirects to the coordinator.
     fn route_proposal(&mut self, id: BatchId, cx: &mut Context<Self>) {
         let is_reconfig = self.proposals[&id].value.is_reconfig();
+        // A proposal waits behind the data on every link. A value that is forwarded crosses one link, and lease renewals overtake there.
+        let has_delayed_link = cx.link_delays.by_peer.iter().any(|(_, delay)| !delay.is_zero());
         match (&self.role, self.first_fast_slot) {
             (Role::PrepareState(_), _) => {}
             (Role::CoordinatorState(_), Some(_)) if is_reconfig => self.close_for_reconfig(cx),
             (Role::CoordinatorState(_), None) => self.propose_classic(id, cx),
+            (Role::Follower, Some(_)) if has_delayed_link && self.coordinator().is_some() => self.redirect_proposal(id, cx),
             (_, Some(first_fast_slot)) if !is_reconfig => self.propose_fast(id, first_fast_slot, cx),
             _ => self.redirect_proposal(id, cx),
         }

@@ -157,6 +157,16 @@ fn relayed_member_gets_entries_that_exceed_the_feed_window() {
 }
 
 #[test]
+fn follower_keeps_a_source_whose_first_chunk_is_slow() {
+    assert!(run_seed("zab", 1_000_030).1.recovery_time.is_some());
+}
+
+#[test]
+fn flooded_fast_paxos_member_renews_through_the_coordinator() {
+    assert!(run_seed("fastpaxos", 1_000_002).1.recovery_time.is_some());
+}
+
+#[test]
 fn backlog_of_an_outage_does_not_delay_recovery() {
     for (name, seed) in [("zab", 16), ("raft", 105)] {
         let recovery_time = run_seed(name, seed).1.recovery_time;
