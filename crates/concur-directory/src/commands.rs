@@ -66,6 +66,23 @@ pub struct GroupReport {
 /// The epoch of the erase orders for a removed namespace. It follows every real epoch.
 pub(crate) const FINAL_EPOCH: Epoch = Epoch(u64::MAX);
 
+/// A ready namespace whose members are all holders of this kind.
+fn new_namespace(group: GroupReport, spec: NamespaceSpec, holder: Holder) -> Namespace {
+    Namespace {
+        name: group.name,
+        is_per_key: group.is_per_key,
+        spec,
+        generation: 0,
+        lifecycle: Lifecycle::Ready,
+        target: None,
+        holders: group.configuration.members.iter().map(|member| (member.name.clone(), holder)).collect(),
+        configuration: group.configuration,
+        first_configuration: None,
+        has_adopted_placement: false,
+        is_protected: false,
+    }
+}
+
 impl Directory {
     /// Applies a command. Repeating a command has no further effect.
     ///
@@ -181,27 +198,9 @@ impl Directory {
         if !self.is_unknown(&group) {
             return;
         }
-        let GroupReport { id, name, is_per_key, configuration } = group;
         let spec = NamespaceSpec { placement: Placement::Pinned, ..NamespaceSpec::default() };
-        let holders = configuration.members.iter().map(|member| (member.name.clone(), Holder::Member)).collect();
-        self.add_members_as_nodes(&configuration);
-        let (generation, lifecycle, target, first_configuration) = (0, Lifecycle::Ready, None, None);
-        self.namespaces.insert(
-            id,
-            Namespace {
-                name,
-                is_per_key,
-                spec,
-                generation,
-                lifecycle,
-                target,
-                configuration,
-                first_configuration,
-                holders,
-                has_adopted_placement: false,
-                is_protected: false,
-            },
-        );
+        self.add_members_as_nodes(&group.configuration);
+        self.namespaces.insert(group.id, new_namespace(group, spec, Holder::Member));
     }
 
     fn adopt_with_settings(&mut self, group: GroupReport, settings: NamespaceSettings) {
@@ -242,32 +241,16 @@ impl Directory {
     }
 
     fn create(&mut self, group: GroupReport, spec: NamespaceSpec, initial_commands: Vec<Bytes>) -> Result<(), DirectoryError> {
-        let GroupReport { id, name, is_per_key, configuration } = group;
+        let id = group.id;
         if self.namespaces.contains_key(&id) || self.removed_ids.contains(&id) {
             return Ok(());
         }
-        if self.namespace(&name).is_some() {
+        if self.namespace(&group.name).is_some() {
             return Err(DirectoryError::Conflict);
         }
-        let holders = configuration.members.iter().map(|member| (member.name.clone(), Holder::Founder)).collect();
-        let (generation, lifecycle, target, first_configuration) =
-            (1, Lifecycle::Creating(initial_commands), None, Some(configuration.clone()));
-        self.namespaces.insert(
-            id,
-            Namespace {
-                name,
-                is_per_key,
-                spec,
-                generation,
-                lifecycle,
-                target,
-                configuration,
-                first_configuration,
-                holders,
-                has_adopted_placement: false,
-                is_protected: false,
-            },
-        );
+        let (lifecycle, first_configuration) = (Lifecycle::Creating(initial_commands), Some(group.configuration.clone()));
+        self.namespaces
+            .insert(id, Namespace { generation: 1, lifecycle, first_configuration, ..new_namespace(group, spec, Holder::Founder) });
         Ok(())
     }
 
