@@ -19,7 +19,7 @@ pub(super) struct Node {
     pub(super) process: Option<Process>,
     /// Whether the directory has listed it.
     pub(super) was_listed: bool,
-    /// Whether it has left the cluster for good.
+    /// Whether it has been permanently removed from the cluster.
     pub(super) is_retired: bool,
     /// The ends of its faults.
     pub(super) down_until: Time,
