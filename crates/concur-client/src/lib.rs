@@ -37,6 +37,7 @@ mod aliases;
 mod cache;
 mod client;
 pub mod directory;
+mod erasure;
 mod error;
 mod lease;
 mod lock;
@@ -54,6 +55,7 @@ pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken
 pub use concur_kv as kv;
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use concur_tls as tls;
+pub use erasure::Erased;
 pub use error::ClientError;
 pub use lease::Lease;
 pub use lock::{FencingToken, Lock};

@@ -278,4 +278,4 @@ fn decode_answer(body: &Bytes) -> Result<Answer, ClientError> {
 }
 
 /// The error for a reply of the wrong type.
-const MISMATCHED_REPLY: ClientError = ClientError::Malformed("the reply does not match the request");
+pub(crate) const MISMATCHED_REPLY: ClientError = ClientError::Malformed("the reply does not match the request");

@@ -43,6 +43,11 @@ pub trait StateMachine: 'static {
         ApplyStep::done(Bytes::new())
     }
 
+    /// Called after each command. If the command erased data, returns the function that removes it from the replies that sessions keep.
+    fn take_reply_redactor(&mut self) -> Option<ReplyRedactor> {
+        None
+    }
+
     /// Receives the commands that are about to be applied, so that the machine can prefetch their data into the CPU cache.
     fn preload_commands(&self, _commands: &mut dyn Iterator<Item = &[u8]>) {}
 
@@ -139,6 +144,9 @@ pub trait StateMachine: 'static {
     fn digest(&self) -> u64;
 }
 
+/// Returns the replacement of a reply that contains erased data. It must be deterministic. See [`StateMachine::take_reply_redactor`].
+pub type ReplyRedactor = Box<dyn Fn(&Bytes) -> Option<Bytes>>;
+
 /// The replies that a replica needs from a command. See [`StateMachine::begin_apply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -147,12 +155,14 @@ pub struct ReplyNeeds {
     pub is_client_waiting: bool,
     /// If the command belongs to a session: the size above which the session should keep a short reply. Equal on all replicas.
     pub session_bytes_max: Option<usize>,
+    /// Whether every member [redacts replies](StateMachine::take_reply_redactor), as from feature level 4. Equal on all replicas.
+    pub can_redact: bool,
 }
 
 impl ReplyNeeds {
-    /// Creates the value from its fields.
+    /// Creates the value for a group that can redact replies.
     pub fn new(is_client_waiting: bool, session_bytes_max: Option<usize>) -> Self {
-        Self { is_client_waiting, session_bytes_max }
+        Self { is_client_waiting, session_bytes_max, can_redact: true }
     }
 }
 

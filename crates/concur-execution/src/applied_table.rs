@@ -287,6 +287,18 @@ impl AppliedTable {
         }
     }
 
+    /// Replaces each cached reply for which `redact` returns another.
+    pub fn redact_replies(&mut self, redact: impl Fn(&Bytes) -> Option<Bytes>) {
+        for (&id, session) in &mut self.sessions {
+            for reply in session.replies.values_mut() {
+                if let Some(redacted_reply) = redact(reply) {
+                    *reply = redacted_reply;
+                    self.changed_sessions.insert(id);
+                }
+            }
+        }
+    }
+
     /// Expires the sessions that have had no command for `idle_ms`.
     pub fn expire_sessions(&mut self, idle_ms: u64, time_ms: u64) {
         let cutoff_ms = self.idle_cutoff_ms(idle_ms, time_ms);

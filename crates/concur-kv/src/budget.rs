@@ -17,7 +17,8 @@ pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The wire tag, which follows the tags of [`Reply`](crate::Reply).
 const OVERSIZED_TAG: u8 = 10;
 
-/// The reply that is sent in place of a response above the size limit.
+/// The reply that is sent in place of a response above the size limit. A retry in a session also gets it if the response had a key that
+/// was erased since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Oversized {

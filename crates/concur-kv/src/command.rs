@@ -16,6 +16,7 @@ pub(crate) const FORMAT: u8 = 1;
 pub(crate) const FORMAT_AUTH: u8 = 2;
 
 const AUTH_TAG: u8 = 14;
+const ERASE_TAG: u8 = 16;
 
 /// A replicated command, which every replica applies in commit order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,6 +86,14 @@ pub enum Command {
         asker: Account,
         /// The command.
         command: Box<Command>,
+    },
+    /// Deletes a key or a range of keys, and removes the store's whole history before it completes. The reply is that of a delete. Below
+    /// feature level 4 it is rejected as malformed.
+    Erase {
+        /// The key, or the start of the range; never empty.
+        key: Bytes,
+        /// The end of the range, as in [`DeleteRange::range_end`].
+        range_end: Bytes,
     },
 }
 
@@ -504,6 +513,7 @@ impl Wire for Command {
             Self::SetQuota { quota_bytes } => put_tagged(11, quota_bytes, out),
             Self::Forget => out.push(12),
             Self::Read(query) => put_tagged(13, query, out),
+            Self::Erase { key, range_end } => put_tagged(ERASE_TAG, &(key.clone(), range_end.clone()), out),
             Self::Auth(_) | Self::As { .. } => {}
         }
     }
@@ -530,6 +540,7 @@ impl Command {
             (FORMAT, 11) => Self::SetQuota { quota_bytes: Wire::get(r)? },
             (FORMAT, 12) => Self::Forget,
             (FORMAT, 13) => Self::Read(Query::decode_nested(r, false)?),
+            (FORMAT, ERASE_TAG) => Self::Erase { key: Wire::get(r)?, range_end: Wire::get(r)? },
             (FORMAT_AUTH, AUTH_TAG) => Self::Auth(Wire::get(r)?),
             (FORMAT_AUTH, COMMAND_ACCOUNT_TAG) if is_outermost => {
                 Self::As { asker: Wire::get(r)?, command: Box::new(Self::decode_nested(r, false)?) }
@@ -651,6 +662,7 @@ mod tests {
             Command::AlarmDisarm { alarm },
             Command::SetQuota { quota_bytes: u64::MAX },
             Command::Forget,
+            Command::Erase { key: key.clone(), range_end: key.clone() },
             Command::Read(Query::Range(range)),
             Command::Read(Query::Txn(txn)),
             Command::Read(Query::LeaseTimeToLive { id: LeaseId(1), keys: true, now_ms: 12 }),

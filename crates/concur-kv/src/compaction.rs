@@ -50,20 +50,28 @@ impl Kv {
         if self.store.ordering == Ordering::Total {
             return Err(KvError::OrderedTotally);
         }
-        let deleted_keys = self.store.keys.iter().filter(|(_, versions)| versions.latest.is_delete());
+        self.purge_tombstones_from(&[], usize::MAX);
+        Ok(self.store.revision)
+    }
+
+    /// Purges the tombstones among `keys_max` keys, starting at `from`. Returns the next key, if there is one.
+    pub(crate) fn purge_tombstones_from(&mut self, from: &[u8], keys_max: usize) -> Option<Vec<u8>> {
+        let mut keys = self.store.keys.range(from, &[0]);
+        let deleted_keys = keys.by_ref().take(keys_max).filter(|(_, versions)| versions.latest.is_delete());
         let tombstones: Vec<_> = deleted_keys.map(|(key, versions)| (key.to_vec(), versions.latest)).collect();
+        let next_key = keys.map(|(key, _)| key.to_vec()).next();
         for (key, version) in tombstones {
             self.store.keys.remove(&key);
             self.store.revision_floor = self.store.revision_floor.max(version.revision);
             self.store.discard_version(&key, &version);
         }
         self.is_summary_dirty = true;
-        Ok(self.store.revision)
+        next_key
     }
 }
 
 impl Store {
-    fn compact(&mut self, revision: Revision) {
+    pub(crate) fn compact(&mut self, revision: Revision) {
         let first_revision = self.first_revision();
         self.compacted_revision = revision;
         // An unfinished compaction resumes at the revision that it had reached.

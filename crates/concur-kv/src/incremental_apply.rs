@@ -1,7 +1,7 @@
 //! Incremental apply: a command that deletes many keys runs in slices, so that the replica can send heartbeats in between.
 //!
-//! A range delete, a transaction that contains one, or a lease revocation becomes a [`Job`]: a list of steps that make the same writes in
-//! the same order as the direct path. The revision stays open until the last key is deleted, and the replica serves no reads meanwhile.
+//! A range delete, a transaction that contains one, a lease revocation or an erasure becomes a [`Job`]: a list of steps that make the same
+//! writes in the same order as the direct path. The revision stays open until the last key is deleted, and the replica serves no reads meanwhile.
 
 use crate::budget::Budget;
 use crate::command::{Command, DeleteRange, Op, Txn};
@@ -19,6 +19,7 @@ impl Kv {
     pub(crate) fn plan_job(&mut self, command: &Command, time_ms: u64) -> Result<Option<Job>, KvError> {
         let deleted_key_count = match command {
             Command::DeleteRange(delete) => self.count_deleted_keys(delete),
+            Command::Erase { key, range_end } => return Ok(Some(Job::for_erasure(key, range_end))),
             Command::Txn(txn) => self.count_deleted_keys_in_txn(txn),
             Command::LeaseRevoke { id } => self.leases.key_count(*id),
             Command::LeaseExpire { leases } => leases.iter().map(|due_lease| self.leases.key_count(due_lease.id)).sum(),
@@ -62,7 +63,11 @@ impl Kv {
         while self.store.written_records.len() < slice_end {
             let Some(step) = job.steps.pop_front() else { return Some(self.job_reply(job)) };
             if let Some(remaining_step) = self.run_step(step, job, budget) {
+                let ends_slice = matches!(remaining_step, Step::FinishCompaction | Step::PurgeTombstones(_));
                 job.steps.push_front(remaining_step);
+                if ends_slice {
+                    break;
+                }
             }
         }
         self.encode_changes();
@@ -90,6 +95,12 @@ impl Kv {
                 return self.leases.take_keys(due_lease.id).ok().map(Step::DeleteLeaseKeys);
             }
             Step::ExpireLease(..) => {}
+            Step::BeginErasure => return Some(self.begin_erasure(&job.command)),
+            Step::FinishCompaction => {
+                self.continue_compaction(SLICE_KEYS_MAX);
+                return self.is_compacting().then_some(Step::FinishCompaction);
+            }
+            Step::PurgeTombstones(from) => return self.purge_tombstones_from(&from, SLICE_KEYS_MAX).map(Step::PurgeTombstones),
             Step::DeleteLeaseKeys(mut keys) => {
                 for key in keys.by_ref().take(SLICE_KEYS_MAX) {
                     self.store.write(&key, None);
@@ -111,7 +122,7 @@ impl Kv {
             }
             Command::LeaseExpire { .. } => Reply::LeasesExpired { revision, ids: std::mem::take(&mut job.expired_lease_ids) },
             _ => match replies.next() {
-                Some(OpReply::DeleteRange(reply)) => Reply::DeleteRange(reply),
+                Some(OpReply::DeleteRange(reply)) => Reply::DeleteRange(DeleteReply { revision, ..reply }),
                 _ => Reply::Done { revision },
             },
         }

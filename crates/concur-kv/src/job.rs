@@ -26,4 +26,10 @@ pub(crate) enum Step {
     ExpireLease(DueLease, u64),
     /// The remaining keys of a revoked lease.
     DeleteLeaseKeys(btree_set::IntoIter<Box<[u8]>>),
+    /// Closes the revision of an erasure's deletes, and compacts the history beyond it.
+    BeginErasure,
+    /// Removes the compacted versions.
+    FinishCompaction,
+    /// With per-key ordering, removes the tombstones from this key on.
+    PurgeTombstones(Vec<u8>),
 }

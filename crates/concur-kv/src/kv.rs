@@ -3,6 +3,7 @@
 use crate::auth::{Account, Auth, AuthStatus};
 use crate::budget::{Budget, Oversized};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
+use crate::erasure::LastErasure;
 use crate::job::Job;
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
@@ -35,6 +36,7 @@ pub struct Kv {
     pub(crate) job: Option<Box<(Job, Budget, ReplyNeeds)>>,
     /// Encoded changes to the stored state. They precede those in `store.pending_changes`.
     pub(crate) encoded_changes: Vec<Change>,
+    pub(crate) last_erasure: LastErasure,
 }
 
 impl Kv {
@@ -52,6 +54,7 @@ impl Kv {
             index_load_result: Ok(false),
             job: None,
             encoded_changes: Vec::new(),
+            last_erasure: LastErasure::default(),
         }
     }
 
@@ -129,6 +132,7 @@ impl Kv {
             Command::AlarmDisarm { alarm } => self.set_alarm(*alarm, false),
             Command::SetQuota { quota_bytes } => self.set_quota(*quota_bytes),
             Command::Forget => Reply::Done { revision: self.purge_tombstones()? },
+            Command::Erase { key, range_end } => self.erase(key, range_end, budget),
             Command::Read(query) => Reply::Read(self.try_serve_query(query, budget).unwrap_or_else(Answer::Refused)),
             Command::Auth(command) => {
                 self.auth.execute(command)?;

@@ -37,6 +37,7 @@ mod budget;
 mod command;
 mod compaction;
 mod config;
+mod erasure;
 mod error;
 mod footprint;
 mod hash;

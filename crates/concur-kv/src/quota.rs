@@ -38,6 +38,7 @@ impl Command {
             Self::DeleteRange(_)
             | Self::Compact { .. }
             | Self::Forget
+            | Self::Erase { .. }
             | Self::LeaseRevoke { .. }
             | Self::LeaseRenew { .. }
             | Self::LeaseExpire { .. }

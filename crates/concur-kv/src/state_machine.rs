@@ -9,7 +9,9 @@ use crate::stored_index::IndexWriter;
 use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::wire::encode_with_capacity;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, StateMachine, StoredState, Wire};
+use concur_core::{
+    ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, ReplyRedactor, StateMachine, StoredState, Wire,
+};
 use std::sync::Arc;
 
 impl Kv {
@@ -71,7 +73,9 @@ impl StateMachine for Kv {
             (false, Some(bytes_max)) => Budget::new(bytes_max),
             (true, bytes_max) => Budget::new(RESPONSE_BYTES_MAX.max(bytes_max.unwrap_or(0))),
         };
-        let Ok(command) = Command::from_bytes(command) else {
+        // A member that runs an older release proposes commands that it cannot decode, and rejects them when it applies them.
+        let is_supported = |command: &Command| reply_needs.can_redact || !matches!(command.split_account().1, Command::Erase { .. });
+        let Some(command) = Command::from_bytes(command).ok().filter(is_supported) else {
             self.store.begin_command();
             return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, reply_needs);
         };
@@ -99,6 +103,10 @@ impl StateMachine for Kv {
         };
         self.end_command(false);
         self.encode_replies(&reply, true, budget, *reply_needs)
+    }
+
+    fn take_reply_redactor(&mut self) -> Option<ReplyRedactor> {
+        self.last_erasure.take_redactor(self.store.revision)
     }
 
     fn elapse(&mut self, by_ms: u64) {

@@ -26,6 +26,7 @@ pub fn check(command: &Command, txn_ops_max: usize) -> Result<(), KvError> {
     match command {
         Command::Put(put) => check_put(put),
         Command::DeleteRange(delete) => check_delete(delete),
+        Command::Erase { key, .. } if key.is_empty() => Err(KvError::EmptyKey),
         Command::Txn(txn) => check_txn(txn, txn_ops_max),
         Command::LeaseGrant { id: LeaseId::NONE, .. } => Err(KvError::LeaseNotFound),
         Command::LeaseGrant { ttl_s, .. } if *ttl_s > LEASE_TTL_MAX_S => Err(KvError::LeaseTtlTooLarge),

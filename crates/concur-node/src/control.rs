@@ -1,4 +1,4 @@
-//! `NodeControl` starts and stops groups while a node runs.
+//! `NodeControl` starts and stops groups while a node runs, and scrubs its files.
 
 use crate::config::GroupOptions;
 use crate::error::NodeError;
@@ -20,7 +20,7 @@ const REQUESTS_MAX: usize = 64;
 #[derive(Debug, Clone)]
 pub struct NodeControl(mpsc::Sender<ControlRequest>);
 
-/// Why a group was not started or stopped. The node and its other groups keep running.
+/// Why a group was not started or stopped, or a scrub failed. The node and its other groups keep running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
@@ -39,6 +39,9 @@ pub enum GroupError {
     /// The disk is full, or the engine has failed.
     #[error("cannot start or erase a group while the node cannot write to its disk; see the node's status")]
     StorageUnavailable,
+    /// The node lacks the space for a scrub, or cannot write to its disk.
+    #[error("cannot scrub this node's files: {0}")]
+    ScrubFailed(String),
     /// The node is shutting down, or has stopped.
     #[error("the node is stopping")]
     NodeStopped,
@@ -57,6 +60,7 @@ pub(crate) enum ControlRequest {
     StopById(GroupId, StopReply),
     /// Erase the data of a group that does not run.
     Erase(GroupId, StopReply),
+    Scrub(StopReply),
     Configure(GroupId, Box<NamespaceSettings>, StopReply),
     /// Let a group that lags accept messages from the members of a later configuration.
     LearnMembers(GroupId, Box<Configuration>, StopReply),
@@ -125,6 +129,21 @@ impl NodeControl {
     /// Fails if the group is not running, or is the node's primary group.
     pub async fn stop_group(&self, namespace: &str) -> Result<(), GroupError> {
         self.send_request(|reply| ControlRequest::Stop(namespace.to_owned(), reply)).await
+    }
+
+    /// Replaces the node's log segments and state file with new files that hold only current data. The groups keep serving.
+    ///
+    /// Afterwards no file in the data directory holds data of a group that was erased before the call. Nor does any hold data that had left
+    /// a running group's state before the call, and was logged in an earlier epoch of that group. A stopped group keeps its data. A snapshot
+    /// transfer may read the unlinked old state file for 30 more seconds, and then fails.
+    ///
+    /// Calls that arrive during a scrub share the next one. A crash ends a scrub, and the caller must repeat it.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError::ScrubFailed`] if the disk lacks the space for a second copy of the state, or cannot be written.
+    pub async fn scrub(&self) -> Result<(), GroupError> {
+        self.send_request(ControlRequest::Scrub).await
     }
 
     /// Starts a group that the node's [`HostedGroups`](crate::HostedGroups) list.

@@ -39,6 +39,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) peers: PeerMetrics,
     wal_sync_seconds: Histogram,
     engine_sync_seconds: Histogram,
+    scrub_seconds: Histogram,
     process: ProcessMetrics,
     in_flight_bytes: Gauge<u64, AtomicU64>,
     epoch_totals: Mutex<BTreeMap<GroupId, EpochTotals>>,
@@ -53,16 +54,31 @@ impl Default for NodeMetrics {
         registry.register("etcd_disk_wal_fsync_duration_seconds", "Latency of log syncs in seconds", wal_sync_seconds.clone());
         registry.register("etcd_disk_backend_commit_duration_seconds", "Latency of engine commits in seconds", engine_sync_seconds.clone());
         registry.register("concur_inflight_bytes", "Size of the commands that await a response", in_flight_bytes.clone());
+        let scrub_seconds = DurationBuckets { first_bound_s: 0.25, bucket_count: 14 }.new_metric();
+        registry.register("concur_scrub_duration_seconds", "Duration of completed scrubs in seconds", scrub_seconds.clone());
         peers.register(&mut registry);
         process.register(&mut registry);
-        Self { registry, peers, wal_sync_seconds, engine_sync_seconds, process, in_flight_bytes, epoch_totals: Mutex::default() }
+        Self {
+            registry,
+            peers,
+            wal_sync_seconds,
+            engine_sync_seconds,
+            scrub_seconds,
+            process,
+            in_flight_bytes,
+            epoch_totals: Mutex::default(),
+        }
     }
 }
 
 impl NodeMetrics {
     pub(crate) fn observe_sync(&self, target: SyncTarget, elapsed: Duration) {
         match target {
-            SyncTarget::Log => self.wal_sync_seconds.observe(elapsed.as_secs_f64()),
+            SyncTarget::Log => {
+                self.wal_sync_seconds.observe(elapsed.as_secs_f64());
+                self.peers.resources.record_sync(elapsed);
+            }
+            SyncTarget::Scrub => self.scrub_seconds.observe(elapsed.as_secs_f64()),
             SyncTarget::Engine => self.engine_sync_seconds.observe(elapsed.as_secs_f64()),
         }
     }

@@ -12,4 +12,6 @@ pub(crate) enum SyncTarget {
     Log,
     /// The file of the storage engine.
     Engine,
+    /// All files, by a complete scrub.
+    Scrub,
 }

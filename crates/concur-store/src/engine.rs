@@ -75,6 +75,30 @@ impl EngineError {
     }
 }
 
+/// The parameters of an [incremental rewrite](Engine::begin_rewrite).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RewriteOptions {
+    /// The free disk space.
+    pub free_bytes: u64,
+    /// The part of it that the new file must leave free.
+    pub headroom_bytes: u64,
+    /// Whether removed data must be gone afterwards. A scrub omits the stored indexes, which name removed keys, and ends the views that
+    /// keep the old file open for long.
+    pub is_scrub: bool,
+}
+
+/// The result of [`Engine::continue_rewrite`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RewriteProgress {
+    /// More calls are needed.
+    Pending,
+    /// The engine has switched to the new file, and everything is durable.
+    Done {
+        /// The size of the keys and values that were copied.
+        copied_bytes: u64,
+    },
+}
+
 /// The applied state of all groups.
 pub trait Engine: Send {
     /// Completes any verification that opening deferred. An [`EngineThread`] calls this first.
@@ -126,6 +150,19 @@ pub trait Engine: Send {
     fn rewrite(&mut self, _free_bytes: u64) -> Result<(), EngineError> {
         self.apply(&[], true)
     }
+
+    /// Starts a [`rewrite`](Self::rewrite) that proceeds in steps, between which the engine may be written. Aborts any unfinished one.
+    fn begin_rewrite(&mut self, _options: RewriteOptions) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Does the next step of the rewrite. Call this after each write. An error aborts the rewrite.
+    fn continue_rewrite(&mut self) -> Result<RewriteProgress, EngineError> {
+        self.apply(&[], true).map(|()| RewriteProgress::Done { copied_bytes: 0 })
+    }
+
+    /// Removes the unfinished new file, if any.
+    fn abort_rewrite(&mut self) {}
 
     /// Whether an open [`StateView`] prevents space from being reclaimed.
     fn has_open_views(&self) -> bool {

@@ -40,6 +40,8 @@
 //! plus some recycled ones, so a log of constant size creates no new files. If no more spares can be created, the log [is
 //! full](Log::is_full): the remaining spares are for checkpoints and protocol records, and the owner must reject client writes.
 //!
+//! **Scrubbing.** Replaced records stay readable in live and recycled segments. A [scrub](Log::begin_scrub) replaces all those files.
+//!
 //! **Failure.** A failed write or sync poisons the log: every later call returns the same error. Nothing is retried, because the on-disk
 //! state after a failed sync is unknown.
 //!
@@ -54,6 +56,7 @@ pub mod file_disk;
 mod format;
 pub mod mem_disk;
 mod recovery;
+mod scrub;
 #[cfg(test)]
 mod tests;
 
@@ -76,6 +79,7 @@ use self::format::{
 pub use self::format::{FORMAT_VERSION, LogIdentity};
 pub use self::mem_disk::{MemDisk, SECTOR_BYTES, WriteFault};
 pub use self::recovery::{RecoveredLog, TornTail};
+use self::scrub::Scrub;
 
 /// The default size of a segment.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
@@ -202,6 +206,7 @@ pub struct Log<D: Disk> {
     written_truncations: Vec<TruncationPoint>,
     /// The next frame: space for its header, then the records.
     pending_frame: AlignedBuffer,
+    scrub: Option<Scrub>,
     /// The error that poisoned the log.
     failure: Option<LogError>,
 }
@@ -289,10 +294,16 @@ impl<D: Disk> Log<D> {
     pub fn write(&mut self) -> Result<Position, LogError> {
         self.check_not_poisoned()?;
         self.continue_checkpoint(self.checkpoint_step_bytes);
+        if self.is_scrubbing() && self.pending_bytes() == 0 {
+            // A scrub advances with the floor, which only a frame makes durable.
+            self.pending_frame.resize(FRAME_HEADER_BYTES);
+            self.write_frame()?;
+        }
         while self.pending_bytes() > 0 {
             self.write_frame()?;
         }
         self.written_truncations.append(&mut self.pending_truncations);
+        self.pad_segment_for_scrub()?;
         Ok(Position(self.tail_position))
     }
 
@@ -312,6 +323,7 @@ impl<D: Disk> Log<D> {
             };
         }
         self.release_segments()?;
+        self.end_completed_scrub();
         self.fill_spares()?;
         Ok(Position(self.synced_position))
     }
@@ -405,6 +417,11 @@ impl<D: Disk> Log<D> {
         error
     }
 
+    /// The position of the oldest record that any group needs.
+    fn floor(&self) -> u64 {
+        self.retained_from.values().copied().min().unwrap_or(self.synced_position)
+    }
+
     /// Retains a group's records from the current position on, unless it already has earlier ones.
     fn retain_group(&mut self, group: GroupId) {
         self.retained_from.entry(group).or_insert(self.tail_position);
@@ -433,7 +450,7 @@ impl<D: Disk> Log<D> {
         let next_frame =
             if self.pending_frame.len() > available_bytes { self.split_frame(available_bytes) } else { AlignedBuffer::default() };
         let record_bytes = self.pending_bytes();
-        let floor = self.retained_from.values().copied().min().unwrap_or(self.synced_position);
+        let floor = self.floor();
         let segment = self.tail_position / self.segment_bytes;
         let seed = ChecksumSeed::new(self.salt, segment);
         FrameHeader::encode(self.pending_frame.as_mut_slice(), seed, self.tail_position, self.run_number, self.synced_position, floor);
@@ -530,7 +547,7 @@ impl<D: Disk> Log<D> {
             if let Some(spare) = self.preparing_spare {
                 self.poll_spare(spare, false)?;
             }
-            if self.preparing_spare.is_some() || self.is_out_of_space || self.spares.len() >= self.spare_count_target {
+            if self.preparing_spare.is_some() || self.is_out_of_space || self.clean_spare_count() >= self.spare_count_target {
                 return Ok(());
             }
             let spare = self.next_spare();
@@ -546,7 +563,7 @@ impl<D: Disk> Log<D> {
             Ok(true) => {
                 self.preparing_spare = None;
                 self.spares.insert(spare);
-                Ok(())
+                self.remove_surplus_stale_spares()
             }
             Ok(false) => Ok(()),
             Err(error) => {
@@ -581,7 +598,7 @@ impl<D: Disk> Log<D> {
 
     /// Turns a segment into a spare, or removes it if there are too many. Surplus spares save creating new ones later.
     fn recycle_segment(&mut self, segment: u64) -> Result<(), LogError> {
-        if self.spares.len() >= self.spare_count_target + EXTRA_SPARES_MAX {
+        if self.is_scrubbing() || self.spares.len() >= self.spare_count_target + EXTRA_SPARES_MAX {
             return self.disk.remove(segment).map_err(|error| self.poison("remove", segment, &error));
         }
         let spare = self.next_spare();

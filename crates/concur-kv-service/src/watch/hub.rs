@@ -192,7 +192,8 @@ impl WatchHub {
     pub fn advance(&mut self, kv: &Kv) {
         let (from, to) = (self.revision.next(), kv.revision());
         if to >= from {
-            if to.0 - from.0 >= self.limits.step_revisions_max || from < kv.compacted() {
+            let is_compacted = from < kv.compacted() && kv.erased_changes(from).is_none();
+            if to.0 - from.0 >= self.limits.step_revisions_max || is_compacted {
                 self.mark_all_lagging();
             } else if !self.index.is_empty() {
                 self.dispatch_changes(kv, from, to);
@@ -392,8 +393,10 @@ impl WatchHub {
 
     /// Dispatches the changes of a revision range to the matching watchers.
     fn dispatch_changes(&mut self, kv: &Kv, from: Revision, to: Revision) {
-        let Ok(history) = kv.changes_between(from, to) else { return self.mark_all_lagging() };
-        let history: Vec<_> = history.collect();
+        let erased_changes = kv.erased_changes(from).map(|records| (from, records.into()));
+        let history_start = if erased_changes.is_some() { from.next() } else { from };
+        let Ok(history) = kv.changes_between(history_start, to) else { return self.mark_all_lagging() };
+        let history: Vec<_> = erased_changes.into_iter().chain(history).collect();
         let mut positions_by_watcher: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
         let mut changes = Vec::new();
         for record in history.iter().flat_map(|(_, records)| records.iter()) {

@@ -134,6 +134,7 @@ impl Kv {
             | Command::AlarmDisarm { .. }
             | Command::SetQuota { .. }
             | Command::Forget
+            | Command::Erase { .. }
             | Command::Auth(_) => auth.check_root(account),
             Command::Read(query) => self.authorise_query(account, query),
             Command::As { .. } => Err(KvError::Malformed),

@@ -68,8 +68,7 @@ impl IndexWriter {
         let (version_count, versions_min) = (store.values.record_count(), store.values.stored_state().index_entries_min());
         let change_count = store.values.change_count() - std::mem::replace(&mut self.last_change_count, store.values.change_count());
         if !self.parts.is_empty() && (version_count < versions_min / 2 || self.detect_lost_parts(index)) {
-            self.obsolete_keys.extend(self.parts.drain(..).map(|(id, _)| id.key()));
-            (self.next_id, self.backlog_versions, self.has_stored_parts) = (PartId::first(self.next_id.round + 1), 0, false);
+            self.discard_parts();
         }
         let mut changes = Vec::new();
         if version_count >= versions_min || !self.parts.is_empty() {
@@ -82,6 +81,12 @@ impl IndexWriter {
         }
         changes.extend(self.obsolete_keys.drain(..).map(|key| Change { key, value: None }));
         changes
+    }
+
+    /// Deletes all parts with the next changes, and starts a new round.
+    pub(crate) fn discard_parts(&mut self) {
+        self.obsolete_keys.extend(self.parts.drain(..).map(|(id, _)| id.key()));
+        (self.next_id, self.backlog_versions, self.has_stored_parts) = (PartId::first(self.next_id.round + 1), 0, false);
     }
 
     /// Whether the engine has dropped the index, in which case it has no parts, or only newer ones than expected. An engine that merely

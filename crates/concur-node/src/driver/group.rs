@@ -94,6 +94,8 @@ pub(crate) enum GroupNotice {
     StateStored(Box<Frontier>),
     /// The log needs a checkpoint of the group.
     WriteCheckpoint,
+    /// Pass all applied changes to the engine once the group has dropped the records of earlier epochs, and report that.
+    Flush,
     /// The engine has all changes that this view must include.
     OpenView(u64),
     /// This view cannot be read.

@@ -3,7 +3,7 @@
 //! It writes the `log`, routes envelopes between the links and the drivers, handles the engine's events (`engine_requests`), and
 //! measures the disk and the links (`resource_load`). It also
 //! makes the node-wide decisions: which groups run (`lifecycle`), which peers to connect to (`membership`), whether to reject writes
-//! (`disk_space`), whether the node is ready, and how it stops (`shutdown`).
+//! (`disk_space`), when to `scrub` the files, whether the node is ready, and how it stops (`shutdown`).
 //!
 //! A log failure stops the node immediately, because the disk's contents are unknown after a failed sync. So do an error on any thread and
 //! a corrupt engine file. When the disk is full, the node rejects commands that need space, releases its reserve, and still serves reads
@@ -18,6 +18,7 @@ mod lifecycle;
 mod log;
 mod membership;
 mod resource_load;
+mod scrub;
 mod shutdown;
 mod state;
 
@@ -77,6 +78,7 @@ impl Host {
             awaited_checkpoint: None,
             membership,
             engine_requests: PendingEngineRequests::default(),
+            scrubs: scrub::Scrubs::default(),
             next_sync_at: next_sync_at(now),
             sync_history: SyncHistory::default(),
             disk_space: DiskSpace::new(now),
@@ -120,6 +122,7 @@ impl Host {
             Report::ConfigurationChanged(group, configuration) => self.handle_configuration(group, configuration),
             Report::ConditionChanged(group, condition) => self.handle_condition(group, condition),
             Report::EngineRequest(group, request) => self.submit_engine_request(group, request),
+            Report::GroupFlushed(group) => self.scrubs.handle_group_flushed(group),
             Report::UnstoredBytes(bytes) => self.count_unstored_bytes(bytes),
             Report::EngineFailed(error) => self.handle_engine_failure(&error),
             Report::GroupStarted(group, result) => self.handle_started(group, *result),
@@ -154,6 +157,7 @@ impl Host {
         }
         self.check_engine()?;
         self.check_disk_space(now)?;
+        self.advance_scrub(is_tick_due)?;
         if !*self.resources.ready_sender.borrow() && self.disk_rejection.is_none() && self.has_leaders() {
             self.resources.ready_sender.send_replace(true);
             clear_last_alive(&self.resources.data_dir);

@@ -13,7 +13,7 @@ use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
-use concur_replica::{Event, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
+use concur_replica::{Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -48,6 +48,8 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     is_engine_stalled: bool,
     /// When the group last logged a record or sent data.
     used_resources_at: Option<Instant>,
+    /// The host waits for the response to a `Flush` notice.
+    is_flush_requested: bool,
     /// All client streams must close.
     is_closing: bool,
 }
@@ -72,6 +74,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::LogDurable(ticket) => local.enqueue_event(Event::RecordsDurable(ticket)),
             GroupNotice::StateStored(frontier) => local.enqueue_event(Event::StateStored(*frontier)),
             GroupNotice::WriteCheckpoint => io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily()),
+            GroupNotice::Flush => self.is_flush_requested = true,
             GroupNotice::OpenView(view) => self.open_view(view, io),
             GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),
             GroupNotice::NewerConfiguration(configuration) => local.learn_member_ids(&configuration),
@@ -149,6 +152,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             with_engine(io, |write_behind| write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop));
             self.local.engine_requests.drain(..).for_each(|request| io.host.report(Report::EngineRequest(self.local.id, request)));
         }
+        if self.can_flush() {
+            self.is_flush_requested = false;
+            with_engine(io, |write_behind| write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop));
+            io.host.report(Report::GroupFlushed(self.local.id));
+        }
         let time = clock.time_of(now);
         let is_tick_due = time >= self.next_tick_at;
         if is_tick_due {
@@ -180,7 +188,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
 
     fn next_wake_at(&self) -> Time {
         let has_task_work = self.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work());
-        if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() {
+        if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() || self.can_flush() {
             return Time(0);
         }
         let tick_at = if self.needs_tick { self.next_tick_at } else { self.next_tick_at + (IDLE_TICK_INTERVAL - TICK_INTERVAL) };
@@ -244,6 +252,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             needs_tick: true,
             is_engine_stalled: false,
             used_resources_at: None,
+            is_flush_requested: false,
             is_closing: false,
         }
     }
@@ -365,6 +374,11 @@ impl<M: StateMachine> ReplicaGroup<M> {
 
     fn has_engine_requests(&self) -> bool {
         !self.local.engine_requests.is_empty() && !self.local.replica.is_applying()
+    }
+
+    /// Whether a requested flush is possible. Until the engine holds the start of an epoch, checkpoints have the old epoch's records.
+    fn can_flush(&self) -> bool {
+        self.is_flush_requested && !self.local.replica.is_applying() && self.local.replica.member_state() != MemberState::ChangingEpoch
     }
 
     fn tick(&mut self, clock: &Clock, io: &mut GroupIo<'_>) {

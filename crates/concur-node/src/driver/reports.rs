@@ -46,6 +46,8 @@ pub(crate) enum Report {
     ConditionChanged(GroupId, GroupCondition),
     /// A request to the engine.
     EngineRequest(GroupId, EngineRequest),
+    /// The response to a `Flush` notice.
+    GroupFlushed(GroupId),
     /// This many more bytes were applied but cannot be written to disk.
     UnstoredBytes(usize),
     /// The engine rejected a command because it has failed.

@@ -15,7 +15,7 @@ use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry};
 
 /// The number of batch items that are decoded before the first of them is applied.
 const PREFETCH_ITEMS: usize = 32;
-/// The feature level from which a session keeps a short reply in place of one above [`SESSION_REPLY_BYTES_MAX`].
+/// The feature level from which a session keeps a short reply in place of one above [`SESSION_REPLY_BYTES_MAX`], or one with erased data.
 const SHORT_REPLY_LEVEL: u32 = 4;
 /// The size limit of a session's reply, which every member builds and stores.
 const SESSION_REPLY_BYTES_MAX: usize = 2 << 20;
@@ -134,20 +134,25 @@ fn apply_command<M: StateMachine>(
     let is_legacy = cx.settings.configuration.level < SHORT_REPLY_LEVEL;
     let session_bytes_max = command.session.map(|_| if is_legacy { LEGACY_SESSION_REPLY_BYTES_MAX } else { SESSION_REPLY_BYTES_MAX });
     let time_ms = context.time_ms;
-    let step = state.machine.begin_apply(&body, &ApplyContext { time_ms }, ReplyNeeds::new(context.is_local, session_bytes_max));
+    let mut reply_needs = ReplyNeeds::new(context.is_local, session_bytes_max);
+    reply_needs.can_redact = !is_legacy;
+    let step = state.machine.begin_apply(&body, &ApplyContext { time_ms }, reply_needs);
     state.applied_table.record_for_replay(|| ReplayEntry::Command { body, time_ms });
-    complete_command(step, command, context, &mut state.applied_table, out)
+    complete_command(step, command, context, state, out)
 }
 
 /// Emits the replies of a finished command, or returns the command if it is still pending.
-pub(super) fn complete_command(
+pub(super) fn complete_command<M: StateMachine>(
     step: ApplyStep,
     command: PendingCommand,
     context: &BatchContext,
-    applied_table: &mut AppliedTable,
+    AppliedState { machine, applied_table, .. }: &mut AppliedState<M>,
     out: &mut Output,
 ) -> Option<PendingCommand> {
     let ApplyStep::Done { client_reply, session_reply } = step else { return Some(command) };
+    if let Some(redactor) = machine.take_reply_redactor() {
+        applied_table.redact_replies(redactor);
+    }
     if let Some(position) = command.session {
         applied_table.cache_reply(position, session_reply);
     }

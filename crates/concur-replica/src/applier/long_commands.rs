@@ -21,7 +21,7 @@ impl Applier {
         let Some(suspended_batch) = self.suspended_batch.take() else { return false };
         let SuspendedBatch { mut context, command, mut remaining_items } = *suspended_batch;
         let step = components.state.machine.continue_apply();
-        let pending_command = complete_command(step, command, &context, &mut components.state.applied_table, out)
+        let pending_command = complete_command(step, command, &context, components.state, out)
             .or_else(|| remaining_items.find_map(|item| self.apply_item(item, &mut context, components, out)));
         if let Some(command) = pending_command {
             self.suspended_batch = Some(Box::new(SuspendedBatch { context, command, remaining_items }));

@@ -58,6 +58,8 @@ struct SharedFile {
     /// The longest sync since it was last taken, in nanoseconds; 0 if there was none.
     slowest_sync_ns: AtomicU64,
     failure: OnceLock<io::Error>,
+    /// Whether the file's contents are being freed, so that reads may fail.
+    is_discarded: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -110,6 +112,7 @@ impl PacedFile {
             is_flushing: AtomicBool::new(false),
             slowest_sync_ns: AtomicU64::new(0),
             failure: OnceLock::new(),
+            is_discarded: AtomicBool::new(false),
         })))
     }
 
@@ -146,6 +149,30 @@ impl PacedFile {
                 self.0.is_flushing.store(false, Ordering::Release);
             }
         }
+    }
+
+    /// Whether the background flush lags so far that more writes would soon block.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.buffered_bytes() >= 2 * BACKGROUND_FLUSH_BYTES
+    }
+
+    /// Drops all later writes, because the file is no longer needed.
+    pub(super) fn stop_writing(&self) {
+        self.mark_failed(io::Error::other("the file was replaced"));
+    }
+
+    /// Gradually frees the blocks of a file that has no name any more, even if it is still being read.
+    pub(super) fn discard(&self) -> io::Result<()> {
+        let file = lock(&self.0.write_lock).try_clone()?;
+        if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0 {
+            return Ok(());
+        }
+        self.0.is_discarded.store(true, Ordering::SeqCst);
+        crate::log::file_disk::free_in_steps(file)
+    }
+
+    pub(super) fn is_discarded(&self) -> bool {
+        self.0.is_discarded.load(Ordering::SeqCst)
     }
 
     fn buffered_bytes(&self) -> usize {

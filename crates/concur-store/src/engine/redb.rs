@@ -16,6 +16,7 @@ mod block;
 mod error;
 mod map_reader;
 mod map_writer;
+mod rewrite;
 mod shared_state;
 mod tables;
 mod verification;
@@ -30,17 +31,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
-use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
+use redb::{CompactionError, Database, Durability, Error, ReadTransaction, WriteTransaction};
 
 use self::error::engine_error;
 use self::map_writer::MapLayout;
+use self::rewrite::{MapChange, Rewrite};
 use self::shared_state::SharedState;
 pub use self::shared_state::{RedbStoredState, StoredStates};
 pub use self::tables::ENGINE_FORMAT_VERSION;
 use self::tables::{GROUPS, META, MapTables, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
 use super::paced_file::PacedFile;
 use super::thread::batch_bytes;
-use super::{Engine, EngineError, EngineReader, GroupWrite, WriteBatch};
+use super::{Engine, EngineError, EngineReader, GroupWrite, RewriteOptions, RewriteProgress, WriteBatch};
 use crate::files::{is_out_of_space, sync_directory};
 
 /// An install syncs after this many bytes, so that its final sync does not grow with the state.
@@ -56,6 +58,7 @@ pub struct RedbEngine {
     pending_installs: BTreeMap<GroupId, PendingInstall>,
     /// The last generation started for each group. A process never reuses one, so a [`RedbStoredState`] never shows another state.
     last_generations: BTreeMap<GroupId, u64>,
+    rewrite: Option<Box<Rewrite>>,
     format: u64,
     file: PacedFile,
     path: PathBuf,
@@ -82,7 +85,7 @@ impl RedbEngine {
     pub fn open_lazily(path: &Path, cache_bytes: usize, verified_bytes_max: u64) -> Result<RedbEngine, EngineError> {
         let file_bytes = fs::metadata(path).map_or(0, |metadata| metadata.len());
         if file_bytes == 0 {
-            return Self::create(path, cache_bytes, |_| Ok(()));
+            return Self::create(path, cache_bytes);
         }
         // An interrupted rewrite may have left a large file. If it cannot be removed, the next rewrite reports the error.
         drop(fs::remove_file(path.with_extension("new")));
@@ -115,11 +118,19 @@ impl RedbEngine {
 
     fn from_database((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
         let (shared, path) = (Arc::new(SharedState::new(database, file.clone(), path)), path.to_owned());
-        Self { shared, pending_installs: BTreeMap::new(), last_generations: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
+        let (pending_installs, last_generations) = Default::default();
+        Self { shared, pending_installs, last_generations, rewrite: None, format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
-    /// Creates and fills a new file, which atomically replaces any existing one. After an error the old file remains.
-    fn create(path: &Path, cache_bytes: usize, fill: impl FnOnce(&mut Self) -> Result<(), EngineError>) -> Result<Self, EngineError> {
+    /// Creates an empty file, which appears atomically.
+    fn create(path: &Path, cache_bytes: usize) -> Result<Self, EngineError> {
+        let (engine, temporary_path) = Self::create_temporary(path, cache_bytes)?;
+        engine.rename_from(&temporary_path)?;
+        Ok(engine)
+    }
+
+    /// Creates an empty file under a temporary name, and returns that name too.
+    fn create_temporary(path: &Path, cache_bytes: usize) -> Result<(Self, PathBuf), EngineError> {
         let temporary_path = path.with_extension("new");
         match fs::remove_file(&temporary_path) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
@@ -131,51 +142,30 @@ impl RedbEngine {
             verification::open_verified(&temporary_path, cache_bytes).map_err(engine_error("create")).and_then(|database_and_file| {
                 let mut engine = Self::from_database(database_and_file, path, cache_bytes);
                 engine.finish_opening()?;
-                fill(&mut engine)?;
-                fs::rename(&temporary_path, path).map_err(engine_error("create"))?;
                 Ok(engine)
             });
         // Frees the space. If the file cannot be removed, the next attempt removes it.
         let engine = create_result.inspect_err(|_| drop(fs::remove_file(&temporary_path)))?;
-        if let Err(error) = sync_directory(path.parent().unwrap_or(Path::new("."))) {
-            engine.file.mark_failed(error);
-        }
-        engine.file.set_urgent(false);
-        Ok(engine)
+        Ok((engine, temporary_path))
     }
 
-    /// Durably copies every state, including staged ones, into an empty engine.
-    fn copy_to(&self, target_engine: &mut Self) -> Result<(), EngineError> {
-        if self.format > PLAIN_FORMAT {
-            target_engine.pack()?;
+    /// Gives a complete file its name. It atomically replaces any existing one, which remains after an error.
+    fn rename_from(&self, temporary_path: &Path) -> Result<(), EngineError> {
+        fs::rename(temporary_path, &self.path).map_err(engine_error("create"))?;
+        if let Err(error) = sync_directory(self.path.parent().unwrap_or(Path::new("."))) {
+            self.file.mark_failed(error);
         }
-        let source = self.shared.database().begin_read().map_err(engine_error("read"))?;
-        for (map, _) in list_maps(source.list_tables().map_err(engine_error("read"))?) {
-            let (mut start_key, mut has_more) = (Vec::new(), true);
-            while has_more {
-                let chunk =
-                    self.shared.guard_read(|| map_reader::read_chunk(&source, &map, &mut start_key)).map_err(engine_error("read"))?;
-                let batch: WriteBatch = chunk.into_iter().map(|(key, value)| (key, Some(value))).collect();
-                target_engine.run_transaction(false, |transaction| target_engine.write_batch_to_map(transaction, &map, &batch))?;
-                has_more = !batch.is_empty();
-            }
-        }
-        target_engine.run_transaction(true, |transaction| {
-            for group in source.open_table(GROUPS)?.iter()? {
-                let (group, state) = group?;
-                transaction.open_table(GROUPS)?.insert(group.value(), state.value())?;
-            }
-            Ok(())
-        })
+        self.file.set_urgent(false);
+        Ok(())
     }
 
-    /// Switches to another database.
-    fn switch_database(&mut self, database: Arc<Database>, file: PacedFile) {
-        let old_database = std::mem::replace(&mut *self.shared.database_mut(), database);
+    /// Switches to another database, and returns the old one. Closing is slow, so it happens outside the lock, where it does not block
+    /// readers.
+    fn switch_database(&mut self, database: Arc<Database>, file: PacedFile) -> Arc<Database> {
+        let mut current_database = self.shared.database_mut();
         *self.shared.file.lock().unwrap_or_else(PoisonError::into_inner) = file.clone();
         std::mem::replace(&mut self.file, file).disable_reads();
-        // Closing is slow, so it happens outside the lock, where it does not block readers.
-        drop(old_database);
+        std::mem::replace(&mut *current_database, database)
     }
 
     /// Removes a file whose creation was interrupted: it lacks the magic number, which is written last. Call this only if nothing can have
@@ -290,6 +280,12 @@ impl Engine for RedbEngine {
     }
 
     fn apply(&mut self, writes: &[GroupWrite], is_durable: bool) -> Result<(), EngineError> {
+        for write in writes {
+            if self.rewrite.is_some() {
+                let map = MapTables::for_state(write.group, self.generation(write.group)?);
+                self.mirror(|| MapChange::Put(map, write.batch.clone()));
+            }
+        }
         self.run_transaction(is_durable, |transaction| {
             let mut groups = transaction.open_table(GROUPS)?;
             for write in writes {
@@ -309,6 +305,7 @@ impl Engine for RedbEngine {
 
     fn write_index(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
         let index = MapTables::for_state(group, self.generation(group)?).index();
+        self.mirror(|| MapChange::Put(index.clone(), batch.clone()));
         self.run_transaction(false, |transaction| self.write_batch_to_map(transaction, &index, batch))
     }
 
@@ -330,6 +327,10 @@ impl Engine for RedbEngine {
         let next_generation = self.generation(group)?.max(self.last_generations.get(&group).copied().unwrap_or(0)) + 1;
         self.last_generations.insert(group, next_generation);
         let aborted_install = self.pending_installs.insert(group, PendingInstall { generation: next_generation, unsynced_bytes: 0 });
+        if let Some(aborted_install) = &aborted_install {
+            self.mirror(|| MapChange::Delete(MapTables::for_state(group, aborted_install.generation)));
+        }
+        self.mirror(|| MapChange::Put(MapTables::for_state(group, next_generation), WriteBatch::new()));
         self.file.set_urgent(true);
         self.run_transaction(false, |transaction| {
             aborted_install
@@ -340,17 +341,20 @@ impl Engine for RedbEngine {
 
     fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
         let (map, is_durable) = self.advance_install(group, batch_bytes(batch))?;
+        self.mirror(|| MapChange::Put(map.clone(), batch.clone()));
         self.run_transaction(is_durable, |transaction| self.write_batch_to_map(transaction, &map, batch))
     }
 
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
         let (map, is_durable) = self.advance_install(group, entries.size_bytes())?;
+        self.mirror(|| MapChange::Put(map.clone(), entries.to_vec().into_iter().map(|(key, value)| (key, Some(value))).collect()));
         let changes = entries.iter().map(|(key, value)| (key, Some(value)));
         self.run_transaction(is_durable, |transaction| map_writer::put(transaction, &map, self.map_layout(transaction, &map)?, changes))
     }
 
     fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
         let Some(aborted_install) = self.pending_installs.remove(&group) else { return Ok(()) };
+        self.mirror(|| MapChange::Delete(MapTables::for_state(group, aborted_install.generation)));
         self.run_transaction(false, |transaction| MapTables::for_state(group, aborted_install.generation).delete(transaction))
             .inspect(|()| self.set_urgent(false))
     }
@@ -358,6 +362,7 @@ impl Engine for RedbEngine {
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
         let next_generation = self.pending_installs.remove(&group).ok_or_else(no_install_error)?.generation;
         let current_map = MapTables::for_state(group, self.generation(group)?);
+        self.mirror(|| MapChange::Delete(current_map.clone()));
         let finish = |transaction: &WriteTransaction| {
             transaction.open_table(GROUPS)?.insert(group.0, (next_generation, &mark[..]))?;
             current_map.delete(transaction)
@@ -377,17 +382,28 @@ impl Engine for RedbEngine {
     }
 
     fn rewrite(&mut self, free_bytes: u64) -> Result<(), EngineError> {
-        self.verify()?;
-        let stats = self.begin_write(false)?.stats().map_err(engine_error("read"))?;
-        // Allow for partly filled pages.
-        let needed_bytes = (stats.stored_bytes() + stats.metadata_bytes()) * 3 / 2 + (2 << 20);
-        if needed_bytes > free_bytes {
-            let message = format!("it needs {needed_bytes} bytes, but only {free_bytes} are free");
-            return Err(EngineError { operation: "write a new file", full: true, message });
+        let mut rewrite = Rewrite::begin(self, RewriteOptions { free_bytes, headroom_bytes: 0, is_scrub: false })?;
+        rewrite.copy_all(self)?;
+        rewrite.finish(self).map(drop)
+    }
+
+    fn begin_rewrite(&mut self, options: RewriteOptions) -> Result<(), EngineError> {
+        self.rewrite = Some(Rewrite::begin(self, options)?);
+        Ok(())
+    }
+
+    fn continue_rewrite(&mut self) -> Result<RewriteProgress, EngineError> {
+        let no_rewrite_error = || EngineError { operation: "write a new file", full: false, message: "no rewrite is in progress".into() };
+        let mut rewrite = self.rewrite.take().ok_or_else(no_rewrite_error)?;
+        if rewrite.copy_step(self)? {
+            return rewrite.finish(self);
         }
-        let new_engine = Self::create(&self.path, self.cache_bytes, |new_engine| self.copy_to(new_engine))?;
-        self.switch_database(new_engine.shared.database().clone(), new_engine.file.clone());
-        self.stall_error().map_or(Ok(()), Err)
+        self.rewrite = Some(rewrite);
+        Ok(RewriteProgress::Pending)
+    }
+
+    fn abort_rewrite(&mut self) {
+        self.rewrite = None;
     }
 
     fn has_open_views(&self) -> bool {

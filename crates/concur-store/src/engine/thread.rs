@@ -4,27 +4,34 @@
 //! Consecutive queued writes are coalesced into one transaction. A transaction is made durable after a number of bytes or transactions, or
 //! on request. There is no timer: the owner sends [`EngineCommand::Sync`] if it wants periodic syncs.
 //!
+//! A defragmentation or a scrub copies the state in steps, one after each command. Without commands, each step is followed by a pause as
+//! long as the step took.
+//!
 //! While the engine is stalled, commands are executed but nothing is reported as durable. Any other error is reported once. From then on
 //! every command is rejected, and queued commands are dropped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
 
-use super::{Engine, EngineError, EngineReader, GroupWrite, WriteBatch};
+use super::{Engine, EngineError, EngineReader, GroupWrite, RewriteOptions, RewriteProgress, WriteBatch};
 
 /// The bytes charged for a command in addition to its keys and values.
 const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// Above this backlog the engine stops pausing between writes, because an epoch change or a joining member waits for it to catch up.
 const URGENT_BACKLOG_BYTES: usize = 1 << 20;
+
+/// The shortest pause between two steps of a rewrite.
+const REWRITE_PAUSE_MIN: Duration = Duration::from_micros(500);
+const REWRITE_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Limits and intervals of an [`EngineThread`].
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +87,18 @@ pub enum EngineCommand {
     Barrier(u64),
     /// Return unused space to the file system, and report whether that succeeded. Blocks readers meanwhile.
     Compact(u64),
-    /// Like `Compact`, but writes a new file without blocking readers, if it fits. The fields are the id and the free disk space in bytes.
+    /// Like `Compact`, but writes a new file without blocking readers or later commands, if it fits. The fields are the id and the free
+    /// disk space in bytes.
     Defragment(u64, u64),
+    /// Write a new file without removed data, and report [`EngineEvent::Scrubbed`]. Later commands do not wait for it.
+    Scrub {
+        /// The free disk space.
+        free_bytes: u64,
+        /// The part of it that the new file must leave free.
+        headroom_bytes: u64,
+    },
+    /// Make an unfinished scrub fail.
+    AbortScrub,
     /// End a stall by writing a new file, if it fits into this many free bytes.
     Rewrite(u64),
 }
@@ -101,6 +118,8 @@ pub enum EngineEvent {
     Stalled(EngineError),
     /// The result of [`EngineCommand::Rewrite`].
     Rewritten(Result<(), EngineError>),
+    /// The result of [`EngineCommand::Scrub`]: the size of the keys and values that were copied.
+    Scrubbed(Result<u64, EngineError>),
     /// The engine failed. This is the last event.
     Failed(EngineError),
 }
@@ -146,6 +165,7 @@ impl EngineThread {
             unsynced_bytes: 0,
             unsynced_transaction_count: 0,
             is_stalled: false,
+            rewrites: VecDeque::new(),
             is_sync_awaited: is_sync_awaited.clone(),
         };
         let thread = thread::Builder::new().name("engine".into()).spawn(move || worker.run())?;
@@ -212,6 +232,14 @@ impl std::fmt::Debug for EngineThread {
     }
 }
 
+/// A request for an incremental rewrite.
+struct RewriteRequest {
+    options: RewriteOptions,
+    /// The command's id, if it is a defragmentation.
+    defragment_id: Option<u64>,
+    has_begun: bool,
+}
+
 struct Worker<E, R> {
     engine: E,
     options: EngineOptions,
@@ -225,6 +253,8 @@ struct Worker<E, R> {
     unsynced_transaction_count: usize,
     /// Whether a stall was reported.
     is_stalled: bool,
+    /// The first rewrite is in progress, and the others wait for it.
+    rewrites: VecDeque<RewriteRequest>,
     /// Whether a caller is waiting for the next sync.
     is_sync_awaited: Arc<AtomicBool>,
 }
@@ -248,7 +278,58 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             let is_last_sync = command == EngineCommand::Sync && backlog_bytes == COMMAND_OVERHEAD_BYTES;
             let is_awaited = self.is_sync_awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
             self.engine.set_urgent(is_awaited || backlog_bytes > URGENT_BACKLOG_BYTES);
-            next_command = self.execute(command)?.or_else(|| self.commands.recv().ok());
+            let dequeued_command = self.execute(command)?;
+            next_command = self.await_command(dequeued_command)?;
+        }
+        self.engine.abort_rewrite();
+        Ok(())
+    }
+
+    /// Advances the rewrites until there is a command, and at least once. Returns `None` if the handle was dropped.
+    fn await_command(&mut self, dequeued_command: Option<EngineCommand>) -> Result<Option<EngineCommand>, EngineError> {
+        while !self.rewrites.is_empty() {
+            let started_at = Instant::now();
+            self.advance_rewrite()?;
+            if dequeued_command.is_some() {
+                break;
+            }
+            match self.commands.recv_timeout(started_at.elapsed().clamp(REWRITE_PAUSE_MIN, REWRITE_PAUSE_MAX)) {
+                Err(RecvTimeoutError::Timeout) => {}
+                result => return Ok(result.ok()),
+            }
+        }
+        Ok(dequeued_command.or_else(|| self.commands.recv().ok()))
+    }
+
+    /// Does one step of the first rewrite.
+    fn advance_rewrite(&mut self) -> Result<(), EngineError> {
+        let Some(request) = self.rewrites.front_mut() else { return Ok(()) };
+        let result = match self.engine.stall_error() {
+            // The owner ends a stall with a rewrite of its own, which needs the space.
+            Some(error) => Err(error),
+            None if std::mem::replace(&mut request.has_begun, true) => self.engine.continue_rewrite(),
+            None => self.engine.begin_rewrite(request.options).map(|()| RewriteProgress::Pending),
+        };
+        match result {
+            Ok(RewriteProgress::Pending) => Ok(()),
+            Ok(RewriteProgress::Done { copied_bytes }) => self.end_rewrite(0, Ok(copied_bytes)),
+            Err(error) if error.is_damage() => Err(error),
+            Err(error) => self.end_rewrite(0, Err(error)),
+        }
+    }
+
+    /// Removes a rewrite from the queue, and reports its result.
+    fn end_rewrite(&mut self, index: usize, result: Result<u64, EngineError>) -> Result<(), EngineError> {
+        let Some(request) = self.rewrites.remove(index) else { return Ok(()) };
+        match result {
+            Ok(_) => self.report_durable(),
+            Err(_) if request.has_begun => self.engine.abort_rewrite(),
+            Err(_) => {}
+        }
+        match (request.defragment_id, result) {
+            (Some(id), Ok(_)) => (self.on_event)(EngineEvent::Completed(id, true)),
+            (Some(id), Err(_)) => drop(self.execute(EngineCommand::Compact(id))?),
+            (None, result) => (self.on_event)(EngineEvent::Scrubbed(result)),
         }
         Ok(())
     }
@@ -318,12 +399,22 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 let is_compacted = !self.is_stalled && self.call_engine(E::compact)?;
                 (self.on_event)(EngineEvent::Completed(id, is_compacted));
             }
+            EngineCommand::Defragment(id, _) if self.is_stalled || self.engine.has_open_views() => {
+                return self.execute(EngineCommand::Compact(id));
+            }
             EngineCommand::Defragment(id, free_bytes) => {
-                if self.is_stalled || self.engine.has_open_views() || self.rewrite(free_bytes)?.is_err() {
-                    return self.execute(EngineCommand::Compact(id));
+                let options = RewriteOptions { free_bytes, headroom_bytes: 0, is_scrub: false };
+                self.rewrites.push_back(RewriteRequest { options, defragment_id: Some(id), has_begun: false });
+            }
+            EngineCommand::Scrub { free_bytes, headroom_bytes } => {
+                let options = RewriteOptions { free_bytes, headroom_bytes, is_scrub: true };
+                self.rewrites.push_back(RewriteRequest { options, defragment_id: None, has_begun: false });
+            }
+            EngineCommand::AbortScrub => {
+                if let Some(index) = self.rewrites.iter().position(|request| request.options.is_scrub) {
+                    let message = "the scrub was aborted".into();
+                    self.end_rewrite(index, Err(EngineError { operation: "write a new file", full: false, message }))?;
                 }
-                self.report_durable();
-                (self.on_event)(EngineEvent::Completed(id, true));
             }
             EngineCommand::Rewrite(free_bytes) => {
                 let rewrite_result = self.rewrite(free_bytes)?;
@@ -402,6 +493,8 @@ fn command_bytes(command: &EngineCommand) -> usize {
         | EngineCommand::AbortInstall(_)
         | EngineCommand::Barrier(_)
         | EngineCommand::Defragment(..)
+        | EngineCommand::Scrub { .. }
+        | EngineCommand::AbortScrub
         | EngineCommand::Rewrite(_)
         | EngineCommand::Compact(_) => COMMAND_OVERHEAD_BYTES,
     }

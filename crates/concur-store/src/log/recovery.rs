@@ -140,6 +140,7 @@ fn list_segments<D: Disk>(disk: D, options: LogOptions) -> Result<Log<D>, LogErr
         pending_truncations: Vec::new(),
         written_truncations: Vec::new(),
         pending_frame: AlignedBuffer::default(),
+        scrub: None,
         failure: None,
     })
 }

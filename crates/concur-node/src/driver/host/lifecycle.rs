@@ -29,6 +29,7 @@ impl Host {
                 ControlRequest::Start(source, reply) => self.handle_start(source, reply),
                 ControlRequest::StopById(id, reply) => self.begin_stop(id, reply),
                 ControlRequest::Erase(id, reply) => self.handle_erase(id, reply),
+                ControlRequest::Scrub(reply) => self.scrubs.request(reply),
                 ControlRequest::Configure(id, settings, reply) => {
                     if let Some(group) = self.groups.get(&id) {
                         self.resources.group_table.configure(&group.entry, (*settings).clone());
@@ -198,6 +199,7 @@ impl Host {
         let Some((group, stopping_group)) = self.groups.remove(&id).zip(self.stopping_groups.remove(&id)) else { return };
         tracing::info!(namespace = group.name, "stopped the group");
         self.stopped_groups.insert(id, records);
+        self.scrubs.handle_group_flushed(id);
         self.awaited_checkpoint.take_if(|awaited_group| *awaited_group == id);
         self.membership.listings.retain(|listing| listing.id != id);
         self.update_peers();

@@ -102,7 +102,7 @@ impl Host {
     pub(super) fn start_log_sync(&mut self) -> Result<(), NodeError> {
         let writer = &mut self.resources.log_writer;
         let frame_bytes = writer.log.pending_bytes();
-        if writer.is_busy() || (frame_bytes == 0 && !writer.log.is_checkpointing()) {
+        if writer.is_busy() || (frame_bytes == 0 && !writer.log.is_checkpointing() && !writer.log.is_scrubbing()) {
             return Ok(());
         }
         match writer.log.write() {
@@ -181,6 +181,7 @@ impl Host {
             self.set_log_full(self.resources.log_writer.log.is_full());
             self.request_due_checkpoint();
         }
+        self.finish_scrub_if_complete();
         self.needs_flush |= !self.log_state.buffered_waiters.is_empty();
     }
 
@@ -225,10 +226,12 @@ impl Host {
         if self.awaited_checkpoint.is_some() || log.is_checkpointing() {
             return;
         }
+        let scrubbed_group = log.group_blocking_scrub();
         let idle_group = log
             .oldest_retaining_group()
             .filter(|(_, position)| log.written_position().0 - position.0 > IDLE_CHECKPOINT_INTERVALS * checkpoint_bytes)
             .map(|(id, _)| id);
+        let idle_group = scrubbed_group.or(idle_group);
         if let Some((&id, records)) = idle_group.and_then(|id| self.stopped_groups.get_key_value(&id)) {
             return self.resources.log_writer.log.checkpoint_lazily(id, records.clone().into_iter());
         }
@@ -236,7 +239,8 @@ impl Host {
             true => group.condition.stored_position > group.stored_position_at_checkpoint,
             false => idle_group == Some(id),
         };
-        if let Some(id) = self.groups.iter().find_map(|(&id, group)| is_due(id, group).then_some(id)) {
+        let scrubbed_group = scrubbed_group.filter(|id| self.groups.contains_key(id));
+        if let Some(id) = scrubbed_group.or_else(|| self.groups.iter().find_map(|(&id, group)| is_due(id, group).then_some(id))) {
             self.awaited_checkpoint = Some(id);
             self.notify_group(id, GroupNotice::WriteCheckpoint);
         }

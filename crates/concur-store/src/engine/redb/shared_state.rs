@@ -41,6 +41,7 @@ struct MapView {
     transaction: ReadTransaction,
     map: MapTables,
     unverified_marker_path: PathBuf,
+    file: PacedFile,
     _database: Arc<Database>,
 }
 
@@ -93,11 +94,13 @@ impl EngineReader for SharedState {
 
     fn view(&self, group: GroupId) -> Result<Option<StateView>, EngineError> {
         self.wait_until_verified()?;
-        let database = self.database().clone();
+        let database_guard = self.database();
+        let (database, file) = (database_guard.clone(), self.file.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        drop(database_guard);
         let transaction = database.begin_read().map_err(engine_error("read"))?;
         let Some((map, mark)) = current_state(&transaction, group).map_err(engine_error("read"))? else { return Ok(None) };
         let map_view =
-            Arc::new(MapView { transaction, map, unverified_marker_path: self.unverified_marker_path.clone(), _database: database });
+            Arc::new(MapView { transaction, map, unverified_marker_path: self.unverified_marker_path.clone(), file, _database: database });
         let scan_view = map_view.clone();
         Ok(Some(StateView {
             scan: Some(Box::new(move |visit| scan_view.scan(visit))),
@@ -124,8 +127,17 @@ impl EngineReader for SharedState {
 
 impl MapView {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> {
-        guard_read(&self.unverified_marker_path, || map_reader::scan(&self.transaction, &self.map, &[], visit))
-            .map_err(engine_error("read"))
+        self.read(|| map_reader::scan(&self.transaction, &self.map, &[], visit))
+    }
+
+    /// Runs code that reads the view. A failure shows no corruption if a scrub has discarded the view's file.
+    fn read<T>(&self, operation: impl FnOnce() -> Result<T, Error>) -> Result<T, EngineError> {
+        match catch_corruption(operation) {
+            Err(_) if self.file.is_discarded() => {
+                Err(EngineError { operation: "read", full: false, message: "a scrub has replaced its file; try again".into() })
+            }
+            result => guard_read(&self.unverified_marker_path, || result).map_err(engine_error("read")),
+        }
     }
 
     /// Iterates over all entries, and ends after an error.
@@ -134,9 +146,9 @@ impl MapView {
         Box::new(std::iter::from_fn(move || {
             if chunk.len() == 0 {
                 let mut cursor = from.take()?;
-                match guard_read(&self.unverified_marker_path, || map_reader::read_chunk(&self.transaction, &self.map, &mut cursor)) {
+                match self.read(|| map_reader::read_chunk(&self.transaction, &self.map, &mut cursor)) {
                     Ok(next_chunk) => (from, chunk) = (Some(cursor), next_chunk.into_iter()),
-                    Err(source) => return Some(Err(engine_error("read")(source))),
+                    Err(error) => return Some(Err(error)),
                 }
             }
             chunk.next().map(Ok)

@@ -41,6 +41,10 @@ impl MapTables {
         Self::from_name(&format!("{}-index", self.name))
     }
 
+    pub(super) fn is_index(&self) -> bool {
+        self.name.ends_with("-index")
+    }
+
     pub(super) fn plain(&self) -> TableDefinition<'_, RawBytes, RawBytes> {
         TableDefinition::new(&self.name)
     }
