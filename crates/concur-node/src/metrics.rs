@@ -74,10 +74,7 @@ impl Default for NodeMetrics {
 impl NodeMetrics {
     pub(crate) fn observe_sync(&self, target: SyncTarget, elapsed: Duration) {
         match target {
-            SyncTarget::Log => {
-                self.wal_sync_seconds.observe(elapsed.as_secs_f64());
-                self.peers.resources.record_sync(elapsed);
-            }
+            SyncTarget::Log => self.wal_sync_seconds.observe(elapsed.as_secs_f64()),
             SyncTarget::Scrub => self.scrub_seconds.observe(elapsed.as_secs_f64()),
             SyncTarget::Engine => self.engine_sync_seconds.observe(elapsed.as_secs_f64()),
         }
