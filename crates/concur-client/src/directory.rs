@@ -9,8 +9,9 @@ use concur_proto::concur::v1 as pb;
 use std::time::Instant;
 
 pub use concur_directory::{
-    ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
+    AuditChain, AuditEntry, AuditEvent, AuditFileError, Backup, ClusterView, CopyState, DirectoryError, DirectoryRequest, ErasureReceipt,
+    ErasureView, History, HolderCause, NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
+    NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionRule, RegionView, Stay, Survival,
 };
 
 /// A client of the cluster's directory. If the primary namespace has auth enabled, [`Options::token`] must belong to its `root`.
@@ -55,7 +56,7 @@ impl Directory {
     ///
     /// As for [`Client::open`].
     pub fn open(options: Options) -> Result<Self, ClientError> {
-        Ok(Self { client: Client::open(Options { namespace: PRIMARY_ALIAS.into(), ..options })? })
+        Ok(Self { client: Client::open(Options { namespace: PRIMARY_ALIAS.into(), prefer_nearest: false, ..options })? })
     }
 
     /// Sends a request, and returns the cluster's state once the directory has recorded it. Nodes and namespaces follow in the background.
@@ -65,8 +66,41 @@ impl Directory {
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Client`] if the caller is not `root`, or the
     /// timeout expires.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
-        let (inner, (mut request, dry_run)) = (&*self.client.inner, request.into_parts(random_nonzero()));
-        let mut retry_state = RetryState::new(inner, Instant::now() + inner.options.timeout, !dry_run && request != AdminRequest::List);
+        let (request, dry_run) = request.into_parts(random_nonzero());
+        Ok(self.administer(request, dry_run).await?.into_view())
+    }
+
+    /// Reads the audit log, which [`History::replay`] interprets, and the cluster's state at its end. If the cluster has no directory, the
+    /// entries describe the responding node's namespaces, and have no times.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send).
+    pub async fn audit_entries(&self) -> Result<(Vec<AuditEntry>, ClusterView), AdminError> {
+        let mut entries = Vec::new();
+        loop {
+            let mut reply = self.administer(AdminRequest::ReadAudit(entries.len() as u64), false).await?;
+            let is_last_page = reply.audit.entries.is_empty();
+            entries.append(&mut reply.audit.entries);
+            if is_last_page || entries.len() as u64 >= reply.audit.total_count {
+                return Ok((entries, reply.into_view()));
+            }
+        }
+    }
+
+    /// Reads the audit log as the lines of a file that [`AuditChain`] can verify. It is empty if the cluster has no directory.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send).
+    pub async fn audit_log(&self) -> Result<Vec<String>, AdminError> {
+        let ((entries, view), mut chain) = (self.audit_entries().await?, AuditChain::default());
+        Ok(entries.into_iter().filter(|_| view.has_directory).map(|entry| chain.write(entry)).collect())
+    }
+
+    async fn administer(&self, mut request: AdminRequest, dry_run: bool) -> Result<AdminReply, AdminError> {
+        let inner = &self.client.inner;
+        let mut retry_state = RetryState::new(inner, Instant::now() + inner.options.timeout, !dry_run && !request.is_read_only());
         let malformed = |malformed: concur_core::Malformed| ClientError::Malformed(malformed.what);
         loop {
             let message = pb::AdministerRequest { request: request.to_bytes(), dry_run };
@@ -84,7 +118,7 @@ impl Directory {
                 }
             };
             if reply.rejection.is_empty() {
-                return Ok(AdminReply::from_bytes(&reply.reply).map_err(malformed)?.into_view());
+                return Ok(AdminReply::from_bytes(&reply.reply).map_err(malformed)?);
             }
             let is_removal = matches!(request, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. });
             match DirectoryError::from_bytes(&reply.rejection).map_err(malformed)? {

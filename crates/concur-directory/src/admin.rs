@@ -1,13 +1,15 @@
 //! Operators' requests, and their validation against the directory.
 
 use crate::planner::choose_voters;
+use crate::scrub::ERASURES_MAX;
 use crate::{
-    Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX,
-    Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX, RegionRule,
+    AuditPage, Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX,
+    NODES_MAX, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX,
+    RegionRule,
 };
 use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use bytes::Bytes;
-use concur_core::{Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
+use concur_core::{Epoch, Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,6 +17,7 @@ use std::net::SocketAddr;
 const NAME_CHARS_MAX: usize = 64;
 const NODE_NAME_CHARS_MAX: usize = 253;
 const REGIONS_MAX: usize = 256;
+const OBSERVERS_MAX: usize = 32;
 const SHARE_MAX: u32 = 100;
 
 /// An operator's request. Every request may be repeated.
@@ -72,6 +75,30 @@ pub enum AdminRequest {
         /// Whether to free the name although some holders cannot be reached.
         force: bool,
     },
+    /// Founds the directory, if the cluster has none.
+    Found,
+    /// Reads a page of the audit log, from the entry with this index.
+    ReadAudit(u64),
+    /// Scrubs erased keys from the files of every node that may have them.
+    Erase {
+        /// A random id, which makes a retry harmless.
+        id: u64,
+        /// The namespace.
+        name: String,
+        /// The epoch in which the namespace erased the keys from its state.
+        epoch: u64,
+        /// The number of keys that it deleted.
+        key_count: u64,
+        /// Its revision afterwards.
+        revision: u64,
+    },
+}
+
+impl AdminRequest {
+    /// Whether it only reads.
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Self::List | Self::ReadAudit(_))
+    }
 }
 
 /// The changes of a namespace's specification. A field that is `None` stays as it is.
@@ -84,6 +111,8 @@ pub struct NamespaceUpdate {
     pub members: Option<Vec<String>>,
     /// The regions in which it may be.
     pub regions: Option<RegionRule>,
+    /// The members that do not vote.
+    pub observers: Option<Vec<String>>,
     /// Its settings.
     pub settings: NamespaceSettings,
 }
@@ -106,6 +135,8 @@ pub struct AdminReply {
     pub configured_settings: BTreeMap<GroupId, NamespaceSettings>,
     /// The namespaces that cannot serve clients, as far as the responding node can tell.
     pub outages: BTreeMap<GroupId, Outage>,
+    /// The page that [`AdminRequest::ReadAudit`] asked for.
+    pub audit: AuditPage,
 }
 
 /// What a request is validated against, besides the directory.
@@ -132,7 +163,7 @@ impl Directory {
     /// A [`DirectoryError`] that names the cause and the remedy.
     pub fn prepare(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         match request {
-            AdminRequest::List => Ok(None),
+            AdminRequest::List | AdminRequest::Found | AdminRequest::ReadAudit(_) => Ok(None),
             AdminRequest::AddRegion { name, jurisdictions } => self.prepare_region(name, &jurisdictions),
             AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer).map(Some),
             AdminRequest::DrainNode(name) => {
@@ -151,11 +182,40 @@ impl Directory {
                 let configuration = self.first_configuration(&strategy, is_per_key, &spec, &members, environment)?;
                 let group = GroupReport { id, name, is_per_key, configuration };
                 self.check_spec(id, &spec)?;
+                self.check_observers(&spec, &BTreeSet::new())?;
                 Ok(Some(Command::Create { group, spec, initial_commands: environment.initial_commands.clone() }))
             }
             AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
             AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
+            AdminRequest::Erase { id, .. } if self.erasures.contains_key(&id) => Ok(None),
+            AdminRequest::Erase { .. } if self.erasures.len() >= ERASURES_MAX => Err(NotReady(format!(
+                "{ERASURES_MAX} erasures are waiting for nodes, which is the limit; `concur where` names the nodes. Start or remove them"
+            ))),
+            AdminRequest::Erase { id, name, epoch, key_count, revision } => {
+                Ok(Some(Command::Erase { erasure: id, id: self.require_namespace(&name)?.0, epoch: Epoch(epoch), key_count, revision }))
+            }
         }
+    }
+
+    /// Checks that a namespace may be backed up in a region, and returns the command that records it; `None` if the directory does not list
+    /// the namespace. An empty region is undeclared.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region is unknown, or is outside the namespace's rule.
+    pub fn prepare_backup(&self, id: GroupId, region: &str) -> Result<Option<Command>, DirectoryError> {
+        let Some(Namespace { name, spec, .. }) = self.namespaces.get(&id) else { return Ok(None) };
+        if !region.is_empty() {
+            check_name("region", region, NAME_CHARS_MAX)?;
+            self.require_region(region)?;
+            if !spec.regions.allows(region, &self.regions[region].jurisdictions) {
+                return Err(Impossible(format!(
+                    "the region {region} may not hold the namespace `{name}`, which must stay in {}",
+                    spec.regions
+                )));
+            }
+        }
+        Ok(Some(Command::RecordBackup { id, region: region.to_owned() }))
     }
 
     fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
@@ -345,13 +405,26 @@ impl Directory {
         if voters.len() != members.len() || !(1..=REPLICAS_PER_NAMESPACE_MAX).contains(&voters.len()) {
             return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} different members")));
         }
-        let allowed_regions = self.allowed_regions(&spec.regions);
-        for name in &voters {
+        self.check_nodes(&voters, spec, current)?;
+        Ok(voters)
+    }
+
+    /// Checks the observers that an operator has named. `current` are the members that the namespace has.
+    fn check_observers(&self, spec: &NamespaceSpec, current: &BTreeSet<String>) -> Result<(), DirectoryError> {
+        match &spec.observers {
+            Some(observers) if observers.len() > OBSERVERS_MAX => {
+                Err(Invalid(format!("a namespace has at most {OBSERVERS_MAX} observers")))
+            }
+            Some(observers) => self.check_nodes(observers, spec, current),
+            None => Ok(()),
+        }
+    }
+
+    fn check_nodes(&self, names: &BTreeSet<String>, spec: &NamespaceSpec, current: &BTreeSet<String>) -> Result<(), DirectoryError> {
+        for name in names {
             let node = self.require_node(name)?;
             let obstacle = match () {
-                () if allowed_regions.as_ref().is_some_and(|regions| !regions.contains(&node.region)) => {
-                    "is outside the allowed regions".into()
-                }
+                () if !self.allows_node(&spec.regions, name) => format!("is outside the allowed regions ({})", spec.regions),
                 () if current.contains(name) => continue,
                 () if !node.has_disk() => "has not started yet".into(),
                 () if node.state != NodeState::Active => format!("is {}", node.state.as_str()),
@@ -362,7 +435,7 @@ impl Directory {
             };
             return Err(Impossible(format!("{name} cannot be a member: it {obstacle}")));
         }
-        Ok(voters)
+        Ok(())
     }
 
     fn first_configuration(
@@ -407,7 +480,8 @@ impl Directory {
             return Err(Invalid("name either the members or their number".into()));
         }
         let placement = update.members.as_ref().map(|_| Placement::Pinned).or(update.placement);
-        let spec = NamespaceSpec {
+        let mut spec = NamespaceSpec {
+            observers: update.observers.map(BTreeSet::from_iter),
             placement: placement.unwrap_or_else(|| namespace.spec.placement.clone()),
             regions: update.regions.unwrap_or_else(|| namespace.spec.regions.clone()),
             settings: update.settings.or(&namespace.spec.settings),
@@ -415,6 +489,15 @@ impl Directory {
         self.check_spec(id, &spec)?;
         let voters = namespace.voters();
         let is_placed_alike = (&spec.placement, &spec.regions) == (&namespace.spec.placement, &namespace.spec.regions);
+        self.check_observers(&spec, &namespace.holders.keys().cloned().collect())?;
+        if spec.observers.is_none() {
+            spec.observers.clone_from(&namespace.spec.observers);
+            // A new placement keeps the observers that its rule allows.
+            if !is_placed_alike {
+                let observers = spec.observers.take().unwrap_or_else(|| namespace.observers());
+                spec.observers = Some(observers.into_iter().filter(|name| self.allows_node(&spec.regions, name)).collect());
+            }
+        }
         let target = match (update.members, &spec.placement) {
             (Some(members), _) => Some(self.check_members(&members, &spec, &voters)?),
             (None, _) if is_placed_alike => namespace.target.clone(),
@@ -486,6 +569,9 @@ wire_enum!(AdminRequest {
     6 => CreateNamespace { id, name, strategy, is_per_key, spec, members },
     7 => UpdateNamespace { name, update },
     8 => RemoveNamespace { name, force },
+    9 => Found,
+    10 => ReadAudit(index),
+    11 => Erase { id, name, epoch, key_count, revision },
 });
-wire_struct!(NamespaceUpdate { placement, members, regions, settings });
-wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages });
+wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
+wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

@@ -62,6 +62,8 @@ pub enum JobId {
     Host(GroupId),
     /// Performs the duties of a group's leader.
     Lead(GroupId),
+    /// Scrubs this node's files.
+    Scrub,
 }
 
 /// Work that runs in the background. If it fails, a later pass repeats it.
@@ -106,6 +108,8 @@ impl Agent {
             let action = record_hosting(id, namespace, node, &mut pass.hosting);
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
+        let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
+        pass.jobs.extend(scrub.map(|operations| (JobId::Scrub, Job::Perform(operations))));
         self.voters.retain(|id, _| node.groups.contains_key(id));
         let reachable: Arc<BTreeSet<String>> =
             Arc::new(directory.nodes.keys().filter(|name| !node.unreachable.contains(*name)).cloned().collect());
@@ -130,7 +134,9 @@ impl Agent {
         let unlisted_groups = namespaces.filter(|(id, _)| !directory.namespaces.contains_key(id));
         let groups: Vec<_> = unlisted_groups.map(|(&id, group)| group.report(id)).filter(|group| directory.is_unknown(group)).collect();
         let is_outdated = directory.nodes.get(&identity.name).is_some_and(|known| {
-            known.incarnation != *incarnation || !known.has_disk() || (known.client != identity.client && !identity.client.is_empty())
+            let differs = |(known, own): (&String, &String)| known != own && !own.is_empty();
+            let has_changed = [(&known.client, &identity.client), (&known.region, &identity.region)].into_iter().any(differs);
+            known.incarnation != *incarnation || !known.has_disk() || has_changed
         });
         (is_outdated || !groups.is_empty()).then(|| {
             let mut commands = hosting.adoption_commands(&groups);

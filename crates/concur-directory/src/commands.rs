@@ -4,8 +4,8 @@
 //! only the conditions under which it was prepared.
 
 use crate::{
-    Directory, DirectoryError, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Placement, Region,
-    RegionRule,
+    AuditEvent, Author, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
+    NodeState, Placement, Region, RegionRule,
 };
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
@@ -48,6 +48,32 @@ pub enum Command {
     AdoptPlacement { id: GroupId, placement: Placement, rule: RegionRule, regions: BTreeMap<String, BTreeSet<String>> },
     /// A namespace's leader has found its auth enabled, or disabled.
     ReportProtection { id: GroupId, is_protected: bool },
+    /// This many keys left a namespace's state in this epoch and at this revision. Orders every node that may have them to scrub.
+    Erase { erasure: u64, id: GroupId, epoch: Epoch, key_count: u64, revision: u64 },
+    /// A node has finished a scrub that it began at this version of the directory, and that covers these erasures.
+    ConfirmScrub { node: String, version: u64, erasures: Vec<u64> },
+    /// A node cannot scrub, for this reason.
+    ReportScrubError { node: String, reason: String },
+    /// A node is about to send a snapshot of a namespace to a client in this region.
+    RecordBackup { id: GroupId, region: String },
+}
+
+impl Command {
+    /// The only namespace that the command can change, if there is one.
+    fn scope(&self) -> Option<GroupId> {
+        match self {
+            Self::Create { group, .. } | Self::Report(group) | Self::Adopt { group, .. } => Some(group.id),
+            Self::Update { id, .. }
+            | Self::Place { id, .. }
+            | Self::Remove { id, .. }
+            | Self::ConfirmErase { id, .. }
+            | Self::AdoptPlacement { id, .. }
+            | Self::ReportProtection { id, .. }
+            | Self::Erase { id, .. }
+            | Self::RecordBackup { id, .. } => Some(*id),
+            _ => None,
+        }
+    }
 }
 
 /// A group, and one of its configurations.
@@ -84,41 +110,66 @@ fn new_namespace(group: GroupReport, spec: NamespaceSpec, holder: Holder) -> Nam
 }
 
 impl Directory {
-    /// Applies a command. Repeating a command has no further effect.
+    /// Applies a command. Repeating a command has no further effect, except on the audit log.
     ///
     /// # Errors
     ///
     /// [`DirectoryError::Conflict`] if the conditions under which the command was prepared no longer hold.
     pub fn execute(&mut self, command: Command) -> Result<(), DirectoryError> {
+        self.execute_as(command, &Author::default())
+    }
+
+    /// Like [`execute`](Self::execute), with the time and the operator for the audit log.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
+    pub fn execute_as(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
+        let facts = self.facts(command.scope());
+        self.change(command, author)?;
+        self.record_changes(facts, author);
+        self.complete_erasures(author);
+        self.version += 1;
+        Ok(())
+    }
+
+    fn change(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
         match command {
             Command::SetRegion { name, jurisdictions } => drop(self.regions.insert(name, Region { jurisdictions })),
             Command::AddNode(newcomer) => {
                 let node = self.ensure_node(newcomer);
                 (node.state, node.is_explicit) = (NodeState::Active, true);
             }
-            Command::SetNodeState { name, state } => self.nodes.get_mut(&name).ok_or(DirectoryError::Conflict)?.state = state,
+            Command::SetNodeState { name, state } => self.set_node_state(&name, state)?,
             Command::DeclareDiskLost { name, incarnation } => {
                 self.nodes.get_mut(&name).ok_or(DirectoryError::Conflict)?.lost_incarnation = Some(incarnation)
             }
-            Command::ForgetNode { name } => self.forget_node(&name)?,
-            Command::Register { node, incarnation, groups, regions } => self.register(node, incarnation, groups, regions)?,
+            Command::ForgetNode { name } => self.forget_node(&name, author)?,
+            Command::Register { node, incarnation, groups, regions } => self.register(node, incarnation, groups, regions, author)?,
             Command::Create { group, spec, initial_commands } => self.create(group, spec, initial_commands)?,
-            Command::Update { id, spec, target } => {
-                self.set_target(id, target)?;
-                self.live_namespace_mut(id)?.spec = spec;
-            }
+            Command::Update { id, spec, target } => self.update(id, spec, target)?,
             Command::Place { id, generation, target } if self.live_namespace_mut(id)?.generation == generation => {
                 self.set_target(id, Some(target))?
             }
             Command::Place { .. } => return Err(DirectoryError::Conflict),
             Command::Remove { id, frees_name } => self.remove(id, frees_name),
-            Command::Report(report) => self.record_report(report),
-            Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch),
+            Command::Report(report) => self.record_report(report, author),
+            Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch, author),
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
             Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
+            Command::Erase { erasure, id, epoch, key_count, revision } => {
+                self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?
+            }
+            Command::ConfirmScrub { node, version, erasures } => self.confirm_scrub(&node, version, &erasures, author),
+            Command::ReportScrubError { node, reason } => {
+                self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
+            }
+            Command::RecordBackup { id, region } => {
+                let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
+                self.record(author, id, &name, AuditEvent::BackupSaved { region });
+            }
         }
-        self.version += 1;
         Ok(())
     }
 
@@ -153,10 +204,21 @@ impl Directory {
         self.nodes.entry(name).or_insert(Node { peer, client, region, ..Node::default() })
     }
 
-    fn forget_node(&mut self, name: &str) -> Result<(), DirectoryError> {
+    fn set_node_state(&mut self, name: &str, state: NodeState) -> Result<(), DirectoryError> {
+        self.nodes.get_mut(name).ok_or(DirectoryError::Conflict)?.state = state;
+        if state != NodeState::Active {
+            for observers in self.namespaces.values_mut().filter_map(|namespace| namespace.spec.observers.as_mut()) {
+                observers.remove(name);
+            }
+        }
+        Ok(())
+    }
+
+    fn forget_node(&mut self, name: &str, author: &Author) -> Result<(), DirectoryError> {
         if self.nodes.get(name).is_some_and(|node| node.state != NodeState::Leaving) || self.namespaces_on(name).next().is_some() {
             return Err(DirectoryError::Conflict);
         }
+        self.record_lost_disk(name, false, author);
         self.nodes.remove(name);
         for namespace in self.namespaces.values_mut() {
             namespace.holders.remove(name);
@@ -171,15 +233,19 @@ impl Directory {
         incarnation: u64,
         groups: Vec<GroupReport>,
         regions: BTreeMap<String, BTreeSet<String>>,
+        author: &Author,
     ) -> Result<(), DirectoryError> {
         // A node that was forgotten must not add itself again, unless it is the first to report a namespace.
         if !self.nodes.contains_key(&newcomer.name) && !groups.iter().any(|group| self.is_unknown(group)) {
             return Err(DirectoryError::Conflict);
         }
+        if self.nodes.get(&newcomer.name).is_some_and(|node| ![0, incarnation].contains(&node.incarnation)) {
+            self.record_lost_disk(&newcomer.name, true, author);
+        }
         // A node's own copy may be old, so it only makes a namespace known. The leader's report follows.
         groups.into_iter().for_each(|group| self.adopt(group));
         self.adopt_regions(regions);
-        let client = newcomer.client.clone();
+        let (client, region) = (newcomer.client.clone(), newcomer.region.clone());
         let node = self.ensure_node(newcomer);
         // A new disk implies that the previous one is lost. A disk that was declared lost and is running is not.
         if ![0, incarnation].contains(&node.incarnation) {
@@ -190,15 +256,22 @@ impl Directory {
         if !client.is_empty() {
             node.client = client;
         }
+        // The region in a node's identity decides which data it gets, whatever an operator has listed.
+        if !region.is_empty() {
+            node.region = region;
+        }
         Ok(())
     }
 
-    /// Lists a namespace that existed before the directory, with its members as nodes. Its placement is pinned.
+    /// Lists a namespace that existed before the directory, with its members as nodes. Its placement is pinned, and it keeps its allowed
+    /// regions.
     fn adopt(&mut self, group: GroupReport) {
         if !self.is_unknown(&group) {
             return;
         }
-        let spec = NamespaceSpec { placement: Placement::Pinned, ..NamespaceSpec::default() };
+        let regions = group.configuration.allowed_regions.clone().map_or(RegionRule::Anywhere, RegionRule::Regions);
+        let spec = NamespaceSpec { placement: Placement::Pinned, regions, ..NamespaceSpec::default() };
+        self.adopt_regions(group.configuration.allowed_regions.iter().flatten().map(|region| (region.clone(), BTreeSet::new())).collect());
         self.add_members_as_nodes(&group.configuration);
         self.namespaces.insert(group.id, new_namespace(group, spec, Holder::Member));
     }
@@ -218,7 +291,7 @@ impl Directory {
         if namespace.spec.placement == Placement::Pinned && namespace.target.is_none() {
             namespace.spec.placement = placement;
         }
-        if namespace.spec.regions == RegionRule::Anywhere {
+        if rule != RegionRule::Anywhere {
             namespace.spec.regions = rule;
         }
         self.adopt_regions(regions);
@@ -250,8 +323,22 @@ impl Directory {
         }
         let (lifecycle, first_configuration) = (Lifecycle::Creating(initial_commands), Some(group.configuration.clone()));
         self.namespaces
-            .insert(id, Namespace { generation: 1, lifecycle, first_configuration, ..new_namespace(group, spec, Holder::Founder) });
+            .entry(id)
+            .or_insert(Namespace { generation: 1, lifecycle, first_configuration, ..new_namespace(group, spec, Holder::Founder) })
+            .add_holders();
         Ok(())
+    }
+
+    fn update(&mut self, id: GroupId, spec: NamespaceSpec, target: Option<BTreeSet<String>>) -> Result<(), DirectoryError> {
+        if target.iter().chain(&spec.observers).flatten().any(|name| !self.nodes.contains_key(name)) {
+            return Err(DirectoryError::Conflict);
+        }
+        let namespace = self.live_namespace_mut(id)?;
+        // An operator's rule overrides that of a configuration file or a backup.
+        namespace.has_adopted_placement |= namespace.spec.regions != spec.regions;
+        namespace.spec = spec;
+        namespace.release_observer_list();
+        self.set_target(id, target)
     }
 
     fn set_target(&mut self, id: GroupId, target: Option<BTreeSet<String>>) -> Result<(), DirectoryError> {
@@ -272,7 +359,7 @@ impl Directory {
         self.removed_ids.insert(id);
     }
 
-    fn record_report(&mut self, report: GroupReport) {
+    fn record_report(&mut self, report: GroupReport, author: &Author) {
         let (id, configuration) = (report.id, report.configuration.clone());
         self.adopt(report);
         let Ok(namespace) = self.live_namespace_mut(id) else { return };
@@ -285,6 +372,7 @@ impl Directory {
         namespace.release_holders(&previous);
         namespace.add_holders();
         self.add_members_as_nodes(&configuration);
+        self.add_unreported_holders(id, &previous, author);
         for member in &configuration.members {
             let has_moved = previous.member_by_name(&member.name).map_or(is_operators_change, |previous| previous.peer != member.peer);
             if let Some(node) = self.nodes.get_mut(&member.name).filter(|_| has_moved) {
@@ -301,16 +389,43 @@ impl Directory {
         }
     }
 
-    fn confirm_erase(&mut self, id: GroupId, node: &str, epoch: Epoch) {
-        let Some(namespace) = self.namespaces.get_mut(&id) else { return };
-        if namespace.holders.get(node) == Some(&Holder::Leaver(epoch)) {
-            namespace.holders.remove(node);
+    /// Lists the members that an operator added and removed again between two reports.
+    fn add_unreported_holders(&mut self, id: GroupId, previous: &Configuration, author: &Author) {
+        let Some(Namespace { name, configuration, .. }) = self.namespaces.get(&id) else { return };
+        let is_unreported = |removed @ (node, _): &&(String, u64)| {
+            !previous.removed_members.contains(removed)
+                && [previous, configuration].iter().all(|known| known.member_by_name(node).is_none())
+        };
+        let nodes: Vec<String> = configuration.removed_members.iter().filter(is_unreported).map(|(node, _)| node.clone()).collect();
+        let name = name.clone();
+        for node in nodes {
+            if !self.nodes.contains_key(&node) {
+                self.record(author, id, &name, self.holder_added(&node, HolderCause::Placed));
+                self.record(author, id, &name, AuditEvent::CopyLost { node });
+            } else if let Some(namespace) = self.namespaces.get_mut(&id) {
+                let leaver = Holder::Leaver(namespace.configuration.epoch);
+                let holder = namespace.holders.entry(node).or_insert(leaver);
+                // An earlier order would spare the copy of the later membership.
+                if matches!(holder, Holder::Leaver(_)) {
+                    *holder = leaver;
+                }
+            }
         }
+    }
+
+    fn confirm_erase(&mut self, id: GroupId, node: &str, epoch: Epoch, author: &Author) {
+        let Some(namespace) = self.namespaces.get_mut(&id).filter(|namespace| namespace.holders.get(node) == Some(&Holder::Leaver(epoch)))
+        else {
+            return;
+        };
+        let name = namespace.name.clone();
+        namespace.holders.remove(node);
         if namespace.is_live() {
             namespace.add_holders();
         } else if namespace.holders.is_empty() {
             self.namespaces.remove(&id);
         }
+        self.record_deletion(id, name, node, author);
     }
 }
 
@@ -320,23 +435,32 @@ impl Namespace {
     ///
     /// Only a new epoch allows this. Until then, a change toward an earlier target may still commit.
     fn release_holders(&mut self, previous: &Configuration) {
+        self.release_observer_list();
         let configuration = &self.configuration;
         let has_only_voters = configuration.members.iter().all(|member| !matches!(member.role, concur_peers::Role::Promised { .. }));
         let voters = self.voters();
         self.target.take_if(|target| *target == voters && has_only_voters);
         let is_recovered = previous.history != configuration.history;
-        for (name, holder) in self.holders.iter_mut().filter(|(_, holder)| matches!(holder, Holder::Founder | Holder::Member)) {
+        let wanted_nodes: BTreeSet<String> = self.wanted_nodes().cloned().collect();
+        for (name, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_member()) {
             let member_id = |configuration: &Configuration| configuration.member_by_name(name).map(|member| member.member_id);
             // A node that left and returned between two reports has another member id, and its old copy is of no use.
             let has_left = member_id(previous).is_some_and(|previous_id| member_id(configuration) != Some(previous_id));
-            let is_wanted = member_id(configuration).is_some() || self.target.iter().flatten().any(|wanted| wanted == name);
+            let is_wanted = member_id(configuration).is_some() || wanted_nodes.contains(name);
             if has_left || !is_wanted {
                 *holder = if is_recovered { Holder::Diverged } else { Holder::Leaver(configuration.epoch) };
             }
         }
     }
 
-    /// Lists the members and the target as holders.
+    /// Hands a pinned namespace's observers back to `concur member`, once it has those that an operator has listed.
+    fn release_observer_list(&mut self) {
+        if self.spec.placement == Placement::Pinned && self.has_its_observers() {
+            self.spec.observers = None;
+        }
+    }
+
+    /// Lists the members, the target and the observers as holders.
     fn add_holders(&mut self) {
         let configuration = &self.configuration;
         for member in &configuration.members {
@@ -345,8 +469,9 @@ impl Namespace {
                 self.holders.remove(&member.name);
             }
         }
-        for name in configuration.members.iter().map(|member| &member.name).chain(self.target.iter().flatten()) {
-            self.holders.entry(name.clone()).or_insert(Holder::Member);
+        let names: Vec<String> = configuration.members.iter().map(|member| &member.name).chain(self.wanted_nodes()).cloned().collect();
+        for name in names {
+            self.holders.entry(name).or_insert(Holder::Member);
         }
     }
 }
@@ -368,4 +493,8 @@ wire_enum!(Command {
     12 => Adopt { group, settings },
     13 => AdoptPlacement { id, placement, rule, regions },
     14 => ReportProtection { id, is_protected },
+    15 => Erase { erasure, id, epoch, key_count, revision },
+    16 => ConfirmScrub { node, version, erasures },
+    17 => ReportScrubError { node, reason },
+    18 => RecordBackup { id, region },
 });

@@ -20,12 +20,15 @@
 //! - [`plan_step`] decides where namespaces should be.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
+//! - [`Erasure`] and [`Remnant`] tell a node when to scrub its files.
+//! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
 //!
 //! Every step follows from durable state, so a crash repeats at most one step. The directory holds no key or value of a namespace.
 
 mod admin;
 mod agent;
+mod audit;
 mod commands;
 mod error;
 mod hosting;
@@ -36,12 +39,19 @@ mod outage;
 mod planner;
 mod reconcile;
 mod request;
+mod scrub;
 mod spec;
 mod state;
 mod view;
 
 pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
+#[cfg(feature = "audit-file")]
+pub use audit::{AuditChain, AuditFileError};
+pub use audit::{
+    AuditEntry, AuditEvent, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause, NamespaceHistory, Origin,
+    Stay,
+};
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action};
@@ -51,9 +61,10 @@ pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
+pub use scrub::{Erasure, Remnant};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use state::{Directory, Holder, Lifecycle, Namespace, Node, NodeState, Region};
-pub use view::{ClusterView, NamespaceState, NamespaceView, NodeView, RegionView};
+pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.
 pub const DIRECTORY_NAME: &str = "@directory";

@@ -1,16 +1,21 @@
 //! The directory as a replicated state machine.
 
-use crate::{Command, Directory, DirectoryError};
+use crate::{AuditLog, Author, Command, Directory, DirectoryError};
 use bytes::Bytes;
-use concur_core::{ApplyContext, Corrupt, Footprint, StateMachine, Wire};
+use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
-/// The key of the only state entry. Its number is the version of the encoding.
-const STATE_KEY: Bytes = Bytes::from_static(b"directory/1");
+/// The key of the state without the audit log. Its number is the version of the encoding.
+const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
 
 impl Command {
     /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
     pub fn encode(self, fingerprint: Option<u64>) -> Bytes {
-        (fingerprint, self).to_bytes()
+        self.encode_for("", fingerprint)
+    }
+
+    /// Like [`encode`](Self::encode), with the name of the operator for the audit log.
+    pub fn encode_for(self, operator: &str, fingerprint: Option<u64>) -> Bytes {
+        (fingerprint, operator.to_owned(), self).to_bytes()
     }
 
     /// Decodes the reply to an encoded command.
@@ -28,36 +33,58 @@ impl StateMachine for Directory {
         Footprint::Everything
     }
 
-    fn apply(&mut self, command: &Bytes, _context: &ApplyContext) -> Bytes {
-        let result = match <(Option<u64>, Command)>::from_bytes(command) {
-            Ok((Some(fingerprint), _)) if fingerprint != self.fingerprint() => Err(DirectoryError::Conflict),
-            Ok((_, command)) => self.execute(command),
+    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
+        let result = match <(Option<u64>, String, Command)>::from_bytes(command) {
+            Ok((Some(fingerprint), ..)) if fingerprint != self.fingerprint() => Err(DirectoryError::Conflict),
+            Ok((_, operator, command)) => self.execute_as(command, &Author { time_ms: context.time_ms, operator }),
             Err(_) => Err(DirectoryError::Invalid("cannot decode the command".into())),
         };
         result.err().to_bytes()
     }
 
-    /// Returns the whole directory.
+    /// Returns the whole directory, without the audit log.
     fn query(&self, _query: &[u8]) -> Bytes {
         self.to_bytes()
     }
 
     fn digest(&self) -> u64 {
-        hash_bytes(&self.to_bytes())
+        self.image().fold(0, |digest: u64, (_, value)| digest.rotate_left(1) ^ hash_bytes(&value))
+    }
+
+    fn changes(&mut self) -> Vec<Change> {
+        let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
+        blocks.chain(self.state_entry()).map(|(key, value)| Change { key, value: Some(value) }).collect()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
-        Box::new((self.version > 0).then(|| (STATE_KEY, self.to_bytes())).into_iter())
+        Box::new(self.audit.blocks_from(0).map(|(number, block)| (block_key(number), block)).chain(self.state_entry()))
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        *self = match (entries.next(), entries.next()) {
-            (None, _) => Self::default(),
-            (Some((key, value)), None) if key == STATE_KEY => Self::from_bytes(&value)?,
-            _ => return Err(Corrupt::new("the directory's state has unknown entries")),
-        };
+        let (mut directory, mut blocks) = (Self::default(), Vec::new());
+        for (key, value) in entries {
+            if key == block_key(blocks.len()) {
+                blocks.push(value);
+            } else if key == STATE_KEY {
+                directory = Self::from_bytes(&value)?;
+            } else {
+                return Err(Corrupt::new("the directory's state has unknown entries"));
+            }
+        }
+        *self = Self { audit: AuditLog::from_blocks(blocks)?, ..directory };
         Ok(())
     }
+}
+
+impl Directory {
+    fn state_entry(&self) -> Option<(Bytes, Bytes)> {
+        (self.version > 0).then(|| (STATE_KEY, self.to_bytes()))
+    }
+}
+
+/// The key of a block of the audit log. The blocks sort in order, and before the state.
+fn block_key(number: usize) -> Bytes {
+    format!("audit/{number:016x}").into()
 }
 
 /// FNV-1a.

@@ -30,6 +30,8 @@ pub enum Operation {
     Stop(GroupId),
     /// Durably erase the stopped replica's log records and state.
     Erase(GroupId),
+    /// Rewrite the node's files without the groups that it has erased, and without the earlier epochs of the others.
+    Scrub,
     /// Execute a command in a namespace.
     Write(GroupId, Bytes),
     /// Read from a namespace linearizably.

@@ -17,11 +17,17 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     if regions != configuration.allowed_regions {
         return Some(Change::AllowRegions { regions });
     }
+    if directory.awaits_next_epoch(&namespace.name, configuration.epoch) {
+        return Some(Change::Confirm);
+    }
     // The members of a namespace from a configuration file may reach one node at different addresses.
     let has_own_addresses = namespace.first_configuration.is_none() && namespace.spec.placement == Placement::Pinned;
     if let Some(change) =
         rebuild_member(directory, configuration).or(update_address(directory, configuration).filter(|_| !has_own_addresses))
     {
+        return Some(change);
+    }
+    if let Some(change) = change_observers(directory, namespace) {
         return Some(change);
     }
     // A change toward an earlier target may be in flight. The directory releases holders and drops the target only in a later epoch.
@@ -35,7 +41,9 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     }
     // One transfer at a time. A learner that is down must not block the repair of another member.
     let is_catching_up = |member: &Member| member.role != Role::Promised { replaces: None } || reachable.contains(&member.name);
-    if configuration.members.iter().filter(is_learner).any(is_catching_up) {
+    // Nor must a learner outside the allowed regions: it gets no data if it has lost its disk.
+    let is_allowed = |member: &&Member| directory.nodes.get(&member.name).is_none_or(|node| configuration.allows_region(&node.region));
+    if configuration.members.iter().filter(is_learner).filter(is_allowed).any(is_catching_up) {
         return None;
     }
     surplus.sort_by_key(|member| reachable.contains(&member.name));
@@ -74,14 +82,30 @@ pub fn next_directory_change(
     }
     let has_left = |member: &&Member| {
         let is_leaving = directory.nodes.get(&member.name).is_some_and(|node| node.state == NodeState::Leaving);
-        let has_copies =
-            || directory.namespaces.values().any(|namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_))));
+        let has_copies = || {
+            let is_leaver = |namespace: &Namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_)));
+            directory.namespaces.values().any(is_leaver) || directory.awaits_scrub(&member.name)
+        };
         is_leaving && directory.namespaces_on(&member.name).next().is_none() && !(reachable.contains(&member.name) && has_copies())
     };
     let vote_change = rebalance_votes(directory, configuration, reachable, absent);
     // A departing voter's successor is promoted first.
     let leaver = configuration.members.iter().find(has_left).filter(|_| !matches!(vote_change, Some(Change::Promote { .. })));
     leaver.map(|member| Change::Remove { id: member.id }).or(vote_change)
+}
+
+/// Removes an observer that the specification does not list, or adds one that it lists.
+fn change_observers(directory: &Directory, namespace: &Namespace) -> Option<Change> {
+    let (listed, configuration) = (namespace.spec.observers.as_ref()?, &namespace.configuration);
+    let is_surplus = |member: &&Member| member.role == Role::Observer && namespace.wanted_nodes().all(|name| *name != member.name);
+    if let Some(member) = configuration.members.iter().find(is_surplus) {
+        return Some(Change::Remove { id: member.id });
+    }
+    let is_missing = |name: &&String| {
+        let will_vote = namespace.target.as_ref().is_some_and(|target| target.contains(*name));
+        !will_vote && configuration.member_by_name(name).is_none() && namespace.holders.get(*name) == Some(&Holder::Member)
+    };
+    Some(Change::Add { newcomer: directory.newcomer(listed.iter().find(is_missing)?)?, votes: false })
 }
 
 /// Demotes a voter whose disk is lost, until it has caught up again.

@@ -28,6 +28,8 @@ pub struct NewNamespace {
     pub members: Vec<String>,
     /// The regions in which it may be.
     pub regions: RegionRule,
+    /// The nodes that hold it without voting.
+    pub observers: Vec<String>,
     /// Its settings.
     pub settings: NamespaceSettings,
 }
@@ -49,8 +51,17 @@ pub struct NewNode {
 impl NewNamespace {
     /// A Raft namespace with three replicas in any regions.
     pub fn new(name: impl Into<String>) -> Self {
-        let (placement, members, regions, settings) = Default::default();
-        Self { name: name.into(), strategy: FIRST_STRATEGIES[0].into(), is_per_key: false, placement, members, regions, settings }
+        let (placement, members, regions, observers, settings) = Default::default();
+        Self {
+            name: name.into(),
+            strategy: FIRST_STRATEGIES[0].into(),
+            is_per_key: false,
+            placement,
+            members,
+            regions,
+            observers,
+            settings,
+        }
     }
 }
 
@@ -94,8 +105,10 @@ impl DirectoryRequest {
 
     /// Creates a namespace. It serves clients once its state is no longer [`Creating`](crate::NamespaceState::Creating).
     pub fn create_namespace(namespace: NewNamespace) -> Self {
-        let NewNamespace { name, strategy, is_per_key, placement, members, regions, settings } = namespace;
-        let spec = NamespaceSpec { placement: if members.is_empty() { placement } else { Placement::Pinned }, regions, settings };
+        let NewNamespace { name, strategy, is_per_key, placement, members, regions, observers, settings } = namespace;
+        let observers = (!observers.is_empty()).then(|| observers.into_iter().collect());
+        let spec =
+            NamespaceSpec { placement: if members.is_empty() { placement } else { Placement::Pinned }, regions, observers, settings };
         Self::new(AdminRequest::CreateNamespace { id: GroupId(0), name, strategy, is_per_key, spec, members })
     }
 
@@ -107,6 +120,17 @@ impl DirectoryRequest {
     /// Removes a namespace and erases its data. With `force`, its name is free at once, and unreachable nodes erase it when they return.
     pub fn remove_namespace(name: impl Into<String>, force: bool) -> Self {
         Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })
+    }
+
+    /// Founds the directory, if the cluster has none. This starts the audit log.
+    pub fn found() -> Self {
+        Self::new(AdminRequest::Found)
+    }
+
+    /// Orders every node that may have a namespace's erased keys to scrub its files. `id` is random, and names the erasure in
+    /// [`ClusterView::erasures`](crate::ClusterView::erasures) and in the audit log. The other arguments are the result of the store's `erase`.
+    pub fn scrub_erased_keys(id: u64, namespace: impl Into<String>, epoch: u64, key_count: u64, revision: u64) -> Self {
+        Self::new(AdminRequest::Erase { id, name: namespace.into(), epoch, key_count, revision })
     }
 
     /// Makes this a dry run: the reply shows the result and the planner's moves, and nothing changes.

@@ -1,6 +1,7 @@
 //! What an operator specifies about a namespace.
 
 use concur_core::{wire_enum, wire_struct};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// The specification of a namespace.
@@ -11,6 +12,8 @@ pub struct NamespaceSpec {
     pub placement: Placement,
     /// The regions in which its members may be.
     pub regions: RegionRule,
+    /// The members that do not vote; `None` leaves them to `concur member`. A pinned namespace has a list only until it has these observers.
+    pub observers: Option<BTreeSet<String>>,
     /// The settings that its members apply.
     pub settings: NamespaceSettings,
 }
@@ -49,6 +52,7 @@ pub enum Survival {
 
 /// The regions in which a namespace may be.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum RegionRule {
     /// Any region.
@@ -77,6 +81,17 @@ pub struct NamespaceSettings {
     /// The pause between two changes of its members, in which clients find the new member. The default is two minutes with an
     /// `etcd_port`, and zero without.
     pub move_interval_ms: Option<u64>,
+}
+
+impl RegionRule {
+    /// Whether it allows a region that is in these jurisdictions, which are in lower case.
+    pub fn allows<'a>(&self, region: &str, jurisdictions: impl IntoIterator<Item = &'a String>) -> bool {
+        match self {
+            Self::Anywhere => true,
+            Self::Regions(regions) => regions.iter().any(|allowed| allowed == region),
+            Self::Jurisdiction(name) => jurisdictions.into_iter().any(|jurisdiction| *jurisdiction == name.to_lowercase()),
+        }
+    }
 }
 
 impl NamespaceSettings {
@@ -125,7 +140,7 @@ impl fmt::Display for RegionRule {
     }
 }
 
-wire_struct!(NamespaceSpec { placement, regions, settings });
+wire_struct!(NamespaceSpec { placement, regions, observers, settings });
 wire_enum!(Placement { 0 => Pinned, 1 => Planned { replicas, survive } });
 wire_enum!(Survival { 0 => Node, 1 => Region });
 wire_enum!(RegionRule { 0 => Anywhere, 1 => Regions(regions), 2 => Jurisdiction(jurisdiction) });

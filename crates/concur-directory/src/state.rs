@@ -1,8 +1,8 @@
 //! The directory's replicated state.
 
-use crate::{NamespaceSpec, RegionRule};
+use crate::{AuditLog, Erasure, NamespaceSpec, RegionRule, Remnant};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, wire_enum, wire_struct};
+use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,10 @@ pub struct Directory {
     pub namespaces: BTreeMap<GroupId, Namespace>,
     /// The ids of the namespaces that were removed. An id is never used again.
     pub removed_ids: BTreeSet<GroupId>,
+    /// The erasures of keys that wait for nodes, by id.
+    pub erasures: BTreeMap<u64, Erasure>,
+    /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
+    pub audit: AuditLog,
 }
 
 /// A region.
@@ -48,6 +52,10 @@ pub struct Node {
     pub lost_incarnation: Option<u64>,
     /// Whether an operator added it as a node. Otherwise it came as a member of a namespace, and leaves with its last one.
     pub is_explicit: bool,
+    /// The copies that it has deleted since its last scrub.
+    pub remnants: BTreeMap<GroupId, Remnant>,
+    /// Why its scrub fails, until one succeeds.
+    pub scrub_error: Option<String>,
 }
 
 /// Whether a node takes namespaces.
@@ -141,7 +149,7 @@ impl Directory {
         let is_member = move |namespace: &&Namespace| {
             // A target may name a leaver, which is added again once it has erased its copy.
             let is_wanted = namespace.target.as_ref().is_some_and(|target| target.contains(node));
-            is_wanted || matches!(namespace.holders.get(node), Some(Holder::Founder | Holder::Member))
+            is_wanted || namespace.holders.get(node).is_some_and(|holder| holder.is_member())
         };
         self.live_namespaces().map(|(_, namespace)| namespace).filter(is_member)
     }
@@ -156,6 +164,12 @@ impl Directory {
                 Some(regions.map(|(name, _)| name.clone()).collect())
             }
         }
+    }
+
+    /// Whether a rule allows a node. An unknown node has no region.
+    pub fn allows_node(&self, rule: &RegionRule, name: &str) -> bool {
+        let region = self.nodes.get(name).map_or("", |node| &node.region);
+        rule.allows(region, self.regions.get(region).into_iter().flat_map(|region| &region.jurisdictions))
     }
 
     pub(crate) fn newcomer(&self, name: &str) -> Option<Newcomer> {
@@ -183,6 +197,29 @@ impl Namespace {
     pub fn voters(&self) -> BTreeSet<String> {
         self.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| member.name.clone()).collect()
     }
+
+    /// The members that never vote.
+    pub fn observers(&self) -> BTreeSet<String> {
+        self.configuration.members.iter().filter(|member| member.role == Role::Observer).map(|member| member.name.clone()).collect()
+    }
+
+    /// The nodes that its target or its list of observers names.
+    pub(crate) fn wanted_nodes(&self) -> impl Iterator<Item = &String> {
+        self.target.iter().chain(&self.spec.observers).flatten()
+    }
+
+    /// Whether it has the observers that its specification lists. A listed node may vote instead.
+    pub(crate) fn has_its_observers(&self) -> bool {
+        let is_member = |name: &String| self.configuration.member_by_name(name).is_some();
+        self.spec.observers.as_ref().is_none_or(|listed| listed.iter().all(is_member) && self.observers().is_subset(listed))
+    }
+}
+
+impl Holder {
+    /// Whether the node is a member, or is about to become one.
+    pub fn is_member(self) -> bool {
+        matches!(self, Self::Founder | Self::Member)
+    }
 }
 
 impl NodeState {
@@ -196,9 +233,25 @@ impl NodeState {
     }
 }
 
-wire_struct!(Directory { version, regions, nodes, namespaces, removed_ids });
+impl Wire for Directory {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: _ } = self;
+        version.put(out);
+        regions.put(out);
+        nodes.put(out);
+        namespaces.put(out);
+        removed_ids.put(out);
+        erasures.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let ((version, regions, nodes), (namespaces, removed_ids, erasures)) = Wire::get(r)?;
+        Ok(Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: AuditLog::default() })
+    }
+}
+
 wire_struct!(Region { jurisdictions });
-wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit });
+wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit, remnants, scrub_error });
 wire_enum!(NodeState { 0 => Active, 1 => Draining, 2 => Leaving });
 wire_struct!(Namespace {
     name,

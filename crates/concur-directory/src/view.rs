@@ -1,6 +1,6 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
-use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, NodeState, Outage, PlannedMove};
+use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove};
 use concur_core::GroupId;
 use std::collections::BTreeMap;
 
@@ -20,6 +20,20 @@ pub struct ClusterView {
     pub namespaces: Vec<NamespaceView>,
     /// The moves that the planner has not started yet.
     pub moves: Vec<PlannedMove>,
+    /// The erasures of keys that have not completed.
+    pub erasures: Vec<ErasureView>,
+}
+
+/// An erasure of keys that has not completed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasureView {
+    /// Its id.
+    pub id: u64,
+    /// The name of its namespace.
+    pub namespace: String,
+    /// The nodes that have not scrubbed their files yet.
+    pub awaited: Vec<String>,
 }
 
 /// A region.
@@ -54,6 +68,10 @@ pub struct NodeView {
     pub is_directory_voter: bool,
     /// The namespaces of which it is a member, or is about to become one.
     pub namespaces: Vec<String>,
+    /// The namespaces whose copies it has deleted, and has not scrubbed from its files.
+    pub unscrubbed: Vec<GroupId>,
+    /// Why it cannot scrub its files.
+    pub scrub_error: Option<String>,
 }
 
 /// A namespace.
@@ -86,6 +104,10 @@ pub struct NamespaceView {
     pub target: Vec<String>,
     /// The former members that have not erased their copies yet.
     pub leavers: Vec<String>,
+    /// The nodes outside its rule that may have its data: members, and former members that have not scrubbed their files.
+    pub outside: Vec<String>,
+    /// Whether its members have recorded its present rule, and enforce it.
+    pub is_rule_enforced: bool,
     /// Why it needs a move that the planner cannot make.
     pub blocked: Option<String>,
     /// Why it cannot serve clients, as far as the responding node can tell.
@@ -102,7 +124,7 @@ pub enum NamespaceState {
     Creating,
     /// It serves clients, unless it has an [outage](NamespaceView::outage).
     Ready,
-    /// It serves clients while its members change.
+    /// It serves clients while its members change, or until the former members outside its rule have scrubbed their files.
     Moving,
     /// It was removed. Its name is taken until every node has erased it.
     Erasing,
@@ -144,7 +166,7 @@ impl NamespaceState {
 impl AdminReply {
     /// The reply as programs see it.
     pub fn into_view(self) -> ClusterView {
-        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages } = self;
+        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit: _ } = self;
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked));
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
             let Namespace { name, configuration, holders, .. } = namespace;
@@ -152,12 +174,17 @@ impl AdminReply {
                 let members = configuration.members.iter().filter(|member| namespace.is_live() && member.role.votes() == votes);
                 sorted(members.map(|member| &member.name))
             };
+            let has_data = |(name, node): &(&String, &Node)| holders.contains_key(*name) || node.remnants.contains_key(&id);
+            let outside = directory.nodes.iter().filter(has_data).map(|(name, _)| name);
+            let outside = sorted(outside.filter(|name| !directory.allows_node(&namespace.spec.regions, name)));
+            let has_former_holder_outside = outside.iter().any(|name| configuration.member_by_name(name).is_none());
+            let is_moving = namespace.target.is_some() || has_former_holder_outside || !namespace.has_its_observers();
             NamespaceView {
                 name: name.clone(),
                 id,
                 state: match namespace.lifecycle {
                     Lifecycle::Creating(_) => NamespaceState::Creating,
-                    Lifecycle::Ready if namespace.target.is_some() => NamespaceState::Moving,
+                    Lifecycle::Ready if is_moving => NamespaceState::Moving,
                     Lifecycle::Ready => NamespaceState::Ready,
                     Lifecycle::Erasing => NamespaceState::Erasing,
                     Lifecycle::Abandoned => NamespaceState::Abandoned,
@@ -172,6 +199,8 @@ impl AdminReply {
                 learners: members(false),
                 target: sorted(namespace.target.iter().flatten()),
                 leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
+                outside,
+                is_rule_enforced: directory.allowed_regions(&namespace.spec.regions).map(Vec::from_iter) == configuration.allowed_regions,
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
                 outage: outages.get(&id).cloned(),
                 is_protected: namespace.is_protected,
@@ -189,6 +218,13 @@ impl AdminReply {
             is_reachable: !availability.unreachable.contains(name),
             is_directory_voter: directory_members.member_by_name(name).is_some_and(|member| member.role.votes()),
             namespaces: sorted(directory.namespaces_on(name).map(|namespace| &namespace.name)),
+            unscrubbed: node.remnants.keys().copied().collect(),
+            scrub_error: node.scrub_error.clone(),
+        });
+        let erasures = directory.erasures.iter().map(|(&id, erasure)| ErasureView {
+            id,
+            namespace: erasure.namespace.clone(),
+            awaited: sorted(erasure.awaited.keys()),
         });
         let regions = directory.regions.iter();
         ClusterView {
@@ -200,6 +236,7 @@ impl AdminReply {
             nodes: nodes.collect(),
             namespaces,
             moves: plan.moves,
+            erasures: erasures.collect(),
         }
     }
 }

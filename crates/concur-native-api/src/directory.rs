@@ -7,7 +7,8 @@ use crate::NativeFrontend;
 use crate::access::{self, Requirement, is_auth_enabled, store_of};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_directory::{AdminRequest, Lifecycle, Namespace, PRIMARY_ALIAS};
+use concur_directory::{AdminRequest, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
+use concur_kv::Account;
 use concur_node::handle::{MemberState, Refused};
 use concur_node::{AdminError, GroupEntry};
 use concur_proto::concur::v1 as pb;
@@ -15,6 +16,9 @@ use concur_proto::concur::v1::directory_server::Directory;
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Response, Status};
+
+/// The longest name of an operator in the audit log.
+const OPERATOR_CHARS_MAX: usize = 64;
 
 #[tonic::async_trait]
 impl Directory for NativeFrontend {
@@ -27,7 +31,7 @@ impl Directory for NativeFrontend {
         self.authorize(&primary, &credentials, Requirement::Root).await?;
         let mut initial_commands = Vec::new();
         let is_creation = matches!(request, AdminRequest::CreateNamespace { .. });
-        let is_unverified_change = request != AdminRequest::List && !is_auth_enabled(&primary);
+        let is_unverified_change = !request.is_read_only() && !is_auth_enabled(&primary);
         // A member that lags may not know yet that auth is enabled.
         if let Some(store) = store_of(&primary).filter(|_| is_creation || is_unverified_change) {
             let commands = store.protection_commands(Instant::now() + self.shared.request_timeout).await;
@@ -39,7 +43,13 @@ impl Directory for NativeFrontend {
         if is_unverified_change && !dry_run {
             self.shared.access.authorize_in_open_cluster(&credentials).await?;
         }
-        Ok(Response::new(match self.shared.directory.request(request, dry_run, initial_commands).await {
+        let operator = match self.shared.access.identify(&primary, &credentials).await? {
+            // The audit log is on every node, and the users of a restricted namespace must not be.
+            Account::User { .. } if self.is_primary_restricted() => "root".into(),
+            Account::User { name, .. } => name.chars().take(OPERATOR_CHARS_MAX).collect(),
+            _ => String::new(),
+        };
+        Ok(Response::new(match self.shared.directory.request(request, dry_run, initial_commands, &operator).await {
             Ok(reply) => pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() },
             Err(AdminError::Rejected(error)) => pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() },
             Err(error @ AdminError::Unavailable(Refused::Unknown)) => return Err(Status::deadline_exceeded(error.to_string())),
@@ -49,6 +59,9 @@ impl Directory for NativeFrontend {
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
         let name = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
+        if crate::probe::is_probe(request.metadata()) {
+            return self.respond_to_probe(name).await;
+        }
         let directory = match self.shared.directory.local_copy() {
             // The namespace may have been created a moment ago.
             Some(copy) if find_ready(&copy, name).is_none() => self.shared.directory.newest_copy().await,
@@ -56,16 +69,19 @@ impl Directory for NativeFrontend {
         };
         let directory = directory.ok_or_else(|| Status::failed_precondition("this node has no directory; try the other endpoints"))?;
         let namespace = find_ready(&directory, name).ok_or_else(|| Status::not_found(format!("there is no namespace `{name}`")))?;
-        let location = |member: &concur_peers::Member| {
-            let node = directory.nodes.get(&member.name)?;
-            let client_url = if node.client.is_empty() { String::new() } else { concur_tls::url(&node.client) };
-            Some(pb::MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url, is_voter: member.role.votes() })
-        };
-        Ok(Response::new(pb::LocateReply { members: namespace.configuration.members.iter().filter_map(location).collect() }))
+        Ok(Response::new(pb::LocateReply { members: locations(&directory, &namespace.configuration) }))
     }
 }
 
 impl NativeFrontend {
+    /// Whether the primary namespace has a rule for regions, or this node cannot tell.
+    fn is_primary_restricted(&self) -> bool {
+        let copy = self.shared.directory.local_copy();
+        copy.as_ref()
+            .and_then(|directory| directory.primary_namespace())
+            .is_none_or(|(_, primary)| primary.spec.regions != RegionRule::Anywhere)
+    }
+
     /// The primary group, if this node is a member that has its state, and therefore knows whether auth is enabled.
     pub(crate) async fn primary_member(&self) -> Result<Arc<GroupEntry>, Status> {
         // A former member that restarts with an empty disk and its original flags bootstraps an empty copy, which has no users.
@@ -83,6 +99,16 @@ impl NativeFrontend {
             "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
         )))
     }
+}
+
+/// The client addresses of a configuration's members.
+pub(crate) fn locations(directory: &concur_directory::Directory, configuration: &concur_peers::Configuration) -> Vec<pb::MemberLocation> {
+    let location = |member: &concur_peers::Member| {
+        let node = directory.nodes.get(&member.name)?;
+        let client_url = if node.client.is_empty() { String::new() } else { concur_tls::url(&node.client) };
+        Some(pb::MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url, is_voter: member.role.votes() })
+    };
+    configuration.members.iter().filter_map(location).collect()
 }
 
 fn find_ready<'a>(directory: &'a concur_directory::Directory, name: &str) -> Option<&'a Namespace> {

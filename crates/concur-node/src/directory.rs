@@ -77,7 +77,12 @@ impl DirectoryContext {
     }
 
     pub(crate) async fn execute(&self, command: Command, fingerprint: Option<u64>) -> Result<(), AdminError> {
-        let reply = self.handle()?.execute(None, command.encode(fingerprint), self.timeout()).await?;
+        self.execute_for("", command, fingerprint).await
+    }
+
+    /// Executes a command in the name of an operator.
+    async fn execute_for(&self, operator: &str, command: Command, fingerprint: Option<u64>) -> Result<(), AdminError> {
+        let reply = self.handle()?.execute(None, command.encode_for(operator, fingerprint), self.timeout()).await?;
         Ok(Command::decode_reply(&reply.body)?)
     }
 }

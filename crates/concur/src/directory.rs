@@ -9,8 +9,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
 pub use concur_directory::{
-    ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
+    ClusterView, DirectoryError, DirectoryRequest, ErasureView, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate,
+    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
 };
 pub use concur_node::AdminError;
 
@@ -56,6 +56,6 @@ impl Directory {
                 initial_commands = store.protection_commands(deadline).await.map_err(|_| Refused::Expired)?;
             }
         }
-        Ok(self.0.request(request, is_dry_run, initial_commands).await?.into_view())
+        Ok(self.0.request(request, is_dry_run, initial_commands, "embedding program").await?.into_view())
     }
 }

@@ -60,13 +60,20 @@ impl DirectoryHandle {
     }
 
     /// Carries out a request, or with `is_dry_run` only computes its result. The reply comes once the directory has recorded the request;
-    /// nodes and groups follow in the background. A new namespace executes `initial_commands` before any client's.
+    /// nodes and groups follow in the background. A new namespace executes `initial_commands` before any client's. The audit log names `operator`, or
+    /// `anonymous` if that is empty.
     ///
     /// # Errors
     ///
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
-    pub async fn request(&self, request: AdminRequest, is_dry_run: bool, initial_commands: Vec<Bytes>) -> Result<AdminReply, AdminError> {
-        let (context, is_read_only) = (&self.0, is_dry_run || request == AdminRequest::List);
+    pub async fn request(
+        &self,
+        request: AdminRequest,
+        is_dry_run: bool,
+        initial_commands: Vec<Bytes>,
+        operator: &str,
+    ) -> Result<AdminReply, AdminError> {
+        let (context, is_read_only) = (&self.0, is_dry_run || request.is_read_only());
         let deadline = Instant::now() + context.timeout() * FOUNDING_TIMEOUTS;
         let snapshot = self.snapshot().await?;
         if !snapshot.groups.contains_key(&directory_id()) {
@@ -75,17 +82,17 @@ impl DirectoryHandle {
             let environment = self.environment(&preview, &snapshot, initial_commands.clone());
             self.prepare(&preview, request.clone(), &environment)?.map_or(Ok(()), |command| preview.execute(command))?;
             if is_read_only {
-                return Ok(self.reply(preview, Configuration::default(), environment.availability));
+                return Ok(self.reply(&request, preview, Configuration::default(), environment.availability));
             }
             self.found_directory(&snapshot, deadline).await?;
         }
-        if request != AdminRequest::List {
+        if !request.is_read_only() {
             self.await_registrations(deadline).await?;
             // The request must obey the jurisdictions of a directory that it has just founded.
             PendingPlacements::load(&context.node.config).adopt(context, &self.local_copy().unwrap_or_default()).await?;
         }
         loop {
-            let (mut directory, is_stale) = match self.local_copy().filter(|_| request == AdminRequest::List) {
+            let (mut directory, is_stale) = match self.local_copy().filter(|_| request.is_read_only()) {
                 Some(copy) => {
                     let (directory, is_stale) = self.refresh(&copy).await.map_or((copy, true), |current| (current, false));
                     (Arc::unwrap_or_clone(directory), is_stale)
@@ -96,7 +103,7 @@ impl DirectoryHandle {
             match self.prepare(&directory, request.clone(), &environment)? {
                 None => {}
                 Some(command) if is_dry_run => directory.execute(command)?,
-                Some(command) => match context.execute(command, Some(directory.fingerprint())).await {
+                Some(command) => match context.execute_for(operator_name(operator), command, Some(directory.fingerprint())).await {
                     Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => continue,
                     result => directory = result.and(self.0.read().await.map_err(|_| Refused::Unknown.into()))?,
                 },
@@ -104,14 +111,36 @@ impl DirectoryHandle {
             let snapshot = self.snapshot().await?;
             let members = snapshot.groups.get(&directory_id()).map(|group| (*group.configuration).clone()).unwrap_or_default();
             let availability = self.availability(&directory, &snapshot);
-            let mut reply = self.reply(directory, members, availability);
+            let mut reply = self.reply(&request, directory, members, availability);
             reply.is_stale = is_stale;
             return Ok(reply);
         }
     }
 
-    fn reply(&self, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
+    /// Checks that a client in `region` may save a snapshot of a group, and records that in the audit log. An empty region is undeclared.
+    /// Without a directory, it does nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Rejected`] if the region is unknown or outside the rule, and [`AdminError::Unavailable`] without a quorum.
+    pub async fn record_backup(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
+        let deadline = Instant::now() + self.0.timeout();
+        while let Some(copy) = self.local_copy() {
+            let directory = self.refresh(&copy).await?;
+            let Some(command) = directory.prepare_backup(group, region)? else { break };
+            match self.0.execute_for(operator_name(operator), command, Some(directory.fingerprint())).await {
+                Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => {}
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+
+    fn reply(&self, request: &AdminRequest, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
         let mut reply = AdminReply::new(directory, members, availability);
+        if let AdminRequest::ReadAudit(index) = request {
+            reply.audit = reply.directory.audit.page(*index);
+        }
         reply.outages = reply.directory.outages(&reply.availability, self.0.node.config.find_strategy);
         reply.configured_settings = self.0.node.config.groups.iter().map(|group| (group.id, group.settings.clone())).collect();
         reply
@@ -216,4 +245,9 @@ impl DirectoryHandle {
             tokio::time::sleep(FOUNDING_POLL_INTERVAL).await;
         }
     }
+}
+
+/// An empty name in the audit log means that the cluster acted by itself.
+fn operator_name(operator: &str) -> &str {
+    if operator.is_empty() { "anonymous" } else { operator }
 }

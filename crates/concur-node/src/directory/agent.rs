@@ -18,6 +18,8 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The backoff after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The backoff after a scrub has failed, which may have read all the node's data.
+const SCRUB_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A node that has been unreachable for this long is replaced.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -142,7 +144,7 @@ impl Agent {
     fn start_job(&mut self, id: JobId, job: Job, directory: &Directory, snapshot: &NodeSnapshot) {
         let group = match id {
             JobId::Host(group) | JobId::Lead(group) => group,
-            JobId::Register => directory_id(),
+            JobId::Register | JobId::Scrub => directory_id(),
         };
         let entry = snapshot.groups.get(&group).map(|group| group.entry.clone());
         let name = entry.as_ref().map(|entry| &entry.name).or(directory.namespaces.get(&group).map(|namespace| &namespace.name));
@@ -151,7 +153,7 @@ impl Agent {
         self.jobs.spawn(async move {
             let result = runner.run(job).await;
             if result.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(if id == JobId::Scrub { SCRUB_RETRY_DELAY } else { RETRY_DELAY }).await;
             }
             (id, result)
         });

@@ -49,6 +49,7 @@ impl JobRunner {
                 tracing::info!(namespace = name, "erased this node's copy");
                 Ok(())
             }
+            Operation::Scrub => self.scrub().await,
             Operation::Write(_, body) => {
                 let request = TokenRequest::Write { session: None, body };
                 let result = self.entry()?.any_handle().with_token(ReadToken::default(), request, timeout).await;
@@ -64,11 +65,24 @@ impl JobRunner {
                     Command::Register { .. } | Command::Adopt { .. } => "register this node".into(),
                     Command::Report(_) => format!("report the members of {name}"),
                     Command::ConfirmErase { .. } => "confirm an erasure".into(),
+                    Command::ConfirmScrub { .. } => "confirm a scrub".into(),
                     _ => "record a plan".to_owned(),
                 };
                 self.context.execute(*command, None).await.map_err(|error| format!("cannot {action} in the directory: {error}"))
             }
         }
+    }
+
+    /// Scrubs the node's files, or tells the directory why it cannot.
+    async fn scrub(&self) -> Result<(), String> {
+        let Err(error) = self.context.control.scrub().await else { return Ok(()) };
+        let (node, reason) = (self.context.name().to_owned(), error.to_string());
+        let copy = self.context.local_copy.borrow().clone();
+        if copy.is_some_and(|directory| directory.nodes.get(&node).is_some_and(|node| node.scrub_error.is_none())) {
+            // The next attempt reports it again.
+            let _ = self.context.execute(Command::ReportScrubError { node, reason: reason.clone() }, None).await;
+        }
+        Err(format!("cannot scrub this node's files: {reason}"))
     }
 
     async fn propose_change(&self, epoch: Epoch, change: Change) -> Result<(), String> {

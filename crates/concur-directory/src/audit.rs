@@ -1,0 +1,148 @@
+//! The *audit log* records where each namespace may be and where it has been: rules, holders, backups, erasures and scrubs.
+//!
+//! The directory appends to it while it applies a command (`recorder`), so the log is replicated with the directory and cannot miss a
+//! change. [`History`] replays it. `file` writes it as a hash chain of JSON lines, and verifies such a file. The log holds no key or value,
+//! and is never truncated.
+
+#[cfg(feature = "audit-file")]
+mod file;
+mod history;
+mod log;
+mod recorder;
+
+#[cfg(feature = "audit-file")]
+pub use file::{AuditChain, AuditFileError};
+pub use history::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Stay};
+pub use log::{AuditLog, AuditPage};
+
+use crate::RegionRule;
+use concur_core::{wire_enum, wire_struct};
+
+/// Who caused a command, and when.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Author {
+    /// The proposer's wall clock, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The operator; empty if the cluster acted by itself.
+    pub operator: String,
+}
+
+/// An entry of the audit log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct AuditEntry {
+    /// The wall clock of the directory's leader, in milliseconds since 1970. It never decreases.
+    pub time_ms: u64,
+    /// The operator who caused it; empty if the cluster acted by itself.
+    pub operator: String,
+    /// The name of the namespace; empty for an event of a region.
+    pub namespace: String,
+    /// The id of the namespace, which differs if the name is used again.
+    #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+    pub namespace_id: u64,
+    /// What happened.
+    #[cfg_attr(feature = "audit-file", serde(flatten))]
+    pub event: AuditEvent,
+}
+
+/// What an [`AuditEntry`] records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(tag = "event", rename_all = "snake_case"))]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described with their variants")]
+pub enum AuditEvent {
+    /// A region was added, or got other jurisdictions.
+    RegionSet { region: String, jurisdictions: Vec<String> },
+    /// The directory began to list the namespace.
+    NamespaceAdded { origin: Origin },
+    /// The namespace got this rule. Without such an entry, it may be anywhere.
+    RuleSet { rule: RegionRule },
+    /// A node may have a copy from now on.
+    HolderAdded { node: String, region: String, cause: HolderCause },
+    /// A node is no longer a member, but still has its copy.
+    HolderLeft { node: String },
+    /// A node has deleted its copy. Its files may still contain the data.
+    CopyDeleted { node: String },
+    /// A node has rewritten its files without the copies that it had deleted.
+    CopyScrubbed { node: String },
+    /// A node's disk has left the cluster without a scrub.
+    CopyLost { node: String },
+    /// The namespace was recovered by force from one member's copy.
+    NamespaceRecovered,
+    /// An operator removed the namespace.
+    NamespaceRemoved,
+    /// A node began to send a snapshot to a client in this region, which is empty if the client declared none.
+    BackupSaved { region: String },
+    /// This many keys were erased from the namespace's state, with all history up to this revision.
+    KeysErased {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        key_count: u64,
+        revision: u64,
+    },
+    /// A node must scrub its files for an erasure.
+    ScrubOrdered {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        node: String,
+    },
+    /// A node has scrubbed its files for an erasure.
+    ScrubConfirmed {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        node: String,
+    },
+    /// An erasure waits for no further node.
+    ErasureCompleted {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+    },
+}
+
+/// How a namespace came to be listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Origin {
+    /// It was created through the directory, so the log covers its whole life.
+    Created,
+    /// It existed before the log.
+    Adopted,
+    /// It was restored or recovered. Its earlier life is in another log.
+    Restored,
+}
+
+/// Why a node became a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum HolderCause {
+    /// An operator or the planner chose it.
+    Placed,
+    /// It was a member when the directory began to list the namespace.
+    Existing,
+    /// It was a holder already, and has a new disk.
+    NewDisk,
+}
+
+wire_struct!(AuditEntry { time_ms, operator, namespace, namespace_id, event });
+wire_enum!(AuditEvent {
+    0 => RegionSet { region, jurisdictions },
+    1 => NamespaceAdded { origin },
+    2 => RuleSet { rule },
+    3 => HolderAdded { node, region, cause },
+    4 => HolderLeft { node },
+    5 => CopyDeleted { node },
+    6 => CopyScrubbed { node },
+    7 => CopyLost { node },
+    8 => NamespaceRecovered,
+    9 => NamespaceRemoved,
+    10 => BackupSaved { region },
+    11 => KeysErased { erasure, key_count, revision },
+    12 => ScrubOrdered { erasure, node },
+    13 => ScrubConfirmed { erasure, node },
+    14 => ErasureCompleted { erasure },
+});
+wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
+wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

@@ -1,0 +1,246 @@
+//! [`History`] replays an audit log into each namespace's rules, holders, backups and erasures, and checks them against the rules.
+//!
+//! It needs only the entries, so it gives the same answer for a running cluster and for an exported file.
+
+use super::{AuditEntry, AuditEvent, HolderCause, Origin};
+use crate::RegionRule;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything that an audit log says. All times are in milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct History {
+    /// The present jurisdictions of each region.
+    pub regions: BTreeMap<String, Vec<String>>,
+    /// The namespaces by id, including the removed ones.
+    pub namespaces: BTreeMap<u64, NamespaceHistory>,
+}
+
+/// Where a namespace has been.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamespaceHistory {
+    /// Its name.
+    pub name: String,
+    /// How it came to be listed.
+    pub origin: Origin,
+    /// When it was listed.
+    pub added_ms: u64,
+    /// When it was removed.
+    pub removed_ms: Option<u64>,
+    /// Its rules, oldest first, each with the time from which it applied. There is at least one.
+    pub rules: Vec<(u64, RegionRule)>,
+    /// Its copies, oldest first.
+    pub stays: Vec<Stay>,
+    /// Its backups, oldest first.
+    pub backups: Vec<Backup>,
+    /// Its erasures, oldest first.
+    pub erasures: Vec<ErasureReceipt>,
+    /// When it was recovered by force.
+    pub recoveries_ms: Vec<u64>,
+}
+
+/// The time for which one disk of one node had a copy of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stay {
+    /// The node.
+    pub node: String,
+    /// The node's region, or empty.
+    pub region: String,
+    /// When the node became a holder.
+    pub added_ms: u64,
+    /// What has become of the copy.
+    pub state: CopyState,
+    /// When the copy reached that state.
+    pub changed_ms: u64,
+    /// Whether the copy was placed against the rule of that time. A copy that a later rule excludes is not.
+    pub breaks_rule: bool,
+}
+
+/// What has become of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum CopyState {
+    /// The node is a member, or is about to become one.
+    Member,
+    /// The node is no longer a member, and has not deleted its copy.
+    Left,
+    /// The node has deleted its copy, but its files may still contain the data.
+    Deleted,
+    /// The node's files no longer contain the data.
+    Scrubbed,
+    /// The disk left the cluster without a scrub, and may still contain the data.
+    Lost,
+}
+
+/// A snapshot that a client has saved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backup {
+    /// When it began.
+    pub time_ms: u64,
+    /// The region that the client declared, or empty.
+    pub region: String,
+    /// Who saved it.
+    pub operator: String,
+    /// Whether the declared region was outside the rule of that time.
+    pub breaks_rule: bool,
+}
+
+/// How far an erasure of keys has come.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasureReceipt {
+    /// Its id.
+    pub id: u64,
+    /// When it was ordered.
+    pub time_ms: u64,
+    /// Who ordered it.
+    pub operator: String,
+    /// The number of keys that it deleted.
+    pub key_count: u64,
+    /// The revision up to which it removed all history.
+    pub revision: u64,
+    /// The nodes that have scrubbed their files, each with the time.
+    pub scrubbed: BTreeMap<String, u64>,
+    /// The nodes that have not scrubbed their files yet.
+    pub awaited: BTreeSet<String>,
+    /// The nodes of which a disk left the cluster, and may still contain the keys.
+    pub lost: BTreeSet<String>,
+    /// The number of the namespace's [backups](NamespaceHistory::backups) that precede it, and may contain the keys.
+    pub earlier_backup_count: usize,
+    /// When it stopped waiting for nodes.
+    pub completed_ms: Option<u64>,
+}
+
+impl History {
+    /// Replays entries, which must begin with the first.
+    pub fn replay(entries: impl IntoIterator<Item = AuditEntry>) -> Self {
+        let mut history = Self::default();
+        entries.into_iter().for_each(|entry| history.apply(entry));
+        history
+    }
+
+    /// Whether a rule allows a region, by the region's present jurisdictions.
+    pub fn allows(&self, rule: &RegionRule, region: &str) -> bool {
+        rule.allows(region, self.regions.get(region).into_iter().flatten())
+    }
+
+    /// The copies that may still exist outside a namespace's present rule.
+    pub fn stays_outside<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a Stay> {
+        namespace.stays.iter().filter(|stay| stay.state != CopyState::Scrubbed && !self.allows(namespace.rule(), &stay.region))
+    }
+
+    fn apply(&mut self, AuditEntry { time_ms, operator, namespace: name, namespace_id, event }: AuditEntry) {
+        match event {
+            AuditEvent::RegionSet { region, jurisdictions } => drop(self.regions.insert(region, jurisdictions)),
+            AuditEvent::NamespaceAdded { origin } => {
+                self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, origin, time_ms));
+            }
+            event => {
+                let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
+                    (AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region }, Some(namespace)) => {
+                        !self.allows(namespace.rule(), region)
+                    }
+                    _ => false,
+                };
+                // A log without the namespace's first entry is still shown, as far as it goes.
+                let namespace =
+                    self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, Origin::Adopted, time_ms));
+                namespace.apply(event, time_ms, operator, is_outside);
+            }
+        }
+    }
+}
+
+impl NamespaceHistory {
+    /// Its present rule.
+    pub fn rule(&self) -> &RegionRule {
+        self.rules.last().map_or(&RegionRule::Anywhere, |(_, rule)| rule)
+    }
+
+    fn new(name: String, origin: Origin, added_ms: u64) -> Self {
+        let (rules, (stays, backups, erasures, recoveries_ms)) = (vec![(added_ms, RegionRule::Anywhere)], Default::default());
+        Self { name, origin, added_ms, removed_ms: None, rules, stays, backups, erasures, recoveries_ms }
+    }
+
+    fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
+        match event {
+            AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
+            AuditEvent::RuleSet { rule } => {
+                // The first rule directly follows the namespace's first entry.
+                if self.stays.is_empty() {
+                    self.rules.clear();
+                }
+                self.rules.push((time_ms, rule));
+            }
+            AuditEvent::HolderAdded { node, region, cause } => {
+                let breaks_rule = is_outside && cause == HolderCause::Placed;
+                self.stays.push(Stay { node, region, added_ms: time_ms, state: CopyState::Member, changed_ms: time_ms, breaks_rule });
+            }
+            AuditEvent::HolderLeft { node } => self.advance(&node, CopyState::Member..=CopyState::Member, CopyState::Left, time_ms),
+            AuditEvent::CopyDeleted { node } => self.advance(&node, CopyState::Member..=CopyState::Left, CopyState::Deleted, time_ms),
+            AuditEvent::CopyScrubbed { node } => self.advance(&node, CopyState::Deleted..=CopyState::Deleted, CopyState::Scrubbed, time_ms),
+            AuditEvent::CopyLost { node } => {
+                self.advance(&node, CopyState::Member..=CopyState::Deleted, CopyState::Lost, time_ms);
+                for erasure in &mut self.erasures {
+                    erasure.lost.extend(erasure.awaited.take(&node));
+                }
+            }
+            AuditEvent::NamespaceRecovered => self.recoveries_ms.push(time_ms),
+            AuditEvent::NamespaceRemoved => self.removed_ms = Some(time_ms),
+            AuditEvent::BackupSaved { region } => {
+                self.backups.push(Backup { time_ms, breaks_rule: is_outside && !region.is_empty(), region, operator });
+            }
+            AuditEvent::KeysErased { erasure: id, key_count, revision } => {
+                let lost = self.stays.iter().filter(|stay| stay.state == CopyState::Lost).map(|stay| stay.node.clone()).collect();
+                let earlier_backup_count = self.backups.len();
+                self.erasures.push(ErasureReceipt {
+                    id,
+                    time_ms,
+                    operator,
+                    key_count,
+                    revision,
+                    lost,
+                    earlier_backup_count,
+                    ..Default::default()
+                });
+            }
+            AuditEvent::ScrubOrdered { erasure, node } => self.update_erasure(erasure, |erasure| {
+                erasure.scrubbed.remove(&node);
+                erasure.awaited.insert(node);
+            }),
+            AuditEvent::ScrubConfirmed { erasure, node } => self.update_erasure(erasure, |erasure| {
+                erasure.awaited.remove(&node);
+                erasure.scrubbed.insert(node, time_ms);
+            }),
+            AuditEvent::ErasureCompleted { erasure } => self.update_erasure(erasure, |erasure| erasure.completed_ms = Some(time_ms)),
+        }
+    }
+
+    fn advance(&mut self, node: &str, from: std::ops::RangeInclusive<CopyState>, to: CopyState, time_ms: u64) {
+        for stay in self.stays.iter_mut().filter(|stay| stay.node == node && from.contains(&stay.state)) {
+            (stay.state, stay.changed_ms) = (to, time_ms);
+        }
+    }
+
+    fn update_erasure(&mut self, id: u64, update: impl FnOnce(&mut ErasureReceipt)) {
+        if let Some(erasure) = self.erasures.iter_mut().rev().find(|erasure| erasure.id == id) {
+            update(erasure);
+        }
+    }
+}
+
+impl CopyState {
+    /// The name in listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Member => "member",
+            Self::Left => "left",
+            Self::Deleted => "deleted",
+            Self::Scrubbed => "scrubbed",
+            Self::Lost => "lost",
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! [`AuditLog`] keeps the entries in encoded blocks, so that copying or storing the directory does not cost more as the log grows.
+
+use super::AuditEntry;
+use bytes::Bytes;
+use concur_core::{Malformed, Wire, wire_struct};
+use std::sync::Arc;
+
+/// The number of entries in a full block.
+const BLOCK_ENTRIES: usize = 256;
+/// The maximum number of blocks in a page.
+const PAGE_BLOCKS_MAX: usize = 32;
+
+/// The entries of a directory's audit log.
+#[derive(Debug, Clone, Default)]
+pub struct AuditLog {
+    full_blocks: Arc<Vec<Bytes>>,
+    tail: Arc<Vec<AuditEntry>>,
+    /// The number of entries that have been reported to the engine. It is local to a replica.
+    stored_count: usize,
+}
+
+/// Consecutive entries of an audit log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AuditPage {
+    /// The entries.
+    pub entries: Vec<AuditEntry>,
+    /// The number of entries in the whole log.
+    pub total_count: u64,
+}
+
+impl AuditLog {
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.full_blocks.len() * BLOCK_ENTRIES + self.tail.len()
+    }
+
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The entries from this index on.
+    pub fn entries_from(&self, index: usize) -> impl Iterator<Item = AuditEntry> {
+        let first_block = (index / BLOCK_ENTRIES).min(self.full_blocks.len());
+        // A block was encoded by `push`, or decoded once by `from_blocks`.
+        let decoded = self.full_blocks[first_block..].iter().flat_map(|block| Vec::<AuditEntry>::from_bytes(block).unwrap_or_default());
+        decoded.chain(self.tail.iter().cloned()).skip(index - first_block * BLOCK_ENTRIES)
+    }
+
+    /// A bounded number of entries from this index on.
+    pub fn page(&self, index: u64) -> AuditPage {
+        let entries = self.entries_from(usize::try_from(index).unwrap_or(usize::MAX)).take(PAGE_BLOCKS_MAX * BLOCK_ENTRIES);
+        AuditPage { entries: entries.collect(), total_count: self.len() as u64 }
+    }
+
+    pub(crate) fn push(&mut self, entry: AuditEntry) {
+        Arc::make_mut(&mut self.tail).push(entry);
+        if self.tail.len() == BLOCK_ENTRIES {
+            Arc::make_mut(&mut self.full_blocks).push(std::mem::take(&mut self.tail).to_bytes());
+        }
+    }
+
+    /// The encoded blocks from this number on, with their numbers.
+    pub(crate) fn blocks_from(&self, number: usize) -> impl Iterator<Item = (usize, Bytes)> {
+        let tail = (!self.tail.is_empty()).then(|| self.tail.to_bytes());
+        self.full_blocks.iter().cloned().chain(tail).enumerate().skip(number)
+    }
+
+    /// The blocks that have changed since the last call.
+    pub(crate) fn take_changed_blocks(&mut self) -> Vec<(usize, Bytes)> {
+        let count = self.len();
+        let stored_count = std::mem::replace(&mut self.stored_count, count);
+        if stored_count == count { Vec::new() } else { self.blocks_from(stored_count / BLOCK_ENTRIES).collect() }
+    }
+
+    /// Restores a stored log.
+    pub(crate) fn from_blocks(blocks: Vec<Bytes>) -> Result<Self, Malformed> {
+        let (mut full_blocks, mut tail) = (Vec::new(), Vec::new());
+        for block in blocks {
+            let entries = Vec::<AuditEntry>::from_bytes(&block)?;
+            match entries.len() {
+                BLOCK_ENTRIES if tail.is_empty() => full_blocks.push(block),
+                1..BLOCK_ENTRIES if tail.is_empty() => tail = entries,
+                _ => return Err(Malformed { what: "block of the audit log" }),
+            }
+        }
+        Ok(Self { stored_count: full_blocks.len() * BLOCK_ENTRIES + tail.len(), full_blocks: full_blocks.into(), tail: tail.into() })
+    }
+}
+
+impl PartialEq for AuditLog {
+    fn eq(&self, other: &Self) -> bool {
+        self.full_blocks == other.full_blocks && self.tail == other.tail
+    }
+}
+
+impl Eq for AuditLog {}
+
+wire_struct!(AuditPage { entries, total_count });
