@@ -1,12 +1,20 @@
-//! `concur namespace`, `concur node` and `concur region`: the commands that use the cluster's directory.
+//! `concur namespace`, `node`, `region`, `where`, `audit` and `erase`: the commands that use the cluster's directory.
 //!
 //! The directory records a request at once, and the nodes follow in the background. A command then polls the directory and prints progress.
 //! Interrupting it cancels nothing, and repeating it resumes the wait.
 
+mod audit;
+pub(crate) mod audit_report;
+mod erase;
+pub(crate) mod evidence;
+mod holders;
 mod namespace;
 mod node;
 mod region;
 
+pub(crate) use audit::AuditCommand;
+pub(crate) use erase::EraseArgs;
+pub(crate) use holders::WhereArgs;
 pub(crate) use namespace::{NamespaceCommand, namespaces_text};
 pub(crate) use node::{NodeCommand, await_evacuation, default_client_address, start_command};
 pub(crate) use region::RegionCommand;
@@ -17,7 +25,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
 use concur_client::directory::{
-    AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, PlannedMove,
+    AdminError, AuditEntry, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceState, NamespaceView, PlannedMove,
 };
 use concur_client::{ClientError, Options};
 use serde_json::{Value, json};
@@ -96,6 +104,11 @@ impl DirectorySession {
         Ok(Self { directory, connect_args })
     }
 
+    /// The lines of the audit log.
+    pub(crate) async fn audit_log(&self) -> CliResult<Vec<String>> {
+        self.directory.audit_log().await.map_err(admin_failure)
+    }
+
     pub(crate) async fn try_send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
         let result = self.directory.send(request).await;
         // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
@@ -115,6 +128,13 @@ impl DirectorySession {
 
     pub(crate) async fn list(&self) -> CliResult<ClusterView> {
         self.send(DirectoryRequest::list()).await
+    }
+
+    /// The audit log, and the cluster's state at its end.
+    pub(crate) async fn audit_entries(&self) -> CliResult<(Vec<AuditEntry>, ClusterView)> {
+        let (entries, view) = self.directory.audit_entries().await.map_err(admin_failure)?;
+        warn_if_stale(&view);
+        Ok((entries, view))
     }
 
     /// Like [`list`](Self::list), but also marks a move as blocked if a receiving node reports an error of its storage.
@@ -192,6 +212,19 @@ fn with_delays<'a>(message: String, namespaces: impl IntoIterator<Item = &'a Nam
     moving.filter_map(delay).collect::<BTreeSet<_>>().iter().fold(message, |message, delay| format!("{message}; {delay}"))
 }
 
+fn warn_if_stale(view: &ClusterView) {
+    if view.is_stale {
+        print_message(MessageKind::Warning, "the directory has no quorum, so this is one node's copy, which may be old");
+    }
+}
+
+/// Why a node cannot scrub its files now.
+fn scrub_obstacle(view: &ClusterView, name: &str) -> Option<String> {
+    let node = view.node(name)?;
+    let error = node.scrub_error.as_ref().map(|error| format!("{name} cannot scrub: {error}"));
+    (!node.is_reachable).then(|| format!("{name} is unreachable")).or(error)
+}
+
 pub(crate) fn admin_failure(error: AdminError) -> Failure {
     let exit_status = match &error {
         AdminError::Rejected(DirectoryError::Invalid(_) | DirectoryError::NotFound(_) | DirectoryError::Impossible(_)) => {
@@ -206,9 +239,7 @@ pub(crate) fn admin_failure(error: AdminError) -> Failure {
 impl ListArgs {
     async fn fetch(&self) -> CliResult<ClusterView> {
         let view = DirectorySession::open(&self.connect_args).await?.list_with_stalls().await?;
-        if view.is_stale {
-            print_message(MessageKind::Warning, "the directory has no quorum, so this is one node's copy, which may be old");
-        }
+        warn_if_stale(&view);
         Ok(view)
     }
 }

@@ -15,16 +15,21 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads and decodes a file. `-` is standard input.
 pub(crate) fn read(file: &Path) -> CliResult<String> {
+    read_up_to(file, FILE_BYTES_MAX)
+}
+
+/// Like [`read`], with another limit.
+pub(crate) fn read_up_to(file: &Path, bytes_max: u64) -> CliResult<String> {
     let read_failure = |reason: String| Failure::new(ExitStatus::InvalidInput, format!("cannot read {}: {reason}", file.display()));
     let mut bytes = Vec::new();
     let read_result = if file == Path::new("-") {
-        std::io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)
+        std::io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
-        File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        File::open(file).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
     };
     read_result.map_err(|error| read_failure(error.to_string()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(read_failure(format!("it is larger than {} MiB, the limit for text files", FILE_BYTES_MAX >> 20)));
+    if bytes.len() as u64 > bytes_max {
+        return Err(read_failure(format!("it is larger than {} MiB, the limit for text files", bytes_max >> 20)));
     }
     decode(&bytes).map_err(read_failure)
 }

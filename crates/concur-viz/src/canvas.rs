@@ -126,6 +126,13 @@ impl Canvas {
         is_free
     }
 
+    /// Labels a marker on its first free side, if it has one.
+    pub(crate) fn label_point(&mut self, (x, y): (f64, f64), style: TextStyle, label: &str) {
+        let offsets = [(0.0, -13.0, Anchor::Middle), (0.0, 22.0, Anchor::Middle), (12.0, 4.0, Anchor::Start), (-12.0, 4.0, Anchor::End)];
+        let corners = [(4.0, -13.0, Anchor::Start), (-4.0, -13.0, Anchor::End), (4.0, 22.0, Anchor::Start), (-4.0, 22.0, Anchor::End)];
+        let _ = offsets.into_iter().chain(corners).any(|(dx, dy, anchor)| self.text_if_free(x + dx, y + dy, anchor, style, label));
+    }
+
     pub(crate) fn line(&mut self, class: &str, (x1, y1): (f64, f64), (x2, y2): (f64, f64)) {
         self.write_element(format_args!(
             "<line class=\"{class}\" x1=\"{}\" y1=\"{}\" x2=\"{}\" y2=\"{}\"/>",

@@ -30,6 +30,7 @@
 //! | [`ValidationCurve`] | the effect of one setting |
 //! | [`LossMatrix`] | which region failures stop reads or writes |
 //! | [`ReadLevels`] | the latency and staleness of weaker reads in each region |
+//! | [`Residency`] | the regions in which a namespace is or has been stored |
 //!
 //! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer describes the
 //! first and compares the others with it. A name has one colour and one dash pattern throughout a [`Page`].
@@ -53,8 +54,10 @@ mod page;
 mod palette;
 mod pareto_front;
 mod picture;
+mod projection;
 mod read_levels;
 mod region_latencies;
+mod residency;
 mod scale;
 mod sequence_diagram;
 mod stylesheet;
@@ -81,6 +84,7 @@ pub use pareto_front::{Candidate, ParetoFront};
 pub use picture::{Line, Picture, Row};
 pub use read_levels::{ReadLevels, RegionReads};
 pub use region_latencies::RegionLatencies;
+pub use residency::{Presence, Residency, ResidencySite};
 pub use sequence_diagram::{Message, SequenceDiagram};
 pub use tail_latency::TailLatency;
 pub use unit::{Axis, Unit};

@@ -46,7 +46,7 @@ text.q{font-size:19px;font-weight:600}text.a{font-size:14px}
 .dot{fill:currentColor;stroke-width:1.2}.ring{stroke:currentColor;stroke-width:2.4}
 .found{stroke-dasharray:2 3}.shade{opacity:.16}.empty{fill:none;stroke-dasharray:4 4}.cell,.chosen{rx:4px}
 text.b tspan.s{font-size:12px;font-weight:400}.beaten text.b{font-weight:400}.lane{opacity:.45}.reach{stroke:transparent;stroke-width:14}.way{stroke-width:1}.other .way{opacity:.55}
-.quorum{stroke:currentColor;stroke-width:2}.route{stroke:currentColor;stroke-width:1.6;stroke-dasharray:2 4}.clients{fill:currentColor;opacity:.35}
+.outside{color:#d9363e}.quorum{stroke:currentColor;stroke-width:2}.route{stroke:currentColor;stroke-width:1.6;stroke-dasharray:2 4}.clients{fill:currentColor;opacity:.35}
 .awaited .way{stroke:currentColor;stroke-width:2.6}.awaited .head{fill:currentColor}.message:hover .way{stroke-width:4;opacity:1}
 ";
 
@@ -66,7 +66,8 @@ table.grid{width:100%;table-layout:fixed;border-collapse:separate;border-spacing
 .grid th bdi{display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:4;overflow:hidden}
 figure svg.key{display:block;width:24px;height:6px;margin:0 auto 4px}.grid tbody th:has(.key){position:relative;padding-left:32px}.grid tbody svg.key{position:absolute;left:0;top:50%;margin-top:-3px}.dense{font-size:12.5px}
 footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-template-columns:max-content 1fr;gap:4px 16px;margin:0}dt{max-width:40vw}dd{margin:0}
-@media screen and (max-width:619px){.wide{display:none}.narrow{display:block;max-width:460px}main{padding-top:24px}h1{font-size:22px}section{margin-top:40px}
+.facts{margin-top:14px;gap:6px 16px;font-size:14px}
+@media screen and (max-width:619px){.facts{display:block}.facts dt{max-width:none;margin-top:8px}.wide{display:none}.narrow{display:block;max-width:460px}main{padding-top:24px}h1{font-size:22px}section{margin-top:40px}
 .grid{font-size:13px}.grid thead td:first-child{width:var(--narrow)}.grid tbody th:has(.key){padding-left:0}.grid tbody svg.key{position:static;margin:0 0 3px}.grid thead th,.grid thead td{font-size:var(--head)}.grid th,.grid td{padding:6px 1px}table.grid{border-spacing:2px}}
 @media print{main{max-width:none;padding:0}section{margin-top:28px;break-inside:avoid}h1{font-size:22px}}
 ";

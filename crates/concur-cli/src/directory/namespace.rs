@@ -1,13 +1,14 @@
 //! `concur namespace`: the life cycle of namespaces.
 
-use super::{ListArgs, Progress, ProgressArgs, admin_failure, or_dash, with_delays};
+use super::evidence::{findings, join};
+use super::{DirectorySession, ListArgs, Progress, ProgressArgs, admin_failure, or_dash, scrub_obstacle, with_delays};
 use crate::connection::{block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::Table;
 use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
 use concur_client::directory::{
-    AdminError, ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceState, NamespaceUpdate, NamespaceView,
+    AdminError, ClusterView, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceState, NamespaceUpdate, NamespaceView,
     NewNamespace, Placement, RegionRule, Survival,
 };
 use concur_core::Freshness;
@@ -24,7 +25,9 @@ pub(crate) enum NamespaceCommand {
     Describe(DescribeArgs),
     /// Change a namespace's placement or settings
     Set(SetArgs),
-    /// Remove a namespace and delete its data; the freed disk space is not overwritten
+    /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
+    Move(MoveArgs),
+    /// Remove a namespace, and scrub its data from its holders' files
     Remove(RemoveArgs),
 }
 
@@ -66,6 +69,17 @@ pub(crate) struct SetArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("destination").args(["regions", "jurisdiction"]).required(true))]
+pub(crate) struct MoveArgs {
+    /// Name of the namespace
+    name: String,
+    #[command(flatten)]
+    spec: SpecArgs,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Name of the namespace
     name: String,
@@ -94,6 +108,9 @@ struct SpecArgs {
     /// Allow only the regions of this jurisdiction
     #[arg(long, env = "CONCUR_JURISDICTION", value_name = "NAME", conflicts_with = "regions")]
     jurisdiction: Option<String>,
+    /// Nodes that hold the namespace and serve its weaker reads without voting; '' for none
+    #[arg(long, env = "CONCUR_OBSERVERS", value_delimiter = ',', value_name = "NODE,…")]
+    observers: Option<Vec<String>>,
     /// Preferred leaders, as region or node names in order of preference; '' for none
     #[arg(long, env = "CONCUR_LEAD", value_delimiter = ',', value_name = "NAME,…")]
     lead: Option<Vec<String>>,
@@ -133,6 +150,7 @@ impl NamespaceCommand {
             Self::List(args) => block_on(list(args)),
             Self::Describe(args) => block_on(args.run()),
             Self::Set(args) => block_on(args.run()),
+            Self::Move(args) => block_on(args.run()),
             Self::Remove(args) => block_on(args.run()),
         }
     }
@@ -151,6 +169,7 @@ impl SpecArgs {
             .then(|| Placement::Planned { replicas: self.replicas.unwrap_or(replicas), survive: new_survive.unwrap_or(survive) });
         update.members = self.members;
         update.regions = self.regions.map(RegionRule::Regions).or(self.jurisdiction.map(RegionRule::Jurisdiction));
+        update.observers = self.observers.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect());
         let settings = &mut update.settings;
         settings.lead = self.lead.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect());
         settings.reads = self.reads.map(|level| level.to_string());
@@ -168,6 +187,7 @@ impl CreateArgs {
         let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
         new.strategy = crate::strategies::find(&strategy).map_or(strategy, |strategy| strategy.traits.name.to_owned());
         (new.is_per_key, new.members) = (order == OrderArg::PerKey, update.members.unwrap_or_default());
+        new.observers = update.observers.unwrap_or_default();
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
         let session = progress.request.open().await?;
@@ -202,6 +222,10 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
         }
     };
     is_placed_alike
+        && new
+            .observers
+            .iter()
+            .all(|name| existing.learners.contains(name) || existing.spec.observers.iter().flatten().any(|listed| listed == name))
         && (&existing.strategy, existing.is_per_key) == (&new.strategy, new.is_per_key)
         && (&existing.spec.regions, &existing.spec.settings) == (&new.regions, &new.settings)
 }
@@ -217,19 +241,63 @@ impl SetArgs {
         if update == NamespaceUpdate::default() {
             return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
         }
-        let changes_placement = update.placement.is_some() || update.members.is_some() || update.regions.is_some();
-        let view = session.send(progress.request.prepare(DirectoryRequest::update_namespace(&name, update))).await?;
-        let progress_of = |view: &ClusterView| match view.namespace(&name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
-            None => Progress::Blocked(format!("another command has removed {name}")),
-            Some(_) if !changes_placement => Progress::Done,
-            Some(namespace) if !view.is_settled(&name) => {
-                let target = if namespace.target.is_empty() { String::new() } else { format!(" to {}", namespace.target.join(", ")) };
-                Progress::Pending(with_delays(format!("moving {name} from {}{target}", namespace.voters.join(", ")), [namespace]))
-            }
-            Some(NamespaceView { blocked: Some(reason), .. }) => Progress::Blocked(format!("{name} cannot move: {reason}")),
-            Some(_) => Progress::Done,
-        };
-        print_result(&progress, &progress.follow(&session, view, progress_of).await?, &name)
+        apply_update(&progress, &session, &name, update).await
+    }
+}
+
+impl MoveArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, spec, progress } = self;
+        let session = progress.request.open().await?;
+        let view = session.list().await?;
+        let current = require_namespace(&view, &name)?;
+        let mut update = spec.into_update(&current.spec.placement, current.voters.len());
+        if current.spec.placement == Placement::Pinned && update.placement.is_none() && update.members.is_none() {
+            print_message(
+                MessageKind::Note,
+                &format!("{name} is pinned, and the planner will choose its members; --members keeps it pinned"),
+            );
+            update.placement = Some(Placement::Planned { replicas: current.voters.len() as u32, survive: Survival::Node });
+        }
+        apply_update(&progress, &session, &name, update).await?;
+        if progress.waits() {
+            // Lost disks and backups are beyond the reach of a move.
+            let history = History::replay(session.audit_entries().await?.0);
+            let findings = history.namespaces.get(&current.id.0).into_iter().flat_map(|namespace| findings(&history, namespace));
+            findings.for_each(|finding| print_message(MessageKind::Warning, &format!("{name}: {}", finding.text)));
+        }
+        Ok(())
+    }
+}
+
+async fn apply_update(progress: &ProgressArgs, session: &DirectorySession, name: &str, update: NamespaceUpdate) -> CliResult {
+    let changes_placement =
+        update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
+    let view = session.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update))).await?;
+    let progress_of = |view: &ClusterView| match view.namespace(name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
+        None => Progress::Blocked(format!("another command has removed {name}")),
+        Some(_) if !changes_placement => Progress::Done,
+        Some(namespace) => move_progress(view, namespace),
+    };
+    print_result(progress, &progress.follow(session, view, progress_of).await?, name)
+}
+
+fn move_progress(view: &ClusterView, namespace: &NamespaceView) -> Progress {
+    let NamespaceView { name, voters, learners, target, outside, .. } = namespace;
+    let has_moves = !target.is_empty() || view.moves.iter().any(|planned_move| planned_move.id == namespace.id);
+    let former_holders: Vec<&String> = outside.iter().filter(|node| !voters.contains(node) && !learners.contains(node)).collect();
+    match &namespace.blocked {
+        Some(reason) if !has_moves && namespace.is_rule_enforced => Progress::Blocked(format!("{name} cannot move: {reason}")),
+        _ if !has_moves && !former_holders.is_empty() => {
+            let message = format!("{name} has moved; scrubbing the files of {}", join(former_holders.iter().copied()));
+            let obstacles = former_holders.iter().filter_map(|node| scrub_obstacle(view, node));
+            Progress::Pending(obstacles.fold(message, |message, obstacle| format!("{message}; {obstacle}")))
+        }
+        _ if view.is_settled(name) && namespace.is_rule_enforced => Progress::Done,
+        _ => {
+            let target = if target.is_empty() { String::new() } else { format!(" to {}", target.join(", ")) };
+            Progress::Pending(with_delays(format!("moving {name} from {}{target}", voters.join(", ")), [namespace]))
+        }
     }
 }
 
@@ -249,20 +317,29 @@ impl RemoveArgs {
         let holders = |view: &ClusterView| {
             view.namespaces.iter().find(|namespace| namespace.id == id).map(|namespace| namespace.leavers.clone()).unwrap_or_default()
         };
+        let unscrubbed = |view: &ClusterView| -> Vec<String> {
+            view.nodes.iter().filter(|node| node.unscrubbed.contains(&id)).map(|node| node.name.clone()).collect()
+        };
         let view = session.send(progress.request.prepare(DirectoryRequest::remove_namespace(&name, force))).await?;
         let progress_of = |view: &ClusterView| {
             let mut awaited = holders(view);
             awaited.retain(|holder| !force || view.node(holder).is_some_and(|node| node.is_reachable));
+            awaited.extend(unscrubbed(view).into_iter().filter(|node| scrub_obstacle(view, node).is_none()));
+            awaited.sort_unstable();
             if awaited.is_empty() { Progress::Done } else { Progress::Pending(format!("erasing {name} on {}", awaited.join(", "))) }
         };
         let view = progress.follow(&session, view, progress_of).await?;
-        let (state, text) = match holders(&view).join(", ") {
-            nodes if nodes.is_empty() => {
-                ("removed", format!("{name} is removed; its copies are deleted, but their disk space is not overwritten"))
-            }
-            nodes => ("erasing", format!("{name} is removed, and not yet deleted on {nodes}")),
+        let (leavers, unscrubbed) = (holders(&view), unscrubbed(&view));
+        let (state, text) = match (leavers.join(", "), unscrubbed.join(", ")) {
+            (nodes, _) if !nodes.is_empty() => ("erasing", format!("{name} is removed, and not yet deleted on {nodes}")),
+            (_, nodes) if !nodes.is_empty() => ("removed", format!("{name} is removed, and not yet scrubbed from the files of {nodes}")),
+            _ => ("removed", format!("{name} is removed, and scrubbed from its holders' files")),
         };
-        progress.request.print(&view, json!({ "name": name, "state": state, "leavers": holders(&view) }), &text)
+        unscrubbed
+            .iter()
+            .filter_map(|node| scrub_obstacle(&view, node))
+            .for_each(|obstacle| print_message(MessageKind::Warning, &obstacle));
+        progress.request.print(&view, json!({ "name": name, "state": state, "leavers": leavers, "unscrubbed": unscrubbed }), &text)
     }
 }
 
@@ -297,6 +374,9 @@ pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
         table.add_row(cells.into_iter().take(column_count).map(or_dash));
         notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
         notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
+        notes.extend(
+            (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}\n", join(&namespace.outside))),
+        );
     }
     table.render() + &notes
 }
@@ -370,6 +450,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "learners": namespace.learners,
         "target": namespace.target,
         "leavers": namespace.leavers,
+        "outside": namespace.outside,
         "blocked": namespace.blocked,
         "lead": lead,
         "quota_bytes": quota_bytes,

@@ -129,7 +129,7 @@ pub(crate) fn default_client_address(peer: &str) -> CliResult<String> {
 }
 
 /// The command that starts a new node.
-pub(crate) fn start_command(view: &ClusterView, NewNode { name, peer, client, .. }: &NewNode) -> String {
+pub(crate) fn start_command(view: &ClusterView, NewNode { name, peer, client, region, .. }: &NewNode) -> String {
     let mut contacts: Vec<&NodeView> = view.nodes.iter().filter(|node| node.name != *name && node.has_joined).collect();
     contacts.sort_by_key(|node| (!node.is_reachable, node.state != NodeState::Active, !node.is_directory_voter));
     let members: Vec<_> = contacts.iter().take(CONTACTS_MAX).map(|node| (&node.name, &node.peer)).chain([(name, peer)]).collect();
@@ -137,9 +137,10 @@ pub(crate) fn start_command(view: &ClusterView, NewNode { name, peer, client, ..
     let is_exposed = |address: &String| !concur_tls::is_tls(address) && !is_loopback(address);
     let insecure = if members.iter().map(|(_, peer)| *peer).chain([client]).any(is_exposed) { " --insecure" } else { "" };
     let [name, client_url, initial_cluster] = [name, &concur_tls::url(client), &initial_cluster.join(",")].map(|word| shell_quote(word));
+    let region = if region.is_empty() { String::new() } else { format!(" --region {}", shell_quote(region)) };
     format!(
-        "concur serve --name {name} --listen-client-urls {client_url} --initial-cluster {initial_cluster} --initial-cluster-state \
-         existing{insecure}"
+        "concur serve --name {name}{region} --listen-client-urls {client_url} --initial-cluster {initial_cluster} \
+         --initial-cluster-state existing{insecure}"
     )
 }
 

@@ -26,6 +26,7 @@ impl NativeStore {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace: &str) -> CliResult<Self> {
         let options = Options {
             namespace: namespace.to_owned(),
+            region: connect_args.client_region.clone().unwrap_or_default(),
             token: connect_args.namespace_token(namespace).await?,
             timeout: connect_args.timeout,
             answer_bytes_max: RESPONSE_BYTES_MAX,
@@ -101,6 +102,17 @@ impl NativeStore {
             Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target_revision.0)),
             response => self.map_client_error(response).await.map(|_| Some(target_revision.0)),
         }
+    }
+
+    /// The number of keys in a range.
+    pub(crate) async fn count(&self, key: Bytes, range_end: Bytes) -> CliResult<u64> {
+        let range = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+        Ok(self.range(Some(Freshness::Strong), &ReadToken::default(), range).await?.response.count.unsigned_abs())
+    }
+
+    /// Removes a range of keys, and all history, from the namespace's state.
+    pub(crate) async fn erase(&self, key: Bytes, range_end: Bytes) -> CliResult<concur_client::Erased> {
+        self.map_client_error(self.store.erase_range(key, range_end).await).await
     }
 
     pub(crate) async fn list_alarms(&self) -> CliResult<Vec<Alarm>> {

@@ -1,0 +1,180 @@
+//! `concur audit`: exports the audit log, verifies an exported file, and writes the report.
+
+use super::evidence::{count, date, findings, sorted_namespaces};
+use super::holders::select_namespaces;
+use super::{DirectorySession, audit_report};
+use crate::connection::{ConnectArgs, block_on};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{OutputArgs, write_stdout};
+use clap::{Args, Subcommand};
+use concur_client::directory::{AuditChain, AuditEntry, History};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// Export, verify and report the audit log of rules, holders, backups and erasures
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuditCommand {
+    /// Print the audit log as a hash chain of JSON lines
+    Export(ExportArgs),
+    /// Verify an exported file offline, and check it against its rules
+    Verify(VerifyArgs),
+    /// Write an HTML page that shows where each namespace has been
+    Report(ReportArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// File that `concur audit export` wrote; - for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    anchor: AnchorArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReportArgs {
+    /// HTML file to write; - for standard output
+    #[arg(default_value = "audit.html")]
+    page: PathBuf,
+    /// Verify and read this exported file instead of the cluster
+    #[arg(long, env = "CONCUR_AUDIT_FILE", value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Show only this namespace [default: all]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    anchor: AnchorArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
+struct AnchorArgs {
+    /// Hash that you kept from an export or a receipt; the log must contain its entry
+    #[arg(long, visible_alias = "last-hash", env = "CONCUR_SINCE", value_parser = parse_hash, value_name = "HASH")]
+    since: Option<String>,
+}
+
+/// A log whose chain is intact.
+pub(crate) struct VerifiedLog {
+    pub(crate) history: History,
+    pub(crate) chain: AuditChain,
+    /// The times of its first and its last entry.
+    pub(crate) period_ms: (u64, u64),
+    /// The number of the entry that has the caller's hash.
+    pub(crate) anchor: Option<u64>,
+}
+
+impl AuditCommand {
+    pub(crate) fn run(self) -> CliResult {
+        match self {
+            Self::Export(args) => block_on(args.run()),
+            Self::Verify(args) => args.run(),
+            Self::Report(args) => block_on(args.run()),
+        }
+    }
+}
+
+impl ExportArgs {
+    async fn run(self) -> CliResult {
+        let mut chain = AuditChain::default();
+        write_stdout(fetch_text(&self.connect_args, &mut chain).await?)?;
+        let summary = format!("exported {} entries. Keep the last hash apart from the file: {}", chain.count(), chain.last_hash());
+        print_message(MessageKind::Note, &summary);
+        Ok(())
+    }
+}
+
+async fn fetch_text(connect_args: &ConnectArgs, chain: &mut AuditChain) -> CliResult<String> {
+    let (entries, view) = DirectorySession::open(connect_args).await?.audit_entries().await?;
+    if !view.has_directory {
+        let message = "the cluster has no audit log yet; it begins with the directory, which `concur region add` founds";
+        return Err(Failure::new(ExitStatus::Failure, message));
+    }
+    Ok(entries.into_iter().map(|entry| chain.write(entry) + "\n").collect())
+}
+
+impl VerifyArgs {
+    fn run(self) -> CliResult {
+        let VerifiedLog { history, chain, period_ms: (first_ms, last_ms), anchor } = self.anchor.verify_file(&self.file)?;
+        let findings_of = |(_, namespace)| findings(&history, namespace).into_iter().map(move |finding| (&namespace.name, finding));
+        let findings: Vec<_> = sorted_namespaces(&history).into_iter().flat_map(findings_of).collect();
+        let violation_count = findings.iter().filter(|(_, finding)| finding.is_violation).count() as u64;
+        let findings_json = findings.iter().map(|(name, it)| json!({ "namespace": name, "violation": it.is_violation, "text": it.text }));
+        let value = json!({ "entries": chain.count(), "last_hash": chain.last_hash(), "since": anchor, "findings": Value::from_iter(findings_json) });
+        self.output.print(&value, |_| {
+            let mut text = format!("the chain is intact: {} entries, from {} to {}\n", chain.count(), date(first_ms), date(last_ms));
+            text += &format!("last hash {}\n", chain.last_hash());
+            text += &match anchor {
+                Some(number) => format!("the given hash is that of entry {number}, and vouches for the entries up to it\n"),
+                None => "without --since HASH, a file that was cut short or rewritten as a whole cannot be detected\n".into(),
+            };
+            for (name, finding) in &findings {
+                text += &format!("{} {}: {}\n", if finding.is_violation { "VIOLATION" } else { "note" }, name.escape_debug(), finding.text);
+            }
+            text + &format!("{} of the rules\n", count(violation_count, "violation"))
+        })?;
+        if violation_count == 0 { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
+    }
+}
+
+impl ReportArgs {
+    async fn run(self) -> CliResult {
+        let log = match &self.from {
+            Some(file) => self.anchor.verify_file(file)?,
+            None => self.anchor.verify(&fetch_text(&self.connect_args, &mut AuditChain::default()).await?)?,
+        };
+        let html = audit_report::page(&log, &select_namespaces(&log.history, self.namespace.as_deref())?).html();
+        if self.page == Path::new("-") {
+            return write_stdout(html);
+        }
+        // `concur audit report audit.jsonl` must not destroy the evidence.
+        if !self.page.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("html") || extension.eq_ignore_ascii_case("htm")) {
+            let message =
+                format!("{} does not end in .html; name the page to write, and an exported file with --from", self.page.display());
+            return Err(Failure::new(ExitStatus::InvalidInput, message));
+        }
+        std::fs::write(&self.page, html)
+            .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", self.page.display())))?;
+        write_stdout(format!("wrote {}\n", self.page.display()))
+    }
+}
+
+impl AnchorArgs {
+    fn verify_file(&self, file: &Path) -> CliResult<VerifiedLog> {
+        self.verify(&crate::text_file::read_up_to(file, FILE_BYTES_MAX)?)
+            .map_err(|failure| failure.with_context(&file.display().to_string()))
+    }
+
+    fn verify(&self, text: &str) -> CliResult<VerifiedLog> {
+        let failure = |message: String| Failure::new(ExitStatus::Failure, message);
+        let (mut chain, mut entries, mut anchor) = (AuditChain::default(), Vec::<AuditEntry>::new(), None);
+        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+            entries.push(chain.verify(line).map_err(|error| failure(format!("line {}: {error}", index + 1)))?);
+            anchor = anchor.or((self.since.as_deref() == Some(chain.last_hash())).then_some(chain.count()));
+        }
+        let (first, last) = entries.first().zip(entries.last()).ok_or_else(|| failure("it has no entries".into()))?;
+        if self.since.is_some() && anchor.is_none() {
+            return Err(failure(format!(
+                "none of its {} entries has the given hash: it was cut short or rewritten, or is another log",
+                chain.count()
+            )));
+        }
+        Ok(VerifiedLog { period_ms: (first.time_ms, last.time_ms), history: History::replay(entries), chain, anchor })
+    }
+}
+
+fn parse_hash(text: &str) -> Result<String, String> {
+    let hash = text.trim().to_ascii_lowercase();
+    let is_valid = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then_some(hash).ok_or_else(|| "expected the 64 hexadecimal digits of a SHA-256 hash".into())
+}

@@ -1,0 +1,161 @@
+//! The sentences and the JSON in which `concur where`, `concur erase` and `concur audit` describe a namespace's history.
+
+use crate::output::escape_bytes;
+use concur_client::directory::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, RegionRule, Stay};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use time::OffsetDateTime;
+
+/// Something that an auditor should know about a namespace.
+pub(crate) struct Finding {
+    /// Whether the namespace's rule was or is broken. Otherwise the log cannot vouch for something.
+    pub(crate) is_violation: bool,
+    /// A sentence without its final stop.
+    pub(crate) text: String,
+}
+
+/// The namespaces of a history by name, the oldest of one name first.
+pub(crate) fn sorted_namespaces(history: &History) -> Vec<(u64, &NamespaceHistory)> {
+    let mut namespaces: Vec<_> = history.namespaces.iter().map(|(&id, namespace)| (id, namespace)).collect();
+    namespaces.sort_by_key(|(_, namespace)| (&namespace.name, namespace.added_ms));
+    namespaces
+}
+
+/// Checks a namespace's history against its rules.
+pub(crate) fn findings(history: &History, namespace: &NamespaceHistory) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut add = |is_violation, text: String| findings.push(Finding { is_violation, text: escape_bytes(text.as_bytes()) });
+    for stay in namespace.stays.iter().filter(|stay| stay.breaks_rule) {
+        add(true, format!("{} got a copy on {}, against the rule of that time", holder_text(stay), date(stay.added_ms)));
+    }
+    for backup in namespace.backups.iter().filter(|backup| backup.breaks_rule) {
+        add(true, format!("a backup went to {} on {}, against the rule of that time", backup.region, date(backup.time_ms)));
+    }
+    for stay in history.stays_outside(namespace) {
+        match stay.state {
+            CopyState::Lost => {
+                add(false, format!("a disk of {} left the cluster without a scrub, outside the present rule", holder_text(stay)))
+            }
+            CopyState::Deleted => {
+                add(true, format!("{} is outside the rule, and has not scrubbed its deleted copy yet", holder_text(stay)))
+            }
+            _ => add(true, format!("{} is outside the rule, and has a copy", holder_text(stay))),
+        }
+    }
+    let is_restricted = *namespace.rule() != RegionRule::Anywhere;
+    for (region, backups) in backups_by_region(&namespace.backups).into_iter().filter(|_| is_restricted) {
+        if region.is_empty() {
+            add(false, format!("{} went to a region that the client did not declare", count(backups.len() as u64, "backup")));
+        } else if !history.allows(namespace.rule(), region) {
+            add(false, format!("{} in {region} may still exist, outside the present rule", count(backups.len() as u64, "backup")));
+        }
+    }
+    for erasure in namespace.erasures.iter().filter(|erasure| !erasure.awaited.is_empty()) {
+        add(false, format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)));
+    }
+    match namespace.origin {
+        Origin::Adopted if is_restricted => add(false, "it existed before the audit log, which does not know its earlier holders".into()),
+        Origin::Restored => add(false, "it was restored or recovered, and its earlier history is in another audit log".into()),
+        _ => {}
+    }
+    for &time_ms in &namespace.recoveries_ms {
+        add(false, format!("it was recovered by force on {}, which may have brought erased keys back", date(time_ms)));
+    }
+    findings
+}
+
+pub(crate) fn backups_by_region(backups: &[Backup]) -> BTreeMap<&str, Vec<&Backup>> {
+    let mut by_region = BTreeMap::<_, Vec<_>>::new();
+    backups.iter().for_each(|backup| by_region.entry(backup.region.as_str()).or_default().push(backup));
+    by_region
+}
+
+/// The backups in each region, such as "2 in paris (the last on 2026-01-31 12:00 UTC)".
+pub(crate) fn backups_text(backups: &[Backup]) -> String {
+    let describe = |(region, backups): (&str, Vec<&Backup>)| {
+        let (region, last_ms) =
+            (if region.is_empty() { "an undeclared region" } else { region }, backups.last().map_or(0, |last| last.time_ms));
+        format!("{} in {region} ({}{})", backups.len(), if backups.len() > 1 { "the last on " } else { "" }, date(last_ms))
+    };
+    join(&backups_by_region(backups).into_iter().map(describe).collect::<Vec<_>>())
+}
+
+/// A rule, as the object of "may be in".
+pub(crate) fn rule_text(rule: &RegionRule) -> String {
+    match rule {
+        RegionRule::Jurisdiction(name) => format!("the jurisdiction {}", name.to_uppercase()),
+        RegionRule::Regions(regions) => format!("the region{} {}", if regions.len() == 1 { "" } else { "s" }, regions.join(", ")),
+        _ => "any region".into(),
+    }
+}
+
+pub(crate) fn holder_text(stay: &Stay) -> String {
+    if stay.region.is_empty() { format!("{} (no region)", stay.node) } else { format!("{} in {}", stay.node, stay.region) }
+}
+
+pub(crate) fn namespace_json(history: &History, id: u64, namespace: &NamespaceHistory) -> Value {
+    let jurisdictions = |region: &str| history.regions.get(region).cloned().unwrap_or_default();
+    let holder = |stay: &Stay| {
+        json!({
+            "node": stay.node,
+            "region": stay.region,
+            "jurisdictions": jurisdictions(&stay.region),
+            "state": stay.state.as_str(),
+            "allowed": history.allows(namespace.rule(), &stay.region),
+            "added": timestamp(stay.added_ms),
+            "changed": timestamp(stay.changed_ms),
+        })
+    };
+    let backup = |backup: &Backup| {
+        let region = &backup.region;
+        json!({ "time": timestamp(backup.time_ms), "region": region, "jurisdictions": jurisdictions(region), "operator": backup.operator })
+    };
+    let finding = |finding: Finding| json!({ "violation": finding.is_violation, "text": finding.text });
+    json!({
+        "namespace": namespace.name,
+        "id": format!("{id:x}"),
+        "rule": namespace.rule().to_string(),
+        "removed": namespace.removed_ms.map(timestamp),
+        "holders": namespace.stays.iter().map(holder).collect::<Value>(),
+        "backups": namespace.backups.iter().map(backup).collect::<Value>(),
+        "erasures": namespace.erasures.iter().map(erasure_json).collect::<Value>(),
+        "findings": findings(history, namespace).into_iter().map(finding).collect::<Value>(),
+    })
+}
+
+pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
+    json!({
+        "id": format!("{:x}", erasure.id),
+        "time": timestamp(erasure.time_ms),
+        "operator": erasure.operator,
+        "deleted": erasure.key_count,
+        "revision": erasure.revision,
+        "complete": erasure.completed_ms.is_some(),
+        "scrubbed": Vec::from_iter(erasure.scrubbed.keys()),
+        "awaited": erasure.awaited,
+        "lost_disks": erasure.lost,
+        "earlier_backups": erasure.earlier_backup_count,
+    })
+}
+
+/// A time for people, such as "2026-01-31 12:00 UTC". A cluster without a directory has recorded no times.
+pub(crate) fn date(time_ms: u64) -> String {
+    to_date_time(time_ms).map_or("an unknown date".into(), |time| format!("{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute()))
+}
+
+/// A time in the form of RFC 3339.
+pub(crate) fn timestamp(time_ms: u64) -> Option<String> {
+    to_date_time(time_ms).map(|time| format!("{}T{:02}:{:02}:{:02}Z", time.date(), time.hour(), time.minute(), time.second()))
+}
+
+fn to_date_time(time_ms: u64) -> Option<OffsetDateTime> {
+    OffsetDateTime::from_unix_timestamp((time_ms / 1000).cast_signed()).ok().filter(|_| time_ms > 0)
+}
+
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+pub(crate) fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    names.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,75 @@
+//! `concur where`: the present and former holders of each namespace.
+
+use super::evidence::{backups_by_region, count, findings, namespace_json, sorted_namespaces, timestamp};
+use super::{DirectorySession, ListArgs, or_dash};
+use crate::connection::block_on;
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{Table, escape_bytes};
+use clap::Args;
+use concur_client::directory::{ClusterView, CopyState, History, NamespaceHistory, Stay};
+
+/// List every node and backup that holds or has held a namespace
+#[derive(Debug, Args)]
+pub(crate) struct WhereArgs {
+    /// Show only this namespace, and the removed ones of that name [default: all]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+impl WhereArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let (entries, view) = DirectorySession::open(&self.list.connect_args).await?.audit_entries().await?;
+            if !view.has_directory {
+                print_message(
+                    MessageKind::Warning,
+                    "the cluster has no directory, so these are only the present members that one node knows",
+                );
+            }
+            let history = History::replay(entries);
+            let namespaces = select_namespaces(&history, self.namespace.as_deref())?;
+            let value = namespaces.iter().map(|(id, namespace)| namespace_json(&history, *id, namespace)).collect();
+            self.list.output.print(&value, |_| holders_text(&history, &namespaces, &view))
+        })
+    }
+}
+
+/// The namespaces that have had this name, or all.
+pub(super) fn select_namespaces<'a>(history: &'a History, name: Option<&str>) -> CliResult<Vec<(u64, &'a NamespaceHistory)>> {
+    let mut namespaces = sorted_namespaces(history);
+    namespaces.retain(|(_, namespace)| name.is_none_or(|name| namespace.name == name));
+    match name.filter(|_| namespaces.is_empty()) {
+        Some(name) => Err(Failure::new(ExitStatus::InvalidInput, format!("the audit log has no namespace `{}`", name.escape_debug()))),
+        None => Ok(namespaces),
+    }
+}
+
+fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view: &ClusterView) -> String {
+    let (mut table, mut notes) =
+        (Table::new(&["NAMESPACE", "RULE", "HOLDER", "REGION", "JURISDICTIONS", "STATE", "FROM", "UNTIL"]), String::new());
+    for (_, namespace) in namespaces {
+        let name = format!("{}{}", namespace.name, if namespace.removed_ms.is_some() { " (removed)" } else { "" });
+        let mut add_row = |holder: &str, region: &str, state: String, from_ms: u64, until_ms: u64| {
+            let jurisdictions = history.regions.get(region).map(|names| names.join(",")).unwrap_or_default();
+            let [from, until] = [from_ms, until_ms].map(|time_ms| timestamp(time_ms).unwrap_or_default());
+            let cells = [&name, &namespace.rule().to_string(), holder, region, &jurisdictions, &state, &from, &until];
+            table.add_row(cells.map(|cell| or_dash(&escape_bytes(cell.as_bytes()))));
+        };
+        let mut stays: Vec<&Stay> = namespace.stays.iter().collect();
+        stays.sort_by_key(|stay| (stay.state, &stay.node));
+        for stay in stays {
+            let has_ended = matches!(stay.state, CopyState::Scrubbed | CopyState::Lost);
+            let is_unreachable = !has_ended && view.node(&stay.node).is_some_and(|node| !node.is_reachable);
+            let state = format!("{}{}", stay.state.as_str(), if is_unreachable { ", unreachable" } else { "" });
+            add_row(&stay.node, &stay.region, state, stay.added_ms, if has_ended { stay.changed_ms } else { 0 });
+        }
+        for (region, backups) in backups_by_region(&namespace.backups) {
+            add_row(&count(backups.len() as u64, "backup"), region, "saved".into(), backups.first().map_or(0, |first| first.time_ms), 0);
+        }
+        notes.extend(findings(history, namespace).iter().map(|finding| format!("{name}: {}\n", finding.text)));
+    }
+    notes.extend(view.nodes.iter().filter_map(|node| Some(format!("{} cannot scrub: {}\n", node.name, node.scrub_error.as_ref()?))));
+    table.render() + &notes
+}
