@@ -41,6 +41,7 @@ mod recovery;
 mod registers;
 mod released_data;
 mod restarts;
+mod scrub_cost;
 #[cfg(target_os = "linux")]
 mod serve_threads;
 mod single_node;

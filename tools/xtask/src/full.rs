@@ -14,13 +14,14 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 17] = [
+const PARTS: [Part; 18] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
+    Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
     Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
@@ -160,6 +161,16 @@ fn run_namespace_tests(options: &Options) -> Result<()> {
     let mut tests = system_tests("directory::life_cycle directory::growth --test-threads 1");
     tests.env("CONCUR_NAMESPACE_COUNT", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()?;
     if options.is_quick { Ok(()) } else { system_tests("directory::idle_cost --ignored --nocapture").run() }
+}
+
+/// `--quick` measures the debug build.
+fn measure_scrub(options: &Options) -> Result<()> {
+    let mut test = system_tests("scrub_cost:: --ignored --nocapture");
+    if !options.is_quick {
+        command_line("cargo build --locked -q --release").run()?;
+        test.env("CONCUR_SCRUB_BINARY", target_path("release/concur"));
+    }
+    test.env("CONCUR_SCRUB_KEYS", options.count.to_string()).run()
 }
 
 fn run_partition_tests(options: &Options) -> Result<()> {

@@ -174,6 +174,7 @@ fn key_access_needs_permission() {
         (Command::DeleteRange(delete("a", "b")), Err(PermissionDenied), Ok(())),
         (Command::DeleteRange(delete("a", "\0")), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::Compact { revision: Revision(2) }, Err(PermissionDenied), Err(PermissionDenied)),
+        (Command::Erase { key: bytes("a"), range_end: bytes("b") }, Err(PermissionDenied), Err(PermissionDenied)),
         (Command::SetQuota { quota_bytes: 1 }, Err(PermissionDenied), Err(PermissionDenied)),
         (Command::LeaseGrace { by_ms: 1 }, Err(PermissionDenied), Err(PermissionDenied)),
         (Command::LeaseExpire { leases: vec![] }, Err(PermissionDenied), Err(PermissionDenied)),

@@ -224,3 +224,44 @@ fn missing_revision_is_detected_with_an_index() {
     node.state_engine.write(vec![Change { key: node.kv.state_entries().nth(10).unwrap().0, value: None }]);
     assert!(Kv::new(Config::default()).resume(node.state_engine).unwrap_err().to_string().contains("no record at revision"));
 }
+
+#[test]
+fn erasures_survive_crashes_with_and_without_the_index() {
+    for seed in 0..30 {
+        let mut generator = CommandGenerator { key_count: [1, 6, 40][seed as usize % 3], ..CommandGenerator::new(seed) };
+        run_with_crashes(seed, &mut Node::new(2 + seed % 5 * 4, seed as usize % 2 * 400), 300, |kv, now_ms| {
+            match generator.rng.below(20) {
+                0 => {
+                    let DeleteRange { key, range_end, .. } = generator.delete();
+                    Command::Erase { key, range_end }
+                }
+                _ => generator.command(kv, now_ms),
+            }
+        });
+    }
+}
+
+#[test]
+fn erasure_removes_the_key_from_the_index() {
+    let mut node = Node::with_keys(200, "v");
+    let is_indexed =
+        |node: &Node| node.index_engine.entries.lock().unwrap().values().any(|part| part.windows(6).any(|key| key == b"secret"));
+    node.apply_command(Command::Put(put("a secret", "v")));
+    (0..200).for_each(|_| node.apply_command(Command::Put(put("k0", "v"))));
+    assert!(is_indexed(&node));
+    node.apply_command(Command::Erase { key: bytes("a secret"), range_end: Bytes::new() });
+    assert!(!is_indexed(&node));
+    node.run_until_idle();
+    node.restart();
+    assert_eq!(node.kv.started_from_index(), Ok(true));
+}
+
+#[test]
+fn index_that_a_scrub_dropped_is_written_again() {
+    let mut node = Node::with_keys(200, "v");
+    node.run_until_idle();
+    node.index_engine.entries.lock().unwrap().clear();
+    node.run_until_idle();
+    node.restart();
+    assert_eq!(node.kv.started_from_index(), Ok(true));
+}

@@ -1,5 +1,7 @@
 //! Tests nodes that host groups of several kinds, and that start and stop groups at run time.
 
+mod scrub;
+
 use bytes::Bytes;
 use concur::{DecisionMaking, Member, Namespace, System};
 use concur_client::{Client, Options, Store};

@@ -1,6 +1,7 @@
 //! Tests of both engines. Guarantees that they share are tested on both.
 
 mod packed;
+mod rewrite;
 
 use std::sync::mpsc::{self, Receiver};
 

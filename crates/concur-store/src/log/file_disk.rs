@@ -342,7 +342,7 @@ impl Drop for FileDisk {
 /// Frees the blocks of an unlinked file gradually. On a file system that discards freed blocks, freeing a whole segment would stall every
 /// sync.
 pub(crate) fn free_in_steps(file: File) -> io::Result<()> {
-    for remaining_steps in (0..file.metadata()?.len() / FREE_STEP_BYTES).rev() {
+    for remaining_steps in (0..file.metadata()?.len().div_ceil(FREE_STEP_BYTES)).rev() {
         let started_at = Instant::now();
         file.set_len(remaining_steps * FREE_STEP_BYTES)?;
         thread::sleep((2 * started_at.elapsed()).min(FREE_PAUSE_MAX));

@@ -1,5 +1,7 @@
 //! Tests of the log, most of them over many random seeds.
 
+mod scrub;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

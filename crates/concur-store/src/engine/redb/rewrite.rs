@@ -207,3 +207,26 @@ fn discard_after_views(database: Arc<Database>, file: &PacedFile) {
     // After an error, closing the file frees its blocks.
     drop(file.discard());
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::GroupWrite;
+    use concur_core::GroupId;
+
+    #[test]
+    fn view_of_a_discarded_file_fails_without_reporting_damage() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (path, group) = (scratch.path().join("state.redb"), GroupId(1));
+        let mut engine = RedbEngine::open(&path, 0).unwrap();
+        engine.apply(&[GroupWrite { group, batch: vec![("a".into(), Some(vec![1; 100_000].into()))], mark: "m".into() }], true).unwrap();
+        let (view, old_file) = (engine.reader().view(group).unwrap().unwrap(), engine.file.clone());
+        old_file.discard().unwrap();
+        assert!(view.scan(&mut |_, _| true).is_ok(), "a file that has a name is not discarded");
+        engine.rewrite(u64::MAX).unwrap();
+        old_file.discard().unwrap();
+        assert!(view.scan(&mut |_, _| true).is_err_and(|error| !error.is_damage()));
+        drop(view);
+        assert!(!path.with_extension("unverified").exists() && engine.reader().get(group, b"a").unwrap().is_some());
+    }
+}
