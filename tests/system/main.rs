@@ -4,6 +4,7 @@
 //! small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
 
 mod access_control;
+mod advice;
 mod auth_commands;
 mod bench;
 mod bench_regions;

@@ -49,6 +49,9 @@ pub struct LoadArgs {
     /// Servers to benchmark, as comma-separated host:port; connections are distributed across them.
     #[arg(long, env = "CONCUR_BENCH_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT,…")]
     pub endpoints: Vec<Endpoint>,
+    /// The clients' region, under which `concur advise` counts their requests [default: their member's]
+    #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = parse_region, value_name = "REGION")]
+    pub client_region: Option<String>,
     /// The workload to run.
     #[arg(long, env = "CONCUR_BENCH_WORKLOAD", value_enum, default_value = "put")]
     pub workload: Workload,
@@ -122,6 +125,16 @@ pub struct BinaryArgs {
     /// An extra argument for `concur serve`; may be repeated.
     #[arg(long = "concur-arg", env = "CONCUR_BENCH_COMPARE_CONCUR_ARG", allow_hyphen_values = true, value_name = "ARG")]
     pub concur_args: Vec<String>,
+}
+
+/// Parses the region that a client names.
+///
+/// # Errors
+///
+/// Fails if members would not accept the name.
+pub fn parse_region(text: &str) -> Result<String, String> {
+    let is_valid = concur_measure::is_region_label(text.as_bytes());
+    if is_valid { Ok(text.into()) } else { Err("expected up to 64 letters, digits, `-`, `_`, `.` and `:`".into()) }
 }
 
 /// Flags of `concur bench regions`.

@@ -338,6 +338,7 @@ fn build_plan(args: &CompareArgs, cluster: &Cluster, case: Case) -> Result<LoadP
     }
     Ok(LoadPlan {
         endpoints,
+        client_region: None,
         client_count: case.clients,
         connection_count: case.clients.min(CONNECTIONS_MAX),
         thread_count: 1,

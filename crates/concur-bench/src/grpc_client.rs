@@ -233,18 +233,32 @@ pub(crate) struct UnaryClient {
     buffer: BytesMut,
     /// The `grpc-timeout` header, if the server is told the timeout.
     timeout_header: Option<HeaderValue>,
+    region_header: Option<HeaderValue>,
     retry_pushback: Option<Duration>,
 }
 
 impl UnaryClient {
     pub(crate) fn new(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
-        UnaryClient { connection, cached_sender: None, timeout, buffer: BytesMut::new(), timeout_header: None, retry_pushback: None }
+        UnaryClient {
+            connection,
+            cached_sender: None,
+            timeout,
+            buffer: BytesMut::new(),
+            timeout_header: None,
+            region_header: None,
+            retry_pushback: None,
+        }
     }
 
     /// Creates a client that sends its timeout with each request, as etcd's clients do.
     pub(crate) fn with_deadline(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
         let timeout_header = HeaderValue::try_from(format!("{}m", timeout.as_millis())).ok();
         UnaryClient { timeout_header, ..UnaryClient::new(connection, timeout) }
+    }
+
+    /// Makes the client name its region in each request.
+    pub(crate) fn in_region(self, region: Option<&str>) -> UnaryClient {
+        UnaryClient { region_header: region.and_then(|region| HeaderValue::try_from(region).ok()), ..self }
     }
 
     /// Returns the delay that the last response requested in `grpc-retry-pushback-ms`.
@@ -299,6 +313,9 @@ impl UnaryClient {
         let mut head = request_head(authority, method);
         if let Some(timeout) = &self.timeout_header {
             head.headers_mut().insert("grpc-timeout", timeout.clone());
+        }
+        if let Some(region) = &self.region_header {
+            head.headers_mut().insert(concur_measure::REGION_HEADER, region.clone());
         }
         let (response, mut stream) = sender.send_request(head, false).map_err(|_| CallError::ConnectionBroken)?;
         stream.send_data(frame, true).map_err(|_| CallError::ConnectionBroken)?;

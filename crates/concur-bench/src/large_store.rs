@@ -143,6 +143,7 @@ fn measure_step(
 fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepResult {
     let report = load::run(&LoadPlan {
         endpoints: cluster.endpoints(),
+        client_region: None,
         client_count: READER_COUNT,
         connection_count: CONNECTIONS_MAX,
         thread_count: 1,

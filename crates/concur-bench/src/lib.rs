@@ -39,6 +39,7 @@ use std::path::{Path, PathBuf};
 
 pub use args::{
     BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs,
+    parse_region,
 };
 pub use comparison::{Case, CaseResult, Comparison, ErrorCount, MachineInfo, Placement, SyncComparison, SystemInfo};
 pub use error::BenchError;
@@ -188,6 +189,7 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
     let connections = args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len());
     Ok(load::LoadPlan {
         endpoints: args.endpoints.clone(),
+        client_region: args.client_region.clone(),
         client_count: args.clients,
         connection_count: connections.min(args.clients),
         thread_count: args.threads.min(args.clients),

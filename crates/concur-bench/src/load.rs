@@ -47,6 +47,7 @@ pub(crate) enum StopCondition {
 #[derive(Debug, Clone)]
 pub(crate) struct LoadPlan {
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) client_region: Option<String>,
     pub(crate) client_count: usize,
     pub(crate) connection_count: usize,
     pub(crate) thread_count: usize,
@@ -271,7 +272,7 @@ async fn connect_clients(plan: &LoadPlan, client_indices: impl Iterator<Item = u
     let mut clients = Vec::new();
     for client_index in client_indices {
         let connection_index = client_index % connections.len();
-        let mut client = UnaryClient::new(connections[connection_index].clone(), plan.timeout);
+        let mut client = UnaryClient::new(connections[connection_index].clone(), plan.timeout).in_region(plan.client_region.as_deref());
         let endpoint = || plan.endpoints[connection_index % plan.endpoints.len()].clone();
         client.connect().await.map_err(|_| BenchError::ServerUnreachable(endpoint()))?;
         clients.push((client_index, client));

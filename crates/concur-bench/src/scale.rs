@@ -163,6 +163,7 @@ fn run_system(
 fn build_plan(args: &ScaleArgs, cluster: &Cluster, client_count: usize, connection_count: usize) -> LoadPlan {
     LoadPlan {
         endpoints: cluster.endpoints(),
+        client_region: None,
         client_count,
         connection_count,
         thread_count: 1,

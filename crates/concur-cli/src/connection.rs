@@ -44,6 +44,9 @@ pub(crate) struct ConnectArgs {
     /// User name and password for authentication
     #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub(crate) user: Option<String>,
+    /// This client's region, under which `concur advise` counts its requests [default: its member's]
+    #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = concur_bench::parse_region, value_name = "REGION", hide_short_help = true)]
+    pub(crate) client_region: Option<String>,
     #[command(flatten)]
     tls: ClientTlsArgs,
     /// The user's token, once a member of the primary namespace has issued it. Other nodes cannot issue one.
@@ -218,7 +221,8 @@ impl ConnectArgs {
             Some(interceptor) => interceptor.token.clone(),
             None => self.authenticate(endpoint, channel.clone()).await?,
         };
-        let interceptor = TokenInterceptor { token, namespace: self.namespace.clone() };
+        let region = self.client_region.as_ref().and_then(|region| region.parse().ok()).map(Box::new);
+        let interceptor = TokenInterceptor { token, namespace: self.namespace.clone(), region };
         let channel = InterceptedService::new(channel, interceptor.clone());
         Ok(Connection { channel, interceptor, endpoint: endpoint.to_owned(), timeout: self.timeout })
     }
@@ -246,7 +250,8 @@ impl ConnectArgs {
     async fn authenticate(&self, endpoint: &str, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
         let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
-        let mut client = AuthClient::with_interceptor(channel, TokenInterceptor { token: None, namespace: self.namespace.clone() });
+        let mut client =
+            AuthClient::with_interceptor(channel, TokenInterceptor { namespace: self.namespace.clone(), ..Default::default() });
         let failure = match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
             Ok(Ok(response)) => return Ok(response.into_inner().token.parse().ok()),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => return Ok(None),
@@ -275,7 +280,7 @@ impl ConnectArgs {
     /// These flags, with a token that has been issued already. An empty one means none.
     pub(crate) fn with_token(&self, token: &str) -> Self {
         let token = token.parse().ok().filter(|_| !token.is_empty());
-        Self { token: Some(TokenInterceptor { token, namespace: None }), ..self.clone() }
+        Self { token: Some(TokenInterceptor { token, ..Default::default() }), ..self.clone() }
     }
 }
 
@@ -331,16 +336,18 @@ pub(crate) enum RequestKind {
     Write,
 }
 
-/// Adds the auth token and the namespace, if there are any, to each request.
-#[derive(Debug, Clone)]
+/// Adds the auth token, the namespace and the client's region, if there are any, to each request.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct TokenInterceptor {
     token: Option<MetadataValue<Ascii>>,
     namespace: Option<Box<MetadataValue<Ascii>>>,
+    region: Option<Box<MetadataValue<Ascii>>>,
 }
 
 impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in [("token", self.token.as_ref()), ("concur-namespace", self.namespace.as_deref())] {
+        let region = (concur_measure::REGION_HEADER, self.region.as_deref());
+        for (name, value) in [("token", self.token.as_ref()), ("concur-namespace", self.namespace.as_deref()), region] {
             if let Some(value) = value {
                 request.metadata_mut().insert(name, value.clone());
             }

@@ -14,6 +14,7 @@ mod check;
 mod cluster;
 mod config;
 mod connection;
+mod console;
 mod csv_table;
 mod demo;
 mod directory;
@@ -28,6 +29,8 @@ mod learn;
 mod lease;
 mod logs;
 mod maintenance;
+#[allow(dead_code, reason = "`concur advise` and `concur console` are its users")]
+mod measurements;
 mod member;
 mod output;
 mod serve;
@@ -71,6 +74,7 @@ enum Command {
     Get(kv::GetArgs),
     Put(kv::PutArgs),
     Del(kv::DelArgs),
+    Erase(directory::EraseArgs),
     Watch(watch::WatchArgs),
     Txn(txn::TxnArgs),
     #[command(subcommand)]
@@ -97,7 +101,11 @@ enum Command {
     Node(directory::NodeCommand),
     #[command(subcommand)]
     Region(directory::RegionCommand),
+    Where(directory::WhereArgs),
+    #[command(subcommand)]
+    Audit(directory::AuditCommand),
     Status(cluster::StatusArgs),
+    Console(console::ConsoleArgs),
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     #[command(subcommand)]
@@ -130,6 +138,7 @@ impl Command {
             Self::Get(command) => command.run(),
             Self::Put(command) => command.run(),
             Self::Del(command) => command.run(),
+            Self::Erase(command) => command.run(),
             Self::Watch(command) => command.run(),
             Self::Txn(command) => command.run(),
             Self::Lease(command) => command.run(),
@@ -145,7 +154,10 @@ impl Command {
             Self::Namespace(command) => command.run(),
             Self::Node(command) => command.run(),
             Self::Region(command) => command.run(),
+            Self::Where(command) => command.run(),
+            Self::Audit(command) => command.run(),
             Self::Status(command) => command.run(),
+            Self::Console(command) => command.run(),
             Self::Snapshot(command) => command.run(),
             Self::Backup(command) => command.run(),
             Self::Recover(command) => command.run(),

@@ -180,6 +180,9 @@ pub(crate) struct UpdateAddressArgs {
 pub(crate) struct SwitchArgs {
     /// Strategy to switch to (see `concur strategies`)
     name: String,
+    /// Succeed without a change if the namespace has this setting already
+    #[arg(long, env = "CONCUR_IF_DIFFERENT")]
+    if_different: bool,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -225,10 +228,13 @@ impl MemberCommand {
 impl StrategyCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
-            Self::Switch(SwitchArgs { name, common }) => {
+            Self::Switch(SwitchArgs { name, if_different, common }) => {
                 // The cluster may support strategies that this binary does not know.
                 let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let summary = format!("the strategy is {name}");
+                if if_different && common.report_if_in_effect(&summary, |view| Ok(view.configuration.strategy == name))? {
+                    return Ok(());
+                }
                 common.apply_change(ChangeScope::DefaultOnly, |_| Ok(Change::Switch { strategy: name.clone() }), summary, None)
             }
         }
@@ -361,6 +367,20 @@ struct ChangeResult {
 }
 
 impl ChangeArgs {
+    /// Whether the namespace has a setting already. If so, prints `summary`.
+    fn report_if_in_effect(&self, summary: &str, has_setting: impl Fn(&GroupView) -> CliResult<bool>) -> CliResult<bool> {
+        let (namespace, mut is_in_effect) = (if self.namespace.is_empty() { "default" } else { &self.namespace }, false);
+        block_on(async {
+            let target = NamespaceTarget::locate(namespace, ChangeScope::DefaultOnly, &self.connect_args).await?;
+            is_in_effect = has_setting(&target.connect_to_voter().await?.1)?;
+            Ok(())
+        })?;
+        if is_in_effect {
+            self.output.print(&json!({ "namespace": namespace, "done": summary }), |_| format!("{summary}   unchanged\n"))?;
+        }
+        Ok(is_in_effect)
+    }
+
     /// Proposes a change in every namespace that it covers, and prints the results.
     fn apply_change(
         self,
@@ -444,8 +464,10 @@ fn print_waiting_note(results: &[ChangeResult], name: &str) {
     let epoch = results.last().map_or(0, |last| last.configuration.epoch.0);
     let has_default = results.iter().any(|result| result.target.namespace == "default");
     let restart_hint = if has_default { "" } else { " If it runs without this namespace, and the cluster has no directory, restart it." };
+    let member = results.last().and_then(|last| last.configuration.member_by_name(name)).filter(|member| !member.region.is_empty());
+    let region = member.map(|member| format!(" --region {}", member.region)).unwrap_or_default();
     let note = format!(
-        "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name} \
+        "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name}{region} \
          --initial-cluster-state existing …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
     );
     print_message(MessageKind::Note, &note);
@@ -544,6 +566,10 @@ impl NamespaceTarget {
                     return Err(Failure::new(ExitStatus::Failure, reason));
                 }
                 Ok(view) => {
+                    if let Some(member) = view.group.members.iter().find(|member| member.name == *name && member.heard && member.refused) {
+                        let reason = format!("{name} cannot become a voter of {}: {}", self.namespace, member.region_fault);
+                        return Err(Failure::new(ExitStatus::Failure, reason));
+                    }
                     // A removed member receives no further updates.
                     let is_stale = !is_voter(&view);
                     endpoints.extend(view.group.members.iter().map(|member| member.client.clone()).filter(|client| !client.is_empty()));
@@ -628,7 +654,7 @@ async fn fetch_view(connection: &Connection, namespace: &str) -> CliResult<Group
 
 async fn submit_change(connection: &Connection, namespace: &str, change: Change) -> CliResult<Configuration> {
     let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
-    let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms };
+    let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms, ..ChangeRequest::default() };
     let mut client = client!(ConcurClient, connection);
     let reply = connection.call(RequestKind::Write, client.change(request)).await?;
     match ChangeOutcome::from_bytes(&reply.outcome) {

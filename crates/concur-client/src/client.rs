@@ -2,6 +2,7 @@
 
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
 use crate::members::{MemberChannels, MemberClient, NodeChannel};
+use crate::nearest::{NearestMember, Route};
 use crate::retry::{RetryBudget, backoff, retry_pushback};
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
@@ -10,6 +11,7 @@ use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 use concur_proto::concur::v1 as pb;
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataValue;
@@ -41,6 +43,13 @@ pub struct Options {
     pub answer_bytes_max: usize,
     /// TLS settings: the trusted CAs and the client certificate.
     pub dialer: concur_tls::Dialer,
+    /// Whether the client measures its round trips, and prefers a member in another region that is at least 10 ms and a fifth nearer than
+    /// the first endpoint that responds. It sends reads below `strong` and watches there, and all requests if that member is within 10 ms.
+    /// The default is `true`. If all members have one region, this has no effect.
+    pub prefer_nearest: bool,
+    /// The client's region, which members count its requests under for `concur advise`: up to 64 letters, digits, `-`, `_`, `.` and `:`. If
+    /// it is empty, the client counts at its member's region.
+    pub region: String,
 }
 
 impl Default for Options {
@@ -57,6 +66,8 @@ impl Default for Options {
             in_flight_max: 1024,
             answer_bytes_max: 256 << 20,
             dialer: concur_tls::Dialer::default(),
+            prefer_nearest: true,
+            region: String::new(),
         }
     }
 }
@@ -130,6 +141,9 @@ pub struct Client {
 pub(crate) struct ClientInner {
     pub(crate) options: Options,
     pub(crate) members: MemberChannels,
+    pub(crate) nearest: NearestMember,
+    /// Whether the last read at the namespace's level was served below `strong`.
+    is_default_level_weak: AtomicBool,
     sessions: SessionManager,
     pub(crate) token_tracker: TokenTracker,
     retry_budget: RetryBudget,
@@ -147,13 +161,15 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Options`] if there is no endpoint, an endpoint or the token is invalid, or a timeout or `in_flight_max` is zero.
+    /// [`ClientError::Options`] if there is no endpoint, an endpoint, the token or the region is invalid, or a timeout or `in_flight_max` is zero.
     pub fn open(options: Options) -> Result<Self, ClientError> {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
         let inner = ClientInner {
             members: MemberChannels::new(&options)?,
+            nearest: NearestMember::new(),
+            is_default_level_weak: AtomicBool::new(false),
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),
@@ -249,6 +265,9 @@ impl Client {
         let level = options.level.unwrap_or(Freshness::Strong);
         let deadline = Instant::now() + self.inner.options.timeout;
         let mut retry_state = RetryState::new(&self.inner, deadline, false);
+        if level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed)) {
+            retry_state.route = Route::Member;
+        }
         loop {
             let mut request = Request::new(pb::ReadRequest {
                 namespace: self.inner.options.namespace.clone(),
@@ -267,6 +286,9 @@ impl Client {
                 Ok(response) => {
                     let level =
                         response.metadata().get(LEVEL_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
+                    if options.level.is_none() {
+                        self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
+                    }
                     let reply = response.into_inner();
                     let (stamped_response, served_level) = self.record_response(reply.answer, reply.stamp)?;
                     // A member of an earlier release serves an unknown level as a strong read, and reports that.
@@ -364,7 +386,10 @@ enum SendOutcome {
 
 /// The retry state of one request.
 pub(crate) struct RetryState<'s> {
-    client: &'s ClientInner,
+    client: &'s Arc<ClientInner>,
+    pub(crate) route: Route,
+    /// Whether the current attempt went to the nearest member instead of the current one.
+    is_at_nearest: bool,
     deadline: Instant,
     /// Whether the request has side effects.
     has_effect: bool,
@@ -379,10 +404,21 @@ pub(crate) struct RetryState<'s> {
 }
 
 impl<'s> RetryState<'s> {
-    pub(crate) fn new(inner: &'s ClientInner, deadline: Instant, has_effect: bool) -> Self {
+    pub(crate) fn new(inner: &'s Arc<ClientInner>, deadline: Instant, has_effect: bool) -> Self {
         inner.retry_budget.deposit();
         let last_error = "the timeout expired before the first attempt".to_owned();
-        Self { client: inner, deadline, has_effect, may_be_applied: false, retry_count: 0, redirect_count: 0, node: None, last_error }
+        Self {
+            client: inner,
+            route: Route::Quorum,
+            is_at_nearest: false,
+            deadline,
+            has_effect,
+            may_be_applied: false,
+            retry_count: 0,
+            redirect_count: 0,
+            node: None,
+            last_error,
+        }
     }
 
     /// The timeout of the next attempt; an error if the deadline has passed.
@@ -405,7 +441,9 @@ impl<'s> RetryState<'s> {
 
     /// Chooses the node and the timeout of the next attempt.
     pub(crate) fn begin_attempt(&mut self) -> (Arc<NodeChannel>, Duration) {
-        (self.node.insert(self.client.members.current()).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
+        let nearest = NearestMember::choose(self.client, self.route);
+        self.is_at_nearest = nearest.is_some();
+        (self.node.insert(nearest.unwrap_or_else(|| self.client.members.current())).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
     }
 
     fn remaining_attempt_time(&self) -> Duration {
@@ -428,7 +466,7 @@ impl<'s> RetryState<'s> {
             status.source().is_none() && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound);
         let members = if may_be_elsewhere { self.locate(&node).await } else { None };
         if members.is_none() {
-            self.redirect_count += usize::from(class == ErrorClass::WrongMember);
+            self.redirect_count += usize::from(class == ErrorClass::WrongMember && !self.is_at_nearest);
             let have_all_members_redirected = self.redirect_count >= self.client.members.candidates().len();
             if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
                 // This attempt was rejected, but an earlier one may still be applied.
@@ -440,6 +478,7 @@ impl<'s> RetryState<'s> {
         }
         if class != ErrorClass::Busy {
             self.client.members.fail_over(&node);
+            self.client.nearest.record_failure(&node);
         }
         let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
         let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));

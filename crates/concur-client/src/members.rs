@@ -24,14 +24,19 @@ type AuthenticatedChannel = InterceptedService<Channel, TokenInterceptor>;
 /// A gRPC client of one member.
 pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 
-/// Adds the auth token, if there is one, to each request.
+/// Adds the auth token and the client's region, if there are any, to each request.
 #[derive(Debug, Clone)]
-pub(crate) struct TokenInterceptor(Option<MetadataValue<Ascii>>);
+pub(crate) struct TokenInterceptor {
+    token: Option<MetadataValue<Ascii>>,
+    region: Option<MetadataValue<Ascii>>,
+}
 
 impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            request.metadata_mut().insert("token", token.clone());
+        for (name, value) in [("token", &self.token), (concur_measure::REGION_HEADER, &self.region)] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
         }
         Ok(request)
     }
@@ -90,7 +95,12 @@ impl MemberChannels {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
         let token = Some(&options.token).filter(|token| !token.is_empty()).map(|token| token.parse()).transpose();
-        let interceptor = TokenInterceptor(token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))?);
+        let token = token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))?;
+        let region = options.region.parse().ok().filter(|_| concur_measure::is_region_label(options.region.as_bytes()));
+        if region.is_none() && !options.region.is_empty() {
+            return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
+        }
+        let interceptor = TokenInterceptor { token, region };
         let endpoints: Vec<_> =
             options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
@@ -116,11 +126,7 @@ impl MemberChannels {
 
     /// Makes a namespace's voters the first candidates, and switches to one, unless they are the known ones.
     pub(crate) fn set_members(&self, members: &[pb::MemberLocation], options: &Options) {
-        // A client that was given only TLS endpoints must not send its token in the clear.
-        let requires_tls = self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&endpoint.address));
-        let is_usable = |url: &&String| !url.is_empty() && (concur_tls::is_tls(url) || !requires_tls);
-        let voter_urls = members.iter().filter(|member| member.is_voter).map(|member| &member.client_url);
-        let mut addresses: Vec<String> = voter_urls.filter(is_usable).map(|url| concur_tls::address(url)).collect();
+        let mut addresses = self.usable_addresses(members.iter().filter(|member| member.is_voter));
         addresses.sort_unstable();
         let mut rotation = self.lock();
         if rotation.located_addresses == addresses {
@@ -134,6 +140,30 @@ impl MemberChannels {
         }
         candidates.extend(other_endpoints);
         *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
+    }
+
+    /// The candidates, and channels to the other members. `known_node` keeps its connection.
+    pub(crate) fn with_located(
+        &self,
+        members: &[pb::MemberLocation],
+        known_node: Option<Arc<NodeChannel>>,
+        options: &Options,
+    ) -> Vec<Arc<NodeChannel>> {
+        let mut nodes = self.candidates();
+        for address in self.usable_addresses(members.iter().take(concur_core::REPLICAS_MAX)) {
+            if nodes.iter().all(|node| node.address != address) {
+                let known_node = known_node.clone().filter(|node| node.address == address);
+                nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.interceptor, options).ok()));
+            }
+        }
+        nodes
+    }
+
+    fn usable_addresses<'m>(&self, members: impl Iterator<Item = &'m pb::MemberLocation>) -> Vec<String> {
+        // A client that was given only TLS endpoints must not send its token in the clear.
+        let requires_tls = self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&endpoint.address));
+        let is_usable = |url: &&String| !url.is_empty() && (concur_tls::is_tls(url) || !requires_tls);
+        members.map(|member| &member.client_url).filter(is_usable).map(|url| concur_tls::address(url)).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Rotation> {

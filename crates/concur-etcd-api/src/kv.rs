@@ -9,9 +9,11 @@ use crate::metrics::Call;
 use concur_core::Freshness;
 use concur_http::scheduling::{bulk_task, mark_bulk};
 use concur_kv::{Account, Answer, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
+use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
+use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -69,14 +71,24 @@ impl Etcd {
         let level = read_level(freshness != Freshness::Strong);
         convert::check_range(&request).map_err(kv_error_status)?;
         let query = convert::range(request).map_err(kv_error_status)?;
+        let (meter, summary) = (self.meter(head.metadata().as_ref()), ReadSummary::of(&query));
         if let Some(read_metadata) = &read_metadata {
             self.wait_for_level(read_metadata, freshness, &context).await?;
         }
         let started_at = std::time::Instant::now();
         let answer = match self.read_range(query, level, &context).await {
             Ok(answer) => answer,
-            Err(status) => return Err(Box::pin(paced(status, context.deadline)).await),
+            Err(status) => {
+                meter.into_iter().for_each(|meter| meter.record_error(&status));
+                return Err(Box::pin(paced(status, context.deadline)).await);
+            }
         };
+        if let Some(meter) = meter {
+            let (response, is_streamed) = (answer.get_ref(), || answer.extensions().get::<LargeRange>().is_some());
+            let fingerprint = || range_fingerprint(response.count as u64, response.kvs.iter().map(|kv| kv.mod_revision));
+            // The keys of a streamed response are not at hand, so it equals no other.
+            meter.record_read(&summary, freshness, || if is_streamed() { concur_node::random::random() } else { fingerprint() });
+        }
         concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
         match read_metadata {
             Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
@@ -103,7 +115,7 @@ impl Etcd {
     pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
         let context = self.authorize_request(Call::Put, head).await?;
         let read_metadata = self.wait_for_read_token(head, &context).await?;
-        let response = match self.execute(Command::Put(convert::put(request)), &context).await? {
+        let response = match self.execute_measured(Command::Put(convert::put(request)), head, &context).await? {
             Reply::Put(reply) => convert::put_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
@@ -117,11 +129,28 @@ impl Etcd {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let context = self.authorize_request(Call::DeleteRange, head).await?;
         let read_metadata = self.wait_for_read_token(head, &context).await?;
-        let response = match self.execute(Command::DeleteRange(convert::delete(request)), &context).await? {
+        let response = match self.execute_measured(Command::DeleteRange(convert::delete(request)), head, &context).await? {
             Reply::DeleteRange(reply) => convert::delete_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
         self.attach_write_token(read_metadata, &context, response).await
+    }
+
+    /// Executes a client's write, and counts it in the namespace's measurements.
+    fn execute_measured<'a>(
+        &'a self,
+        command: Command,
+        head: &'a Request<()>,
+        context: &'a RequestContext,
+    ) -> impl Future<Output = Result<Reply, Status>> + 'a {
+        let (meter, summary) = (self.meter(head.metadata().as_ref()), WriteSummary::of(&command));
+        let measurement = meter.zip(summary);
+        // A combinator holds the inner future once; an async block would hold it twice, and copy it.
+        self.execute(command, context).inspect(move |result| match (measurement, result) {
+            (Some((meter, summary)), Ok(_)) => meter.record_write(summary),
+            (Some((meter, _)), Err(status)) => meter.record_error(status),
+            (None, _) => {}
+        })
     }
 
     /// If the request carries a read token, waits until this member has applied everything that the token covers.
@@ -149,11 +178,11 @@ impl Etcd {
     pub(super) async fn handle_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
         let context = self.authorize_request(Call::Txn, head).await?;
         let read_metadata = self.wait_for_read_token(head, &context).await?;
-        let response = self.run_txn(request, &context).await?;
+        let response = self.run_txn(head, request, &context).await?;
         self.attach_write_token(read_metadata, &context, response).await
     }
 
-    async fn run_txn(&self, request: pb::TxnRequest, context: &RequestContext) -> Result<pb::TxnResponse, Status> {
+    async fn run_txn(&self, head: &Request<()>, request: pb::TxnRequest, context: &RequestContext) -> Result<pb::TxnResponse, Status> {
         let is_serializable = is_all_serializable(&request);
         convert::check_txn(&request, self.limits.txn_ops_max).map_err(kv_error_status)?;
         let txn = convert::txn(request).map_err(kv_error_status)?;
@@ -162,12 +191,19 @@ impl Etcd {
         }
         let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
-            match self.query(Query::Txn(txn), read_level(is_serializable), context).await? {
+            let (meter, level) = (self.meter(head.metadata().as_ref()), read_level(is_serializable));
+            let result = self.query(Query::Txn(txn), level, context).await;
+            match (meter, &result) {
+                (Some(meter), Ok(_)) => meter.record_read(&ReadSummary::default(), level.into(), || 0),
+                (Some(meter), Err(status)) => meter.record_error(status),
+                (None, _) => {}
+            }
+            match result? {
                 Answer::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }
         } else {
-            match self.execute(Command::Txn(txn), context).await? {
+            match self.execute_measured(Command::Txn(txn), head, context).await? {
                 Reply::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }

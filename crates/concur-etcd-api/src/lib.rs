@@ -46,7 +46,7 @@ mod unary;
 mod wait_queue;
 mod watch;
 
-use concur_kv_grpc::{AccessControl, RangeReader, paced};
+use concur_kv_grpc::{AccessControl, RangeReader, RequestMeter, paced};
 use concur_kv_service::ETCD_VERSION;
 use concur_kv_service::{alarm_name, full_read_footprint};
 use concur_node::monitor::Monitor;
@@ -171,6 +171,11 @@ impl Etcd {
     fn token_scope(&self) -> TokenScope {
         let unhosted_scope = TokenScope { group: GroupId(0), is_primary: true };
         self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
+    }
+
+    /// Starts to measure a request, if a node hosts this store.
+    fn meter<'a>(&'a self, headers: &'a HeaderMap) -> Option<RequestMeter<'a>> {
+        self.hosting.as_ref().map(|hosting| RequestMeter::start(&hosting.group, headers))
     }
 
     fn is_per_key(&self) -> bool {

@@ -41,7 +41,9 @@ where
     let use_fast_path = is_plain && !frontend.etcd().store.serving_state().is_holding_clients();
     let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
     if kv_method.is_some() && is_overdue(frontend.etcd().timeout(request.headers())) {
-        responder.send_error(overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS));
+        let status = overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS);
+        frontend.etcd().meter(request.headers()).into_iter().for_each(|meter| meter.record_error(&status));
+        responder.send_error(status);
         return None;
     }
     match kv_method.filter(|_| use_fast_path) {

@@ -26,6 +26,8 @@
 mod access;
 mod directory;
 mod large_range;
+mod measurements;
+mod probe;
 
 mod service;
 mod snapshot;
@@ -37,7 +39,7 @@ use access::{Requirement, is_auth_enabled, store_of};
 
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{connection_id, is_overdue, record_success};
-use concur_kv_grpc::{AccessControl, AdminScope, Protection, paced, planned_members_message, token_rejection_status};
+use concur_kv_grpc::{AccessControl, AdminScope, Protection, RequestMeter, paced, planned_members_message, token_rejection_status};
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
@@ -76,6 +78,8 @@ pub struct NativeContext {
     pub access: Arc<AccessControl>,
     /// The cluster's directory.
     pub directory: concur_node::DirectoryHandle,
+    /// Gathers the cluster's measurements.
+    pub surveyor: concur_node::Surveyor,
     /// The member's name.
     pub name: String,
     /// The member's region, or empty.
@@ -187,7 +191,11 @@ impl Concur for NativeFrontend {
         {
             return Err(Status::invalid_argument(planned_members_message(name)));
         }
-        let reply = handle.change(change, self.timeout(request.deadline_ms)).await.map_err(rejection_status)?;
+        let reply = match request.epoch {
+            Some(epoch) => handle.change_in_epoch(concur_core::Epoch(epoch), change, self.timeout(request.deadline_ms)),
+            None => handle.change(change, self.timeout(request.deadline_ms)),
+        };
+        let reply = reply.await.map_err(rejection_status)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
             _ => reply.body,
@@ -197,6 +205,7 @@ impl Concur for NativeFrontend {
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let credentials = access::credentials_of(&request);
+        let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
         let request = request.into_inner();
         let group = self.find_group(&request.namespace)?;
         let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
@@ -210,8 +219,9 @@ impl Concur for NativeFrontend {
         if !was_protected && is_auth_enabled(&group) {
             self.authorize(&group, &credentials, Requirement::Root).await?;
         }
+        self.shared.access.admit_backup(&group, &destination).await?;
         let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
-        Ok(Response::new(snapshot::stream(origin, source, permit)))
+        Ok(destination.confirm(Response::new(snapshot::stream(origin, source, permit))))
     }
 
     async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
@@ -230,9 +240,9 @@ impl Concur for NativeFrontend {
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
         let credentials = access::credentials_of(&request);
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
-        let (name, handle) = (group.name.as_str(), group.any_handle());
+        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
         if request.command.len() > self.shared.request_bytes_max {
             return Err(Status::invalid_argument(format!(
                 "the command is too large: the limit is {} bytes",
@@ -248,11 +258,12 @@ impl Concur for NativeFrontend {
         }
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) && !is_lease_renewal(&group, &request.command) {
-            return Err(overdue_status());
+            return Err(overdue_status(meter));
         }
         let deadline = Instant::now() + timeout;
         let session = SessionId(request.session);
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
+        let summary = measurements::summarize_command(&group, &request.command);
         let command = self.authenticated_command(&group, &credentials, request.command).await?;
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
@@ -267,8 +278,14 @@ impl Concur for NativeFrontend {
         });
         let (reply, token, confirmation) = match result {
             Ok(result) => result,
-            Err(status) => return Err(paced(status, deadline).await),
+            Err(status) => {
+                meter.record_error(&status);
+                return Err(paced(status, deadline).await);
+            }
         };
+        if let Some(summary) = summary {
+            meter.record_write(summary);
+        }
         record_success(name, deadline - timeout, deadline);
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
         let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
@@ -279,9 +296,9 @@ impl Concur for NativeFrontend {
         let uses_default_level = request.get_ref().level == pb::Level::Strong as i32
             && request.metadata().get(LEVEL_HEADER).is_some_and(|level| level == "namespace");
         let credentials = access::credentials_of(&request);
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
-        let (name, handle) = (group.name.as_str(), group.any_handle());
+        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
         let level = match pb::Level::try_from(request.level) {
             Ok(pb::Level::Strong) => Freshness::Strong,
             Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
@@ -293,17 +310,23 @@ impl Concur for NativeFrontend {
         };
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) {
-            return Err(overdue_status());
+            return Err(overdue_status(meter));
         }
         let deadline = Instant::now() + timeout;
+        let summary = measurements::summarize_query(&group, &request.query);
         let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
         let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
         let (reply, token) = match result {
             Ok(result) => result,
-            Err(reason) => return Err(paced(token_rejection_status(reason, rejection_status), deadline).await),
+            Err(reason) => {
+                let status = token_rejection_status(reason, rejection_status);
+                meter.record_error(&status);
+                return Err(paced(status, deadline).await);
+            }
         };
+        meter.record_read(&summary, served_level, || measurements::answer_fingerprint(&reply.body));
         record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
@@ -445,6 +468,8 @@ fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
         heard: status.heard,
         epoch: status.epoch,
         lag: status.lag,
+        region_fault: status.region_fault.unwrap_or_default(),
+        refused: status.is_refused,
     }
 }
 
@@ -462,11 +487,13 @@ fn is_lease_renewal(group: &GroupEntry, command: &Bytes) -> bool {
     store_of(group).is_some() && matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. }))
 }
 
-fn overdue_status() -> Status {
-    overload_status(
+fn overdue_status(meter: RequestMeter<'_>) -> Status {
+    let status = overload_status(
         OverloadCause::Backlog,
         "this member's processor is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
-    )
+    );
+    meter.record_error(&status);
+    status
 }
 
 /// The status for a request that the replica rejected.

@@ -5,6 +5,7 @@ use crate::{NativeContext, NativeFrontend};
 use concur_http::{RequestMemoryBudget, ResponseFuture};
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use concur_proto::concur::v1::directory_server::DirectoryServer;
+use concur_proto::concur::v1::measurements_server::MeasurementsServer;
 use http::Request;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -12,6 +13,7 @@ use tower_service::Service;
 
 const PATH_PREFIX: &str = "/concur.v1.Concur/";
 const DIRECTORY_PATH_PREFIX: &str = "/concur.v1.Directory/";
+const MEASUREMENTS_PATH_PREFIX: &str = "/concur.v1.Measurements/";
 const DIRECTORY_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// How much a gRPC message may exceed the largest command.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
@@ -21,6 +23,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 pub struct NativeService {
     server: ConcurServer<NativeFrontend>,
     directory_server: DirectoryServer<NativeFrontend>,
+    measurements_server: MeasurementsServer<NativeFrontend>,
     request_budget: RequestMemoryBudget,
 }
 
@@ -30,13 +33,19 @@ impl NativeService {
         let message_bytes_max = context.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
         let frontend = NativeFrontend::new(context);
         let directory_server = DirectoryServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX);
+        let measurements_server = MeasurementsServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX);
         let server = ConcurServer::new(frontend);
-        Self { server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip), directory_server, request_budget }
+        Self {
+            server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip),
+            directory_server,
+            measurements_server,
+            request_budget,
+        }
     }
 
     /// Whether a request is for this API.
     pub fn accepts<B>(request: &Request<B>) -> bool {
-        [PATH_PREFIX, DIRECTORY_PATH_PREFIX].into_iter().any(|prefix| request.uri().path().starts_with(prefix))
+        [PATH_PREFIX, DIRECTORY_PATH_PREFIX, MEASUREMENTS_PATH_PREFIX].into_iter().any(|prefix| request.uri().path().starts_with(prefix))
     }
 
     /// Handles a request that this API [accepts](Self::accepts).
@@ -46,6 +55,9 @@ impl NativeService {
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });
         if request.uri().path().starts_with(DIRECTORY_PATH_PREFIX) {
             return self.directory_server.clone().call(request);
+        }
+        if request.uri().path().starts_with(MEASUREMENTS_PATH_PREFIX) {
+            return self.measurements_server.clone().call(request);
         }
         let response = self.server.clone().call(request);
         Box::pin(async move { response.await.map(stream_range) })

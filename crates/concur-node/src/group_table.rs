@@ -1,6 +1,8 @@
 //! The table of a node's running groups, in which frontends look up handles.
 
 use crate::handle::{AnyHandle, Handle};
+#[cfg(feature = "serve")]
+use crate::recorders::RequestRecorder;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::NamespaceSettings;
 use std::any::Any;
@@ -74,13 +76,31 @@ pub struct GroupEntry {
     settings: RwLock<NamespaceSettings>,
     is_hidden: AtomicBool,
     is_planned: AtomicBool,
+    #[cfg(feature = "serve")]
+    requests: RequestRecorder,
 }
 
 impl GroupEntry {
     /// Creates an entry. `service` is the [`Attachment::service`](crate::Attachment::service) of the group's kind.
     pub fn new<M: StateMachine>(id: GroupId, name: String, handle: Handle<M>, service: Option<Box<dyn Any + Send + Sync>>) -> Self {
         let (settings, is_hidden, is_planned) = Default::default();
-        Self { id, name, handle: Box::new(handle), service, settings, is_hidden, is_planned }
+        Self {
+            id,
+            name,
+            handle: Box::new(handle),
+            service,
+            settings,
+            is_hidden,
+            is_planned,
+            #[cfg(feature = "serve")]
+            requests: RequestRecorder::new(),
+        }
+    }
+
+    /// The recorder in which frontends count the requests that they serve.
+    #[cfg(feature = "serve")]
+    pub fn requests(&self) -> &RequestRecorder {
+        &self.requests
     }
 
     pub(crate) fn with_settings(self, settings: NamespaceSettings, is_hidden: bool) -> Self {

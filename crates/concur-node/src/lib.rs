@@ -40,10 +40,16 @@ mod peers;
 #[cfg(feature = "serve")]
 mod protection_query;
 pub mod random;
+#[cfg(feature = "serve")]
+mod recorders;
+mod region;
 mod startup;
+#[cfg(feature = "serve")]
+mod surveyor;
 mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
+pub use concur_directory::RegionRule;
 pub use config::{GroupOptions, NodeConfig, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
@@ -66,3 +72,7 @@ pub use peers::read_frames;
 pub use peers::{InProcessTransport, PeerTransport};
 #[cfg(feature = "serve")]
 pub use protection_query::ProtectionSurvey;
+#[cfg(feature = "serve")]
+pub use recorders::{RequestRecorder, measurement_time};
+#[cfg(feature = "serve")]
+pub use surveyor::Surveyor;

@@ -10,7 +10,7 @@ mod process;
 mod prometheus_text;
 
 pub use epoch_totals::EpochTotals;
-pub(crate) use peers::{ConnectedGuard, OutboundMetrics, PeerMetrics};
+pub(crate) use peers::{ConnectedGuard, OutboundMetrics, PeerMetrics, RoundTripObserver};
 pub(crate) use prometheus_text::from_open_metrics;
 
 use crate::handle::GroupStatus;
@@ -74,7 +74,10 @@ impl Default for NodeMetrics {
 impl NodeMetrics {
     pub(crate) fn observe_sync(&self, target: SyncTarget, elapsed: Duration) {
         match target {
-            SyncTarget::Log => self.wal_sync_seconds.observe(elapsed.as_secs_f64()),
+            SyncTarget::Log => {
+                self.wal_sync_seconds.observe(elapsed.as_secs_f64());
+                self.peers.resources.record_sync(elapsed);
+            }
             SyncTarget::Scrub => self.scrub_seconds.observe(elapsed.as_secs_f64()),
             SyncTarget::Engine => self.engine_sync_seconds.observe(elapsed.as_secs_f64()),
         }

@@ -8,6 +8,7 @@ use crate::config::NodeConfig;
 use crate::group_table::{GroupEntry, Groups};
 use crate::handle::{GroupStatus, InFlightBudget, MemberState};
 use crate::metrics::{NodeMetrics, PeerMetrics, from_open_metrics};
+use crate::recorders::ResourceRecorder;
 use crate::sync_observer::SyncObserver;
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
 use concur_http::{ResponseFuture, text_response};
@@ -56,6 +57,10 @@ impl Monitor {
 
     pub(crate) fn peer_metrics(&self) -> PeerMetrics {
         self.metrics.peers.clone()
+    }
+
+    pub(crate) fn resources(&self) -> Arc<ResourceRecorder> {
+        self.metrics.peers.resources.clone()
     }
 
     pub(crate) fn sync_observer(&self) -> SyncObserver {

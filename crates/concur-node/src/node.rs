@@ -192,6 +192,8 @@ impl Node {
         let (config, clock) = (&context.config, context.clock);
         #[cfg(feature = "serve")]
         let monitor = Monitor::new(self.groups.clone(), config, context.budget.clone());
+        #[cfg(feature = "serve")]
+        let surveyor = crate::surveyor::Surveyor::new(self.directory.clone(), &monitor);
         tracing::info!(directory = %self.data_dir.root().display(), "opened the data directory");
         let peers = match self.transport {
             PeerTransport::InProcess(transport) => Peers::in_process(self.local_identity.clone(), transport),
@@ -202,6 +204,7 @@ impl Node {
                     Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, protocol, monitor.peer_metrics());
                 let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
                 let service = crate::protection_query::ProtectionResponder { directory: self.directory.clone(), peers: acceptor };
+                let service = crate::surveyor::SurveyResponder { surveyor: surveyor.clone(), inner: service };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;
@@ -227,6 +230,8 @@ impl Node {
         agent_task.spawn(self.directory.clone().adopt_placements());
         #[cfg(feature = "serve")]
         agent_task.spawn(self.directory.clone().report_protection());
+        #[cfg(feature = "serve")]
+        agent_task.spawn(surveyor.sample_threads());
         agent_task.spawn(Agent::new(self.directory.0, group_changes.clone(), self.hosted).run());
 
         let (GroupPlacement { groups, threads, registrations }, write_behind) = (self.placement, self.write_behind.clone());

@@ -163,7 +163,7 @@ impl DirectoryHandle {
     }
 
     /// The response's body can be read only while the channel exists.
-    async fn call_peer(&self, address: &str, path: &str) -> Option<(GrpcChannel, Response<Body>)> {
+    pub(crate) async fn call_peer(&self, address: &str, path: &str) -> Option<(GrpcChannel, Response<Body>)> {
         let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.ok()?;
         let request = Request::post(path).header("content-type", "application/grpc").body(Body::empty()).ok()?;
         let response = channel.call(request).await.ok()?;

@@ -98,6 +98,7 @@ impl Frontend for ClientFrontend {
             identity,
             access,
             directory: directory.clone(),
+            surveyor: concur_node::Surveyor::new(directory.clone(), monitor),
             name: name.to_owned(),
             region: config.region().to_owned(),
             request_timeout: config.request_timeout,

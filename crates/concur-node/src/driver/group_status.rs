@@ -5,7 +5,8 @@ use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
-use concur_replica::MemberState;
+use concur_peers::describe_exclusion;
+use concur_replica::{MemberState, RegionFault};
 use std::collections::BTreeMap;
 
 /// The number of election timeouts without a commit after which a member's writes count as stalled. A failover takes fewer.
@@ -20,6 +21,9 @@ impl<M: StateMachine> LocalReplica<M> {
         let is_stalled = load.stalled_for >= self.replica.settings().config.election * STALL_ELECTIONS;
         GroupStatus {
             queue_delay: load.queue_delay,
+            unchanged_for: self.cached_status.tenure.map(|(_, started_at)| started_at.elapsed()).unwrap_or_default(),
+            executes_everywhere: self.executes_everywhere,
+            is_thrifty: self.replica.settings().fanout == concur_network::Fanout::Thrifty,
             acknowledged_commands: self.cached_status.acknowledged_count,
             rejected_commands: BTreeMap::from([
                 ("delay", load.rejected_by_delay),
@@ -71,7 +75,10 @@ impl<M: StateMachine> LocalReplica<M> {
             let peer = replica_status.peers.iter().find(|(id, _)| *id == member.id).map(|(_, peer)| peer);
             let is_self = member.id == self.me();
             let attributes = self.attributes.get(&node).filter(|attributes| attributes.belongs_to(member));
+            let region_fault = replica_status.region_faults.iter().find(|fault| fault.member == member.id);
             MemberStatus {
+                region_fault: region_fault.map(|fault| self.describe_region_fault(fault)),
+                is_refused: region_fault.is_some_and(|fault| fault.is_refused),
                 member: member.clone(),
                 node: self.member_ids.public_id(member.id),
                 heard: is_self || nodes.node_ids.contains(&node),
@@ -94,7 +101,17 @@ impl<M: StateMachine> LocalReplica<M> {
         self.replica.settings().configuration.member(id).map_or("?", |member| self.started_as(member).unwrap_or(&member.name))
     }
 
-    /// Describes the slow members, and this member's relay.
+    fn describe_region_fault(&self, RegionFault { member, region, is_refused }: &RegionFault) -> String {
+        let (name, allowed_regions) = (self.member_name(*member), self.replica.settings().allowed_regions().unwrap_or_default());
+        let consequence = match is_refused {
+            true if region.is_empty() => format!("{name} gets no data: restart it with --region, or remove it"),
+            true => format!("{name} gets no data: remove it, or replace it with a member in an allowed region"),
+            false => format!("{name} keeps its copy until it is replaced or removed"),
+        };
+        format!("{}; {consequence}", describe_exclusion(name, region, allowed_regions))
+    }
+
+    /// Describes the slow members, those outside the allowed regions, and this member's relay.
     fn warnings(&self, status: &concur_replica::Status) -> Vec<String> {
         let slow_members = status.slow_members.iter().map(|&(id, resource)| {
             format!("the {} of {} is much slower than those of the other voters", resource.as_str(), self.member_name(id))
@@ -103,7 +120,7 @@ impl<M: StateMachine> LocalReplica<M> {
             let [me, leader, via] = [self.me(), route.leader, route.via].map(|id| self.member_name(id));
             format!("{me} cannot reach the leader {leader}, and forwards through {via}")
         });
-        slow_members.chain(relay).collect()
+        slow_members.chain(status.region_faults.iter().map(|fault| self.describe_region_fault(fault))).chain(relay).collect()
     }
 
     /// The state of the group that the host uses for node-wide decisions.
@@ -141,6 +158,9 @@ impl<M: StateMachine> LocalReplica<M> {
         }
         self.cached_status.warnings = warnings;
         self.cached_status.role = status.protocol.role;
+        if self.cached_status.leader != leader || self.cached_status.tenure.is_none_or(|(epoch, _)| epoch != self.epoch().0) {
+            self.cached_status.tenure = Some((self.epoch().0, std::time::Instant::now()));
+        }
         self.cached_status.leader = leader;
         self.cached_status.term = self.replica.term();
         self.cached_status.applied_count = status.applied_frontier.count();

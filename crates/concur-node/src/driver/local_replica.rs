@@ -35,7 +35,7 @@ pub struct LocalReplica<M> {
     /// Whether members and strategy may change.
     pub(crate) dynamic_membership: bool,
     /// Whether the reply to a client's command waits until every connected member has applied it.
-    executes_everywhere: bool,
+    pub(super) executes_everywhere: bool,
     settings: NamespaceSettings,
     /// The preferred leaders of the node's configuration.
     default_leaders: Vec<String>,
@@ -77,6 +77,8 @@ pub(crate) struct CachedStatus {
     pub(crate) role: &'static str,
     /// The leader, or the voter that acts as one.
     pub(crate) leader: Option<ReplicaId>,
+    /// The current epoch, and since when it has had this leader.
+    pub(super) tenure: Option<(u64, Instant)>,
     pub(crate) term: u64,
     pub(crate) applied_count: u64,
     pub(crate) stored_count: u64,

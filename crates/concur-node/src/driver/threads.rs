@@ -69,6 +69,8 @@ fn spawn_driver(
     let write_behind = write_behind.clone();
     let run = move |proxy, start_signal| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(io("cannot start a runtime"))?;
+        // The groups note their runtime, whose utilisation the node measures.
+        let _context = runtime.enter();
         let groups = start_groups(launches, &registrations)?;
         runtime.block_on(run_driver(groups, write_behind, proxy, clock, start_signal))
     };

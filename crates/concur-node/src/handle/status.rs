@@ -25,6 +25,12 @@ pub struct MemberStatus {
     pub client_urls: Vec<String>,
     /// The name that the member was started with, if it was added by address only and has reported one.
     pub started_as: String,
+    /// If the member is outside the namespace's allowed regions: a description of that, with the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region_fault: Option<String>,
+    /// Whether the member gets no data because of its region.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
 }
 
 impl MemberStatus {
@@ -113,6 +119,15 @@ pub struct GroupStatus {
     /// Descriptions of conditions that slow the group down without stopping it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// How long the epoch and the leader have been the same.
+    #[serde(skip)]
+    pub unchanged_for: Duration,
+    /// Whether the execution is `everywhere`.
+    #[serde(skip)]
+    pub executes_everywhere: bool,
+    /// Whether the volume is `thrifty`.
+    #[serde(skip)]
+    pub is_thrifty: bool,
     /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.

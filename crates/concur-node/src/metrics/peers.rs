@@ -6,10 +6,12 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use super::buckets::DurationBuckets;
+use crate::recorders::ResourceRecorder;
 
 /// The destination member's id, in hexadecimal as etcd prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -36,6 +38,7 @@ struct TransportLabels {
 /// Bytes, round-trip times and failures per member. Clones share the same counters.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerMetrics {
+    pub(crate) resources: Arc<ResourceRecorder>,
     round_trip_seconds: Family<ReceiverLabel, Histogram, DurationBuckets>,
     sent_bytes: Family<ReceiverLabel, Counter>,
     failures: Family<ReceiverLabel, Counter>,
@@ -47,12 +50,26 @@ pub(crate) struct PeerMetrics {
 /// Metrics of the stream to one member.
 #[derive(Debug, Clone)]
 pub(crate) struct OutboundMetrics {
-    /// The round-trip time in seconds.
-    pub(crate) round_trip_seconds: Histogram,
+    pub(crate) round_trips: RoundTripObserver,
     /// Bytes sent.
     pub(crate) sent_bytes: Counter,
     /// Failed connection attempts and broken streams.
     pub(crate) failures: Counter,
+}
+
+/// Records the round trips to one member, in its histogram and in the node's measurements.
+#[derive(Debug, Clone)]
+pub(crate) struct RoundTripObserver {
+    node: u64,
+    seconds: Histogram,
+    resources: Arc<ResourceRecorder>,
+}
+
+impl RoundTripObserver {
+    pub(crate) fn observe(&self, round_trip: Duration) {
+        self.seconds.observe(round_trip.as_secs_f64());
+        self.resources.record_round_trip(self.node, round_trip);
+    }
 }
 
 /// Counts a stream as connected until it is dropped.
@@ -69,6 +86,7 @@ impl Default for PeerMetrics {
     fn default() -> Self {
         let round_trip_seconds = Family::new_with_constructor(DurationBuckets { first_bound_s: 0.0001, bucket_count: 16 });
         Self {
+            resources: Arc::default(),
             round_trip_seconds,
             sent_bytes: Family::default(),
             failures: Family::default(),
@@ -102,7 +120,8 @@ impl PeerMetrics {
         let label = ReceiverLabel { To: format!("{node:x}") };
         let (round_trip_seconds, sent_bytes) =
             (self.round_trip_seconds.get_or_create_owned(&label), self.sent_bytes.get_or_create_owned(&label));
-        OutboundMetrics { round_trip_seconds, sent_bytes, failures: self.failures.get_or_create_owned(&label) }
+        let round_trips = RoundTripObserver { node, seconds: round_trip_seconds, resources: self.resources.clone() };
+        OutboundMetrics { round_trips, sent_bytes, failures: self.failures.get_or_create_owned(&label) }
     }
 
     /// Counts an open stream to a member.

@@ -189,7 +189,7 @@ impl DialTask {
         let _connected = self.report_connected(peer, StreamProtocol::Tcp, false, retry).await;
         let accepts_reverse = peer_hello.level >= REVERSE_CONNECTION_FEATURE_LEVEL;
         tokio::select! {
-            reason = drive_framed(reader, &self.outbox, &self.metrics.round_trip_seconds) => reason,
+            reason = drive_framed(reader, &self.outbox, &self.metrics.round_trips) => reason,
             never = self.ensure_incoming_connection(peer, StreamProtocol::Tcp), if accepts_reverse => match never {},
         }
     }
@@ -200,10 +200,10 @@ impl DialTask {
         self.outbox.connect_grpc(peer_hello.accepts_fragments);
         let _connected = self.report_connected(peer, StreamProtocol::Grpc, false, retry).await;
         if peer_hello.grpc_version < GRPC_VERSION {
-            return drive_legacy_grpc(responses, channel, &self.metrics.round_trip_seconds).await;
+            return drive_legacy_grpc(responses, channel, &self.metrics.round_trips).await;
         }
         tokio::select! {
-            reason = drive_grpc(responses, &self.outbox, &self.metrics.round_trip_seconds) => reason,
+            reason = drive_grpc(responses, &self.outbox, &self.metrics.round_trips) => reason,
             never = self.ensure_incoming_connection(peer, StreamProtocol::Grpc) => match never {},
         }
     }
@@ -215,7 +215,7 @@ impl DialTask {
             ReverseStream::Framed(reader, writer) => {
                 outbox.connect_framed(writer, connection.accepts_fragments, metrics.sent_bytes.clone());
                 let _connected = self.report_connected(peer, StreamProtocol::Tcp, true, retry).await;
-                drive_framed(reader, outbox, &metrics.round_trip_seconds).await
+                drive_framed(reader, outbox, &metrics.round_trips).await
             }
             ReverseStream::Grpc { replies, response_body } => {
                 if response_body.send(outbox.create_grpc_stream(metrics.sent_bytes.clone())).is_err() {
@@ -223,7 +223,7 @@ impl DialTask {
                 }
                 outbox.connect_grpc(connection.accepts_fragments);
                 let _connected = self.report_connected(peer, StreamProtocol::Grpc, true, retry).await;
-                drive_grpc(*replies, outbox, &metrics.round_trip_seconds).await
+                drive_grpc(*replies, outbox, &metrics.round_trips).await
             }
         }
     }

@@ -8,9 +8,9 @@
 //! as activity of a stream.
 
 use super::outbox::Outbox;
+use crate::metrics::RoundTripObserver;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use prometheus_client::metrics::histogram::Histogram;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,14 +28,14 @@ const IDLE_INTERVALS_MAX: u32 = 8;
 /// The sending side's pings. The body of a ping is its time in microseconds since the stream was opened.
 pub(super) struct PingMonitor<'a> {
     outbox: &'a Outbox,
-    round_trips: &'a Histogram,
+    round_trips: &'a RoundTripObserver,
     start: Instant,
     timer: Interval,
     deadline: Option<Instant>,
 }
 
 impl<'a> PingMonitor<'a> {
-    pub(super) fn new(outbox: &'a Outbox, round_trips: &'a Histogram) -> Self {
+    pub(super) fn new(outbox: &'a Outbox, round_trips: &'a RoundTripObserver) -> Self {
         Self { outbox, round_trips, start: Instant::now(), timer: ping_timer(), deadline: None }
     }
 
@@ -43,7 +43,7 @@ impl<'a> PingMonitor<'a> {
     pub(super) fn record_reply(&mut self, pong: Option<u64>) {
         self.deadline = None;
         if let Some(sent_us) = pong {
-            self.round_trips.observe(self.start.elapsed().saturating_sub(Duration::from_micros(sent_us)).as_secs_f64());
+            self.round_trips.observe(self.start.elapsed().saturating_sub(Duration::from_micros(sent_us)));
         }
     }
 
@@ -125,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keepalives_postpone_the_ping_timeout() {
-        let (outbox, round_trips) = (Outbox::default(), Histogram::new([1.0]));
+        let (outbox, round_trips) = (Outbox::default(), crate::metrics::PeerMetrics::default().outbound(1).round_trips);
         let mut pings = PingMonitor::new(&outbox, &round_trips);
         for _ in 0..20 {
             assert!(timeout(PING_INTERVAL, pings.wait_for_timeout()).await.is_err());

@@ -4,10 +4,10 @@ use super::framing::{Reader, Tag};
 use super::grpc_channel::{GrpcChannel, describe_status};
 use super::liveness::{PING_TIMEOUT, PingMonitor, ping_timeout_message, ping_timer};
 use super::outbox::Outbox;
+use crate::metrics::RoundTripObserver;
 use bytes::Buf;
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
 use concur_proto::concur::peer::v1::{Frames, PingRequest};
-use prometheus_client::metrics::histogram::Histogram;
 use std::future::poll_fn;
 use std::time::Instant;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ use tonic::{Code, Streaming};
 const FAILED_PING_CALLS_MAX: u32 = 2;
 
 /// Sends pings on a framed connection, and writes the data that flushes left unsent.
-pub(super) async fn drive_framed(mut reader: Reader, outbox: &Outbox, round_trips: &Histogram) -> String {
+pub(super) async fn drive_framed(mut reader: Reader, outbox: &Outbox, round_trips: &RoundTripObserver) -> String {
     let mut pings = PingMonitor::new(outbox, round_trips);
     loop {
         tokio::select! {
@@ -34,7 +34,7 @@ pub(super) async fn drive_framed(mut reader: Reader, outbox: &Outbox, round_trip
 }
 
 /// Sends pings on a gRPC stream. The stream's own task sends the envelopes.
-pub(super) async fn drive_grpc(mut replies: Streaming<Frames>, outbox: &Outbox, round_trips: &Histogram) -> String {
+pub(super) async fn drive_grpc(mut replies: Streaming<Frames>, outbox: &Outbox, round_trips: &RoundTripObserver) -> String {
     let mut pings = PingMonitor::new(outbox, round_trips);
     loop {
         tokio::select! {
@@ -49,7 +49,7 @@ pub(super) async fn drive_grpc(mut replies: Streaming<Frames>, outbox: &Outbox, 
 }
 
 /// Monitors a gRPC stream to a release that does not return pings on it, with separate `Ping` calls.
-pub(super) async fn drive_legacy_grpc(mut replies: Streaming<Frames>, channel: GrpcChannel, round_trips: &Histogram) -> String {
+pub(super) async fn drive_legacy_grpc(mut replies: Streaming<Frames>, channel: GrpcChannel, round_trips: &RoundTripObserver) -> String {
     let read_replies = async {
         loop {
             if let Err(reason) = next_reply(&mut replies).await {
@@ -65,7 +65,7 @@ pub(super) async fn drive_legacy_grpc(mut replies: Streaming<Frames>, channel: G
             let response = timeout(PING_TIMEOUT, client.ping(PingRequest {})).await;
             // The first release lacks the method, but its rejection is a response too.
             if response.is_ok_and(|response| response.err().is_none_or(|status| status.code() == Code::Unimplemented)) {
-                round_trips.observe(start.elapsed().as_secs_f64());
+                round_trips.observe(start.elapsed());
                 failure_count = 0;
             } else {
                 failure_count += 1;

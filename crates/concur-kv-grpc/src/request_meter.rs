@@ -1,0 +1,158 @@
+//! `RequestMeter` counts a request in its namespace's [measurements](concur_measure), and observes the keys of sampled writes.
+
+use bytes::Bytes;
+use concur_core::{Footprint, Freshness};
+use concur_http::overload::PUSHBACK_HEADER;
+use concur_kv::{Command, Kv, Op, RangeQuery, SortTarget, Txn};
+use concur_kv_service::StoreHandle;
+use concur_measure::{REGION_HEADER, Read, Write, WriteSample};
+use concur_node::handle::Level;
+use concur_node::{GroupEntry, measurement_time};
+use http::HeaderMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::{Code, Status};
+
+/// The longest time for which a sampled key is observed, and the timeout of each read of it.
+const OBSERVATION_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// What the measurements need to know about a write.
+#[derive(Debug, Default)]
+pub struct WriteSummary {
+    /// The first key that it writes, or empty.
+    key: Bytes,
+    value_bytes: usize,
+    is_deletion: bool,
+}
+
+impl WriteSummary {
+    /// Summarises a put, a deletion or a transaction that writes. Other commands are not measured.
+    #[inline]
+    pub fn of(command: &Command) -> Option<Self> {
+        match command {
+            Command::Put(put) => Some(Self { key: put.key.clone(), value_bytes: put.value.len(), is_deletion: false }),
+            Command::DeleteRange(delete) => Some(Self { key: delete.key.clone(), value_bytes: 0, is_deletion: true }),
+            Command::Txn(txn) => Self::of_txn(txn),
+            _ => None,
+        }
+    }
+
+    /// Summarises a command of another state machine.
+    pub fn of_size(value_bytes: usize) -> Self {
+        Self { value_bytes, ..Self::default() }
+    }
+
+    fn of_txn(txn: &Txn) -> Option<Self> {
+        let summaries = txn.success.iter().chain(&txn.failure).filter_map(|op| match op {
+            Op::Put(put) => Some(Self { key: put.key.clone(), value_bytes: put.value.len(), is_deletion: false }),
+            Op::DeleteRange(delete) => Some(Self { key: delete.key.clone(), value_bytes: 0, is_deletion: true }),
+            Op::Txn(txn) => Self::of_txn(txn),
+            Op::Range(_) => None,
+        });
+        summaries.reduce(|first, next| Self { value_bytes: first.value_bytes + next.value_bytes, ..first })
+    }
+}
+
+/// What the measurements need to know about a read.
+#[derive(Debug, Default)]
+pub struct ReadSummary {
+    key: Bytes,
+    is_head_read: bool,
+}
+
+impl ReadSummary {
+    /// Summarises a range query.
+    #[inline]
+    pub fn of(query: &RangeQuery) -> Self {
+        // Locks and elections look for the key that was created first.
+        let is_head_read = query.limit == 1 && !query.range_end.is_empty() && query.sort_target != SortTarget::Create;
+        Self { key: query.key.clone(), is_head_read }
+    }
+}
+
+/// Measures one request.
+#[derive(Debug)]
+pub struct RequestMeter<'a> {
+    group: &'a Arc<GroupEntry>,
+    headers: &'a HeaderMap,
+    started_at: Instant,
+}
+
+impl<'a> RequestMeter<'a> {
+    /// Starts to measure a request with this metadata.
+    #[inline]
+    pub fn start(group: &'a Arc<GroupEntry>, headers: &'a HeaderMap) -> Self {
+        Self { group, headers, started_at: Instant::now() }
+    }
+
+    /// Counts a successful write.
+    pub fn record_write(self, summary: WriteSummary) {
+        let (now, latency) = self.stop();
+        let write = Write { key: &summary.key, value_bytes: summary.value_bytes, is_deletion: summary.is_deletion };
+        if self.group.requests().record_write(now, self.region(), write, latency) {
+            // The summary's key is a slice of the whole request.
+            let (group, key) = (self.group.clone(), Bytes::copy_from_slice(&summary.key));
+            tokio::spawn(async move {
+                let sample = observe_key(&group, key, latency).await;
+                group.requests().lock().finish_write_sample(measurement_time(Instant::now()), sample);
+            });
+        }
+    }
+
+    /// Counts a successful read. `fingerprint` identifies its result, and is called only for sampled keys.
+    pub fn record_read(self, summary: &ReadSummary, level: Freshness, fingerprint: impl FnOnce() -> u64) {
+        let ((now, latency), read) = (self.stop(), Read { level, key: &summary.key, is_head_read: summary.is_head_read });
+        self.group.requests().lock().record_read(now, self.region(), read, latency, fingerprint);
+    }
+
+    /// Counts a request that failed, unless the client is at fault.
+    pub fn record_error(self, status: &Status) {
+        let now = measurement_time(Instant::now());
+        if status.metadata().contains_key(PUSHBACK_HEADER) {
+            self.group.requests().lock().record_refusal(now);
+        } else if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) {
+            self.group.requests().lock().record_failure(now);
+        }
+    }
+
+    /// The current time, and the request's latency.
+    fn stop(&self) -> (Duration, Duration) {
+        let now = Instant::now();
+        (measurement_time(now), now.saturating_duration_since(self.started_at))
+    }
+
+    /// Requests have so few headers that a linear search is faster than hashing the name.
+    fn region(&self) -> &[u8] {
+        self.headers.iter().find(|(name, _)| name.as_str() == REGION_HEADER).map_or(b"", |(_, value)| value.as_bytes())
+    }
+}
+
+/// The fingerprint of a range's result, from its number of keys and their revisions.
+pub fn range_fingerprint(count: u64, mod_revisions: impl Iterator<Item = i64>) -> u64 {
+    mod_revisions.fold(count, |fingerprint, revision| fingerprint.wrapping_mul(31).wrapping_add(revision as u64))
+}
+
+/// Counts the writes to a key during one `latency`, in this member's applied state.
+async fn observe_key(group: &GroupEntry, key: Bytes, latency: Duration) -> Option<WriteSample> {
+    let store: &StoreHandle = group.service()?;
+    let observe = async || {
+        let query = RangeQuery { key: key.clone(), keys_only: true, ..RangeQuery::default() };
+        let read_version = move |kv: &Kv| Some(kv.range(&query).ok()?.kvs.first().map(|found| (found.create_revision, found.version)));
+        let deadline = Instant::now() + OBSERVATION_TIME_MAX;
+        let version = store.read(Level::Eventual, Footprint::read(key.clone()), deadline, read_version).await.ok()??;
+        Some((version, group.requests().lock().local_writes(), Instant::now()))
+    };
+    let (first_version, first_local_writes, started_at) = observe().await?;
+    tokio::time::sleep(latency.min(OBSERVATION_TIME_MAX)).await;
+    let (last_version, last_local_writes, ended_at) = observe().await?;
+    let writes = match (first_version, last_version) {
+        (Some((first_creation, first)), Some((last_creation, last))) if first_creation == last_creation => last.saturating_sub(first),
+        // The key was deleted or created meanwhile.
+        (first, last) => i64::from(first.is_some()) + last.map_or(0, |(_, version)| version),
+    };
+    Some(WriteSample {
+        writes: writes.try_into().unwrap_or(0),
+        local_writes: last_local_writes.saturating_sub(first_local_writes),
+        latencies: (ended_at - started_at).as_secs_f64() / latency.as_secs_f64().max(1e-6),
+    })
+}

@@ -1,0 +1,253 @@
+//! `Surveyor` reads a node's [measurements](concur_measure), and gathers those of all other nodes at their peer addresses.
+//!
+//! Only members of the primary namespace can verify an operator, so one of them gathers for the client. The other nodes trust it as a peer.
+
+use crate::control::{LocalGroup, NodeSnapshot};
+use crate::directory::DirectoryHandle;
+use crate::handle::GroupStatus;
+use crate::ids::{directory_id, group_id, member_id};
+use crate::monitor::Monitor;
+use crate::recorders::{ResourceRecorder, ThreadTimes, measurement_time};
+use concur_core::{GroupId, Wire};
+use concur_http::ResponseFuture;
+use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode, WINDOW_MAX, Window};
+use futures_util::future::{join, join_all};
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle as RuntimeHandle;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tower_service::Service;
+
+/// How long a node waits for another node's measurements, and for the status of its own groups.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const REPLY_BYTES_MAX: usize = 8 << 20;
+/// The most surveys that run at once. Further ones wait.
+const SURVEYS_MAX: usize = 2;
+const THREAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many thread samples pass between two compactions of the groups' recorders.
+const COMPACTION_SAMPLES: u64 = 30;
+/// Requests that end this soon after a change of the leader or the epoch may have waited for it.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+
+/// Gathers the measurements of a cluster.
+#[derive(Debug, Clone)]
+pub struct Surveyor {
+    directory: DirectoryHandle,
+    resources: Arc<ResourceRecorder>,
+    permits: Arc<Semaphore>,
+}
+
+/// The measurements that a survey asks for.
+#[derive(Debug, Clone, Copy)]
+struct Selection {
+    window: Duration,
+    /// The hash of the only namespace's name.
+    namespace: Option<GroupId>,
+}
+
+impl Surveyor {
+    /// Creates the surveyor of a node.
+    pub fn new(directory: DirectoryHandle, monitor: &Monitor) -> Self {
+        Self { directory, resources: monitor.resources(), permits: Arc::new(Semaphore::new(SURVEYS_MAX)) }
+    }
+
+    /// The measurements of all nodes over the last `window`, for one namespace or for all. `None` if this node is stopping or stalled.
+    pub async fn survey(&self, window: Duration, namespace: Option<&str>) -> Option<Survey> {
+        let _permit = self.permits.acquire().await.ok()?;
+        let selection = Selection { window: window.min(WINDOW_MAX), namespace: namespace.map(group_id) };
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        let peers = self.peers(&snapshot);
+        let fetch = async |address: &str| timeout(PEER_TIMEOUT, self.fetch(address, selection)).await.ok().flatten();
+        let (own, replies) = join(self.measure(&snapshot, selection), join_all(peers.values().map(|(address, _)| fetch(address)))).await;
+        let mut survey = Survey { nodes: vec![own?], unreachable: Vec::new() };
+        for ((name, (_, region)), reply) in peers.into_iter().zip(replies) {
+            match reply.filter(|node| node.name == name) {
+                Some(node) => survey.nodes.push(node),
+                None => survey.unreachable.push(UnreachableNode { name, region }),
+            }
+        }
+        survey.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        Some(survey)
+    }
+
+    /// Samples the utilisation of the threads, and frees the measurements of idle groups. Must run on the node's main thread.
+    pub(crate) async fn sample_threads(self) {
+        let busy_time = |runtime: &RuntimeHandle| runtime.metrics().worker_total_busy_duration(0);
+        let (main_runtime, mut sampled_at) = (RuntimeHandle::current(), Instant::now());
+        let mut threads = vec![(busy_time(&main_runtime), main_runtime)];
+        for sample_count in 1u64.. {
+            tokio::time::sleep(THREAD_SAMPLE_INTERVAL).await;
+            let now = Instant::now();
+            for group in self.directory.0.groups.all() {
+                let runtime = group.requests().runtime.as_ref();
+                if let Some(runtime) = runtime.filter(|runtime| threads.iter().all(|(_, known)| known.id() != runtime.id())) {
+                    threads.push((busy_time(runtime), runtime.clone()));
+                }
+                if sample_count.is_multiple_of(COMPACTION_SAMPLES) {
+                    group.requests().lock().compact(measurement_time(now));
+                }
+            }
+            let take_busy_time = |(total, runtime): &mut (Duration, RuntimeHandle)| {
+                let previous_total = std::mem::replace(total, busy_time(runtime));
+                total.saturating_sub(previous_total)
+            };
+            let times = ThreadTimes { observed: now - sampled_at, busy: threads.iter_mut().map(take_busy_time).collect() };
+            self.resources.record_threads(measurement_time(now), &times);
+            sampled_at = now;
+        }
+    }
+
+    /// The peer address and the region of every other node, by name.
+    fn peers(&self, snapshot: &NodeSnapshot) -> BTreeMap<String, (String, String)> {
+        let (node, mut peers) = (&self.directory.0.node, BTreeMap::new());
+        let mut add = |name: &String, address: &String, region: &String| peers.insert(name.clone(), (address.clone(), region.clone()));
+        if let Some(directory) = self.directory.local_copy() {
+            directory.nodes.iter().for_each(|(name, node)| drop(add(name, &node.peer, &node.region)));
+        } else {
+            let other_groups = node.config.groups.iter().filter(|group| !snapshot.groups.contains_key(&group.id));
+            let voters =
+                other_groups.flat_map(|group| group.quorums.voters.iter()).filter_map(|id| node.config.members.get(usize::from(id.0)));
+            voters.for_each(|member| drop(add(&member.name, &member.peer, &member.region)));
+        }
+        for member in snapshot.groups.values().filter(|group| !group.is_removed).flat_map(|group| &group.configuration.members) {
+            peers.entry(member.name.clone()).or_insert_with(|| (member.peer.clone(), member.region.clone()));
+        }
+        peers.remove(&node.local_identity.name);
+        peers
+    }
+
+    async fn fetch(&self, address: &str, selection: Selection) -> Option<NodeMeasurements> {
+        let namespace = selection.namespace.map_or("all".into(), |id| id.0.to_string());
+        let path = format!("{}{}/{namespace}", self.path_prefix(), selection.window.as_millis());
+        let (_channel, response) = self.directory.call_peer(address, &path).await?;
+        let body = Limited::new(response.into_body(), REPLY_BYTES_MAX).collect().await.ok()?.to_bytes();
+        <(u8, NodeMeasurements)>::from_bytes(&body).ok().filter(|(format, _)| *format == SURVEY_FORMAT).map(|(_, node)| node)
+    }
+
+    /// The path names the cluster, so that a node of another cluster at a reused address does not respond.
+    fn path_prefix(&self) -> String {
+        format!("{PATH_PREFIX}{:016x}/", self.directory.0.node.local_identity.link_cluster_id)
+    }
+
+    async fn respond(&self, path: &str) -> Option<Body> {
+        let (window_ms, namespace) = path.strip_prefix(&self.path_prefix())?.split_once('/')?;
+        let window = Duration::from_millis(window_ms.parse().ok()?).min(WINDOW_MAX);
+        let _permit = self.permits.acquire().await.ok()?;
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        let node = self.measure(&snapshot, Selection { window, namespace: namespace.parse().ok().map(GroupId) }).await?;
+        Some(Body::new(Full::new((SURVEY_FORMAT, node).to_bytes())))
+    }
+
+    /// This node's measurements; `None` if one of its threads does not respond.
+    async fn measure(&self, snapshot: &NodeSnapshot, selection: Selection) -> Option<NodeMeasurements> {
+        let (context, entries) = (&self.directory.0.node, self.directory.0.groups.all());
+        let selected = entries.iter().filter(|entry| selection.namespace.is_none_or(|hash| hash == group_id(&entry.name)));
+        let groups: Vec<&LocalGroup> = selected.filter_map(|entry| snapshot.groups.get(&entry.id)).collect();
+        let statuses = join(join_all(groups.iter().map(|group| group.entry.any_handle().status())), self.directory.storage_errors());
+        let (statuses, directory_errors) = timeout(STATUS_TIMEOUT, statuses).await.ok()?;
+        let (now, identity) = (measurement_time(Instant::now()), &context.local_identity);
+        let window = Window::ending_at(now, selection.window);
+        let round_trip = |name: String| {
+            let emulated = context.config.emulated_rtts.get(&name).copied().unwrap_or_default();
+            let round_trip = self.resources.round_trip(member_id(identity.link_cluster_id, &name), now, selection.window, emulated)?;
+            Some((name, round_trip))
+        };
+        let mut node = NodeMeasurements {
+            name: identity.name.clone(),
+            region: own_region(snapshot, &identity.name).unwrap_or(context.config.region()).into(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            window_ms: window.length().as_millis() as u64,
+            heartbeat_ms: context.config.heartbeat_interval.as_millis() as u64,
+            election_timeout_ms: context.config.election_timeout.as_millis() as u64,
+            round_trips: self.peers(snapshot).into_keys().filter_map(round_trip).collect(),
+            syncs: self.resources.syncs(window),
+            thread_busy_percent: self.resources.thread_busy_percent(window),
+            errors: statuses.iter().flatten().next().map_or(directory_errors, |status| status.errors.clone()),
+            ..NodeMeasurements::default()
+        };
+        for traffic in entries.iter().map(|entry| entry.requests().lock().total(window)) {
+            (node.requests, node.refused) = (node.requests + traffic.request_count(), node.refused + traffic.refused);
+            node.failed += traffic.failed;
+        }
+        let measure_group =
+            |(group, status): (&LocalGroup, Result<GroupStatus, _>)| Some(measure_group(group, &status.ok()?, now, selection));
+        node.namespaces = groups.into_iter().zip(statuses).filter_map(measure_group).collect();
+        Some(node)
+    }
+}
+
+const PATH_PREFIX: &str = "/concur.peer.v1.Measurements/";
+
+/// This node's region in the configurations of its groups. A node that joined has none in its own.
+fn own_region<'a>(snapshot: &'a NodeSnapshot, name: &str) -> Option<&'a str> {
+    let groups = snapshot.groups.get(&directory_id()).into_iter().chain(snapshot.groups.values());
+    groups.filter_map(|group| Some(group.configuration.member_by_name(name)?.region.as_str())).find(|region| !region.is_empty())
+}
+
+fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, selection: Selection) -> NamespaceMeasurements {
+    let window = Window::ending_at(now, selection.window.min(status.unchanged_for.saturating_sub(SETTLING_TIME)));
+    let members = status.members.iter().map(|status| MemberView {
+        name: status.member.name.clone(),
+        id: status.member.id.0,
+        role: status.member.role.name().into(),
+        weight: status.member.weight,
+        is_connected: status.heard,
+    });
+    let leader = status.members.iter().find(|member| member.node == status.leader);
+    NamespaceMeasurements {
+        name: status.namespace.clone(),
+        role: status.seat.into(),
+        leader: leader.map(|leader| leader.member.name.clone()).unwrap_or_default(),
+        epoch: status.epoch,
+        strategy: status.strategy.into(),
+        is_per_key: group.is_per_key,
+        executes_everywhere: status.executes_everywhere,
+        is_thrifty: status.is_thrifty,
+        is_leader_chosen: status.configuration.chosen && leader.is_some_and(|leader| Some(leader.member.id) == status.configuration.first),
+        quorum_sizes: status.configuration.counts,
+        quorums_by_region: status.configuration.quorums_by_region,
+        members: members.collect(),
+        window_ms: window.length().as_millis() as u64,
+        traffic: group.entry.requests().lock().total(window),
+    }
+}
+
+/// The service of the peer listener: responds to surveys, and passes all other requests on.
+#[derive(Clone)]
+pub(crate) struct SurveyResponder<S> {
+    pub(crate) surveyor: Surveyor,
+    pub(crate) inner: S,
+}
+
+impl<S: Service<Request<Incoming>, Future = ResponseFuture>> Service<Request<Incoming>> for SurveyResponder<S> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        if !request.uri().path().starts_with(PATH_PREFIX) {
+            return self.inner.call(request);
+        }
+        let (surveyor, path) = (self.surveyor.clone(), request.uri().path().to_owned());
+        Box::pin(async move {
+            let body = surveyor.respond(&path).await;
+            let status = if body.is_some() { StatusCode::OK } else { StatusCode::MISDIRECTED_REQUEST };
+            let mut response = Response::new(body.unwrap_or_else(Body::empty));
+            *response.status_mut() = status;
+            Ok(response)
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! Measurements and `concur advise`, on nodes whose distances `--distance` emulates.
+
+mod measurements;
+
+use crate::{cluster, concur};
+use concur_testkit::Cluster;
+
+/// Starts one member in each region. `round_trips_ms` has a row for each member, and `sections` completes the configuration file.
+fn start_cluster<const N: usize>(regions: [&str; N], round_trips_ms: [[u64; N]; N], sections: &str) -> Cluster {
+    let mut cluster = cluster("advice", N);
+    let member = |i: usize| {
+        let (peer, client, region) = (cluster.peer_address(i), cluster.client_address(i), regions[i]);
+        format!("[[members]]\nname = \"n{i}\"\npeer = \"{peer}\"\nclient = \"{client}\"\nregion = \"{region}\"\n")
+    };
+    let file = cluster.dir().join("system.toml");
+    std::fs::write(&file, (0..N).map(member).collect::<String>() + sections).unwrap();
+    for (i, row) in round_trips_ms.iter().enumerate() {
+        let distances: Vec<String> = (0..N).filter(|other| *other != i).map(|other| format!("n{other}={}ms", row[other])).collect();
+        let mut command = concur();
+        command.args(["serve", "--log-segment-bytes", "1MiB", "--bcrypt-cost", "4", "--name", &format!("n{i}"), "--data-dir"]);
+        cluster.spawn(i, command.arg(cluster.data_dir(i)).arg("--config").arg(&file).args(["--distance", &distances.join(",")]));
+    }
+    cluster
+}
