@@ -8,6 +8,7 @@
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
+mod advise;
 mod auth;
 mod bench;
 mod check;
@@ -29,7 +30,6 @@ mod learn;
 mod lease;
 mod logs;
 mod maintenance;
-#[allow(dead_code, reason = "`concur advise` and `concur console` are its users")]
 mod measurements;
 mod member;
 mod output;
@@ -117,6 +117,7 @@ enum Command {
     Config(config::ConfigCommand),
     /// Benchmark a Concur or etcd cluster
     Bench(Box<concur_bench::BenchArgs>),
+    Advise(advise::AdviseArgs),
     Lab(lab::LabArgs),
     Viz(lab::VizArgs),
     Check(check::CheckArgs),
@@ -164,6 +165,7 @@ impl Command {
             Self::Import(command) => command.run(),
             Self::Config(command) => command.run(&Cli::command()),
             Self::Bench(args) => exit::from_exit_code(bench::run(*args)),
+            Self::Advise(command) => command.run(),
             Self::Lab(command) => command.run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),

@@ -1,6 +1,7 @@
 //! Measurements and `concur advise`, on nodes whose distances `--distance` emulates.
 
 mod measurements;
+mod situations;
 
 use crate::{cluster, concur};
 use concur_testkit::Cluster;

@@ -14,11 +14,12 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 18] = [
+const PARTS: [Part; 19] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
+    Part { name: "advice", count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
@@ -132,7 +133,21 @@ fn check_in_browser(options: &Options) -> Result<()> {
     command(tools::build_concur()?).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
     script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
     println!("screenshots are in {}", dir.join("screenshots").display());
-    check_replays_in_browser()
+    check_replays_in_browser()?;
+    check_console_in_browser()
+}
+
+/// Checks the console on a real cluster, the layout of its views for a synthetic large one, and the tour that shows it.
+fn check_console_in_browser() -> Result<()> {
+    let (dir, concur) = (target_path("console"), tools::build_concur()?);
+    script("tests/browser/check_console.py").arg(&concur).arg("--shots").arg(&dir).run()?;
+    command_line("cargo test --locked -q --workspace --lib -- console::tests::large").env("CONCUR_CONSOLE_PAGES", &dir).run()?;
+    for view in ["cluster", "namespaces", "latency", "load"] {
+        script("tests/browser/check_page.py").arg(dir.join(format!("large-{view}.html"))).arg("--shots").arg(&dir).run()?;
+    }
+    script("tests/browser/picture_console.py").arg(&concur).arg(dir.join("tour.png")).run()?;
+    println!("screenshots are in {}", dir.display());
+    Ok(())
 }
 
 /// Checks every lesson, a replay with one group, one with two, and a failing one.
@@ -210,6 +225,8 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
         upgrades.push(grpc_upgrade);
     }
     run_parallel(2, upgrades)?;
+    // Release 0458f46 adds members outside a namespace's jurisdiction.
+    script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.
     let unbounded_binary = released::build_binary("0458f46")?;
     script("tests/released/large_requests.py").arg(unbounded_binary).arg(current_binary).run()

@@ -1,0 +1,236 @@
+//! `concur advise`: runs the lab on a cluster's measurements, says what would lower its latency, and carries that out on request.
+
+mod advisor;
+mod alternatives;
+mod apply;
+mod autopilot;
+mod findings;
+mod model;
+mod profile;
+mod report;
+mod steps;
+mod topology;
+
+pub(crate) use advisor::{Advice, NamespaceAdvice, Scope, Verdict, advise};
+
+use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::measurements::{ClusterMeasurements, Measurer};
+use crate::output::{OutputArgs, Table};
+use advisor::{RegionLatency, before_and_after_ms};
+use autopilot::{Autopilot, Decision, Observation};
+use clap::Args;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use steps::{Step, preferring};
+
+/// Say what would lower a running cluster's latency, from its own measurements
+#[derive(Debug, Args)]
+pub(crate) struct AdviseArgs {
+    /// Advise only this namespace [default: all]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
+    /// Period of the measurements, from 2s to 15min
+    #[arg(long, env = "CONCUR_WINDOW", value_parser = parse_window, default_value = "5min", value_name = "DURATION")]
+    window: Duration,
+    /// Carry out the advice, and measure the result
+    #[arg(long, env = "CONCUR_APPLY")]
+    apply: bool,
+    /// How long --apply measures the result
+    #[arg(long, env = "CONCUR_VERIFY_TIME", value_parser = parse_window, default_value = "30s", value_name = "DURATION")]
+    verify_time: Duration,
+    /// Repeat after every window; with --apply, move only leaders
+    #[arg(long, env = "CONCUR_WATCH")]
+    watch: bool,
+    /// Shortest time between two moves of a namespace's leader, with --watch --apply
+    #[arg(long, env = "CONCUR_LEADER_INTERVAL", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
+    leader_interval: Duration,
+    /// Write an HTML report on the busiest namespace that has advice
+    #[arg(long, env = "CONCUR_REPORT", conflicts_with = "watch", value_name = "FILE")]
+    report: Option<PathBuf>,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+fn parse_window(text: &str) -> Result<Duration, String> {
+    let window = parse_seconds(text).filter(|window| (Duration::from_secs(2)..=concur_measure::WINDOW_MAX).contains(window));
+    window.ok_or_else(|| "expected a duration from 2s to 15min".into())
+}
+
+impl AdviseArgs {
+    pub(crate) fn run(self) -> CliResult {
+        let mut measurer = Measurer::new(&self.connect_args);
+        block_on(async { if self.watch { self.run_watch(&mut measurer).await } else { self.run_once(&mut measurer).await } })
+    }
+
+    async fn gather(&self, measurer: &mut Measurer) -> CliResult<ClusterMeasurements> {
+        let measurements = measurer.gather(self.window, self.namespace.as_deref()).await?;
+        match &self.namespace {
+            Some(name) if measurements.namespaces().is_empty() => {
+                Err(Failure::new(ExitStatus::InvalidInput, format!("no reachable node has a namespace `{name}`")))
+            }
+            _ => Ok(measurements),
+        }
+    }
+
+    async fn run_once(&self, measurer: &mut Measurer) -> CliResult {
+        let measurements = self.gather(measurer).await?;
+        let advice = advise(&measurements, Scope::default());
+        let (mut value, mut text, mut applied, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
+        for namespace in advice.namespaces.iter().filter(|_| self.apply) {
+            let Some(alternative) = namespace.recommendation().filter(|alternative| alternative.manual_reason.is_none()) else { continue };
+            print_message(MessageKind::Note, &format!("{}: applying: {}", namespace.namespace, alternative.description));
+            result = apply::perform(&self.connect_args, measurer, &measurements, namespace, &alternative.steps).await;
+            if result.is_err() {
+                break;
+            }
+            applied.push((namespace, alternative));
+        }
+        for (namespace, alternative) in &applied {
+            result = result.and(apply::await_setup(measurer, &namespace.namespace, &alternative.setup).await);
+        }
+        let mut after: BTreeMap<String, Vec<RegionLatency>> = BTreeMap::new();
+        if !applied.is_empty() {
+            print_message(MessageKind::Note, &format!("measuring the result for {} s", self.verify_time.as_secs()));
+            tokio::time::sleep(self.verify_time).await;
+            let measurements = measurer.gather(self.verify_time, self.namespace.as_deref()).await?;
+            let states = advise(&measurements, Scope { searched_namespaces_max: 0 }).namespaces;
+            after.extend(states.into_iter().map(|state| (state.namespace, state.regions)));
+        }
+        let mut outcomes = Vec::new();
+        for (namespace, alternative) in applied {
+            let (name, predicted_gain_ms) = (&namespace.namespace, alternative.gain_ms);
+            let measured = after.get(name).and_then(|after| before_and_after_ms(&namespace.regions, after));
+            let outcome = measured.map_or("too few requests to measure the result".into(), |(before_ms, after_ms)| {
+                format!("measured {after_ms:.0} ms, a gain of {:.0} ms", before_ms - after_ms)
+            });
+            text +=
+                &format!("{name}: applied; predicted {:.0} ms, a gain of {predicted_gain_ms:.0} ms; {outcome}\n", alternative.predicted_ms);
+            outcomes.push(json!({
+                "namespace": name,
+                "predicted_ms": alternative.predicted_ms,
+                "predicted_gain_ms": predicted_gain_ms,
+                "measured_ms": measured.map(|(_, after_ms)| after_ms),
+                "measured_gain_ms": measured.map(|(before_ms, after_ms)| before_ms - after_ms),
+            }));
+        }
+        value["applied"] = Value::Array(outcomes);
+        self.output.print(&value, |is_wide| advice_text(&advice, is_wide) + &text)?;
+        if let Some(file) = &self.report {
+            let subject = advice.namespaces.iter().find(|namespace| namespace.verdict == Verdict::Change).or(advice.namespaces.first());
+            let subject = subject.ok_or_else(|| Failure::new(ExitStatus::Failure, "no namespace to report on has responded"))?;
+            let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change).map_or(&[][..], Vec::as_slice);
+            std::fs::write(file, report::render(&measurements, subject, after))
+                .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display())))?;
+        }
+        result
+    }
+
+    async fn run_watch(&self, measurer: &mut Measurer) -> CliResult {
+        let (started_at, mut autopilots, mut measurements) =
+            (Instant::now(), BTreeMap::<String, Autopilot>::new(), self.gather(measurer).await?);
+        loop {
+            let advice = advise(&measurements, if self.apply { Scope { searched_namespaces_max: 0 } } else { Scope::default() });
+            let mut actions = Vec::new();
+            for namespace in advice.namespaces.iter().filter(|_| self.apply) {
+                let mut autopilot = autopilots.remove(&namespace.namespace).unwrap_or_default();
+                if let Some(decision) = autopilot.observe(started_at.elapsed(), self.leader_interval, observation_of(namespace)) {
+                    actions.push(format!(
+                        "{}: {}",
+                        namespace.namespace,
+                        self.carry_out(measurer, &measurements, namespace, decision).await
+                    ));
+                }
+                autopilots.insert(namespace.namespace.clone(), autopilot);
+            }
+            if measurements.unreachable.is_empty() {
+                let namespaces = measurements.namespaces();
+                autopilots.retain(|name, _| namespaces.contains_key(name.as_str()));
+            }
+            let mut value = json!(advice);
+            value["actions"] = json!(actions);
+            self.output.print_stream_item(&value, |is_wide| {
+                actions.iter().fold(advice_text(&advice, is_wide), |text, action| text + action + "\n")
+            })?;
+            measurements = loop {
+                tokio::time::sleep(self.window).await;
+                match self.gather(measurer).await {
+                    Ok(measurements) => break measurements,
+                    Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
+                }
+                // A gap ends an agreement between windows.
+                autopilots.values_mut().for_each(|autopilot| drop(autopilot.observe(started_at.elapsed(), self.leader_interval, None)));
+            };
+        }
+    }
+
+    /// Carries out a decision of the autopilot, and describes the result.
+    async fn carry_out(
+        &self,
+        measurer: &mut Measurer,
+        basis: &ClusterMeasurements,
+        advice: &NamespaceAdvice,
+        decision: Decision,
+    ) -> String {
+        let (leader, action) = match decision {
+            Decision::Keep { before_ms, after_ms } => return format!("kept the move: {before_ms:.0} ms became {after_ms:.0} ms"),
+            Decision::Move { to } => (to.clone(), format!("moved the leader to {to}")),
+            Decision::Revert { to, before_ms, after_ms } => {
+                (to.clone(), format!("moved the leader back to {to}: {before_ms:.0} ms became {after_ms:.0} ms"))
+            }
+        };
+        let Some(rules) = basis.rules.get(&advice.namespace) else {
+            return format!("cannot move the leader to {leader}: its rules are unknown");
+        };
+        match apply::perform(&self.connect_args, measurer, basis, advice, &[Step::PreferLeaders(preferring(&leader, &rules.lead))]).await {
+            Ok(()) => action,
+            Err(failure) => format!("cannot move the leader to {leader}: {}", failure.into_message()),
+        }
+    }
+}
+
+/// An operator's choice of a leader overrides `lead`, so the autopilot leaves such a namespace alone.
+fn observation_of(advice: &NamespaceAdvice) -> Option<Observation<'_>> {
+    let leader = advice.present.as_ref()?.leader.as_deref().filter(|_| !advice.is_leader_chosen)?;
+    let advised_leader = advice.recommendation().and_then(|alternative| alternative.setup.leader.as_deref());
+    Some(Observation { epoch: advice.epoch, leader, advised_leader, regions: &advice.regions })
+}
+
+fn advice_text(advice: &Advice, is_wide: bool) -> String {
+    let finding_text = |finding: &findings::Finding, indent: &str| {
+        format!(
+            "{indent}{}\n{}",
+            finding.text,
+            finding.command.as_ref().map(|command| format!("{indent}  $ {command}\n")).unwrap_or_default()
+        )
+    };
+    let mut text: String = advice.capacity.iter().map(|finding| finding_text(finding, "")).collect();
+    let is_quiet = |namespace: &&NamespaceAdvice| namespace.verdict == Verdict::TooFewRequests && namespace.findings.is_empty();
+    let quiet_count = Some(advice.namespaces.iter().filter(is_quiet).count()).filter(|count| *count > 3 && !is_wide);
+    for namespace in advice.namespaces.iter().filter(|namespace| quiet_count.is_none() || !is_quiet(namespace)) {
+        text += &format!("{}: {}\n", namespace.namespace, namespace.summary);
+        if let Some(alternative) = namespace.recommendation() {
+            text.extend(alternative.commands.iter().map(|command| format!("  $ {command}\n")));
+            text.extend(alternative.manual_reason.iter().map(|reason| format!("  --apply leaves this to you: {reason}\n")));
+        }
+        if !namespace.alternatives.is_empty() && (is_wide || namespace.verdict == Verdict::Change) {
+            let mut table = Table::new(&["  CHANGE", "LATENCY", "GAIN", "GAIN BY CLIENTS"]);
+            for alternative in &namespace.alternatives {
+                table.add_row([
+                    format!("  {}", alternative.description),
+                    format!("{:.0} ms", alternative.predicted_ms),
+                    format!("{:.0} ± {:.0} ms", alternative.gain_ms, alternative.uncertainty_ms),
+                    format!("{:.0} ms", alternative.gain_by_clients_ms),
+                ]);
+            }
+            text += &table.render();
+        }
+        text.extend(namespace.findings.iter().map(|finding| finding_text(finding, "  ")));
+        text.extend(namespace.notes.iter().map(|note| format!("  note: {note}\n")));
+    }
+    text + &quiet_count.map(|count| format!("{count} namespaces have too few requests\n")).unwrap_or_default()
+}

@@ -1,0 +1,106 @@
+//! The setups that are compared with the present one. All keep the order and the number of voters, and survive as many failures.
+
+use super::model::Model;
+use super::steps::Setup;
+use crate::measurements::{ClusterMeasurements, NamespaceRules};
+use concur::System;
+use serde::Serialize;
+
+/// What an alternative changes, from the least disruptive to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ChangeKind {
+    Leader,
+    Quorums,
+    Strategy,
+    Placement,
+}
+
+impl Model<'_> {
+    /// The present setup with each other leader, one for each site.
+    pub(super) fn other_leaders(&self) -> Vec<Setup> {
+        let present = &self.profile.setup;
+        let site = |setup: &Setup| setup.leader.as_ref().and_then(|leader| self.topology.site_of(leader));
+        let mut setups: Vec<Setup> = with_each_leader(present).filter(|setup| site(setup) != site(present)).collect();
+        setups.sort_by_key(site);
+        setups.dedup_by_key(|setup| site(setup));
+        setups
+    }
+
+    /// The best other quorums, if the strategy has a leader.
+    pub(super) fn other_quorums(&self) -> Option<Setup> {
+        let (present, count) = (&self.profile.setup, self.profile.setup.voters.len() as u64);
+        present.leader.as_ref()?;
+        let sizes = (2..=count / 2).map(|accept| Some((count + 1 - accept, accept, count)));
+        let setups = sizes.chain([None]).map(|quorum_sizes| Setup { quorum_sizes, quorums_by_region: false, ..present.clone() });
+        let setups: Vec<Setup> = setups.filter(|setup| setup != present && self.survives_as_much(setup)).collect();
+        self.best(setups.iter().flat_map(with_each_leader))
+    }
+
+    /// Each other leaderless strategy. Strategies with a leader wait for the same messages, so the default one represents them.
+    pub(super) fn other_strategies(&self) -> Vec<Setup> {
+        let present = &self.profile.setup;
+        let with_strategy = |name: &str, leader| Setup { strategy: name.into(), leader, quorum_sizes: None, ..present.clone() };
+        let leaderless =
+            concur::strategies().iter().filter(|strategy| !strategy.traits.has_leader && strategy.traits.name != present.strategy);
+        let mut setups: Vec<Setup> = leaderless.map(|strategy| with_strategy(strategy.traits.name, None)).collect();
+        if present.leader.is_none() {
+            setups
+                .extend(self.best(with_each_leader(&with_strategy(System::default().decision_making.0.traits.name, Some(String::new())))));
+        }
+        setups.retain(|setup| !setup.quorums_by_region && self.survives_as_much(setup));
+        setups
+    }
+
+    /// The best placement that replacing one voter after the other reaches, on active nodes in the allowed regions.
+    pub(super) fn other_placement(&self, measurements: &ClusterMeasurements, rules: &NamespaceRules) -> Option<Setup> {
+        let present = &self.profile.setup;
+        let mut spares: Vec<_> = measurements.nodes.iter().filter(|node| measurements.active_nodes.contains(&node.name)).collect();
+        spares.retain(|node| {
+            let is_allowed = rules.allowed_regions.as_ref().is_none_or(|regions| regions.contains(&node.region));
+            is_allowed && node.errors.is_empty() && self.profile.view.members.iter().all(|member| member.name != node.name)
+        });
+        spares.sort_by_key(|node| (self.topology.site_of(&node.name), node.namespaces.len()));
+        spares.dedup_by_key(|node| self.topology.site_of(&node.name));
+        let mut best = self.best(with_each_leader(present).chain([present.clone()]))?;
+        for _ in 0..present.voters.len() {
+            let replace = |index: usize, name: &String| {
+                let mut setup = best.clone();
+                setup.voters[index].clone_from(name);
+                setup.voters.sort_unstable();
+                setup
+            };
+            let unused = spares.iter().filter(|node| !best.voters.contains(&node.name));
+            let swaps: Vec<Setup> = unused.flat_map(|node| (0..best.voters.len()).map(|index| replace(index, &node.name))).collect();
+            let mut better: Vec<(f64, Setup)> = swaps.iter().flat_map(with_each_leader).map(|setup| (self.score(&setup), setup)).collect();
+            let best_score = self.score(&best);
+            better.retain(|(score, _)| *score < best_score - 1.0);
+            better.sort_by(|a, b| a.0.total_cmp(&b.0));
+            let keeps_weak_readers = |setup: &Setup| {
+                let mut readers = self.profile.demands.iter().filter(|demand| demand.has_weak_reads);
+                readers.all(|demand| demand.access_ms[self.entry_site(demand, setup)] <= demand.access_ms[demand.site] + 1.0)
+            };
+            match better.into_iter().find(|(_, setup)| keeps_weak_readers(setup) && self.survives_as_much(setup)) {
+                Some((_, setup)) => best = setup,
+                None => break,
+            }
+        }
+        (best.voters != present.voters).then_some(best)
+    }
+
+    fn best(&self, setups: impl Iterator<Item = Setup>) -> Option<Setup> {
+        setups.map(|setup| (self.score(&setup), setup)).min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, setup)| setup)
+    }
+
+    /// The closed-form latency, averaged over both weightings.
+    fn score(&self, setup: &Setup) -> f64 {
+        self.closed_form_ms(setup)
+            .map_or(f64::INFINITY, |latencies| self.profile.means(|index, _| latencies[index]).iter().sum::<f64>() / 2.0)
+    }
+}
+
+/// A setup with each voter as its leader; a leaderless one as it is.
+fn with_each_leader(setup: &Setup) -> impl Iterator<Item = Setup> {
+    let leaders = setup.voters.iter().take(if setup.leader.is_some() { usize::MAX } else { 1 });
+    leaders.map(|voter| Setup { leader: setup.leader.as_ref().map(|_| voter.clone()), ..setup.clone() })
+}

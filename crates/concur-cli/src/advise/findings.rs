@@ -1,0 +1,61 @@
+//! [`Finding`]s: saturated nodes, and uses that do not suit a consensus store.
+
+use super::profile::Views;
+use concur_measure::{LARGE_VALUE_BYTES, Merge, NodeMeasurements, Traffic};
+use serde::Serialize;
+
+/// A thread that is busy for this share of the time is saturated.
+const SATURATED_PERCENT: u64 = 85;
+
+/// An observation that `--apply` never acts on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Finding {
+    /// `saturation`, `hot-key`, `queue`, `large-values`, `polling` or `read-level`.
+    pub(crate) kind: &'static str,
+    pub(crate) text: String,
+    pub(crate) command: Option<String>,
+}
+
+pub(super) fn saturation(node: &NodeMeasurements) -> Option<Finding> {
+    let busy_percent = node.thread_busy_percent.iter().copied().max().unwrap_or(0);
+    if busy_percent < SATURATED_PERCENT && (node.refused < 10 || node.refused.saturating_mul(100) < node.requests) {
+        return None;
+    }
+    let rate = |count: u64, window_ms: u64| count as f64 / window_ms.max(1) as f64;
+    let is_dominant = |view: &&concur_measure::NamespaceMeasurements| {
+        rate(view.traffic.request_count(), view.window_ms) > 0.8 * rate(node.requests, node.window_ms)
+    };
+    let (remedy, command) = match node.namespaces.iter().find(is_dominant) {
+        Some(view) => (
+            format!("{} has most of its requests: shard it into more namespaces, on more nodes", view.name),
+            "concur namespace create NAME",
+        ),
+        None => ("add nodes, and the planner spreads the namespaces that are not pinned".into(), "concur node add NAME PEER-URL"),
+    };
+    let load = format!("its busiest thread is {busy_percent}% busy, and it refused {} requests", node.refused);
+    Some(Finding { kind: "saturation", text: format!("{} is saturated: {load}; {remedy}", node.name), command: Some(command.into()) })
+}
+
+pub(super) fn unsuitable_uses(views: &Views<'_>) -> Vec<Finding> {
+    let mut traffic = Traffic::default();
+    views.iter().for_each(|(_, view)| traffic.merge(&view.traffic));
+    let (signs, writes) = (&traffic.signs, traffic.regions.iter().map(|row| row.writes.count).sum::<u64>());
+    let percent = |part: u64, total: u64| part.saturating_mul(100) / total.max(1);
+    let (contended, repeated) = (percent(signs.contended_writes, signs.sampled_writes), percent(signs.repeated_reads, signs.sampled_reads));
+    let findings = [
+        (signs.sampled_writes >= 10 && contended >= 25).then(|| {
+            ("hot-key", format!("{contended}% of the sampled writes go to a key that other clients write at the same time; give each writer its own key"))
+        }),
+        (signs.deletions >= 20 && percent(signs.deletions, writes) >= 25 && signs.head_reads >= signs.deletions / 2).then(|| {
+            ("queue", "clients read the first key of a range and delete it, as in a queue; each item costs two decisions, so use a message broker".into())
+        }),
+        (signs.large_values >= 5 && percent(signs.large_values, writes) >= 1).then(|| {
+            let size_kib = LARGE_VALUE_BYTES >> 10;
+            ("large-values", format!("{} values had {size_kib} KiB or more, and delay other writes; store them elsewhere, and keep a reference", signs.large_values))
+        }),
+        (signs.repeated_reads >= 10 && repeated >= 50).then(|| {
+            ("polling", format!("{repeated}% of the sampled reads were repeated within seconds with the same result; use a watch or a cache"))
+        }),
+    ];
+    findings.into_iter().flatten().map(|(kind, text)| Finding { kind, text, command: None }).collect()
+}

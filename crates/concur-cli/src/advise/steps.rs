@@ -1,0 +1,91 @@
+//! A namespace's [`Setup`], and the [`Step`]s from one setup to another.
+
+use serde::Serialize;
+
+/// The parts of a namespace's configuration that advice may change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Setup {
+    pub(crate) strategy: String,
+    /// Sorted by name.
+    pub(crate) voters: Vec<String>,
+    /// `None` if the strategy is leaderless.
+    pub(crate) leader: Option<String>,
+    /// The sizes of the prepare, accept and fast quorums, unless they are the strategy's own.
+    pub(crate) quorum_sizes: Option<(u64, u64, u64)>,
+    pub(crate) quorums_by_region: bool,
+}
+
+/// One change, which one command performs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Switch(String),
+    Quorums(Option<(u64, u64, u64)>),
+    Members(Vec<String>),
+    /// Sets `lead`. The present leader hands over after a hold-down period.
+    PreferLeaders(Vec<String>),
+    /// Transfers leadership at once, as an operator's choice.
+    MoveLeader(String),
+}
+
+impl Setup {
+    /// The steps to `next`. `lead` is the namespace's preference, if a directory records one; an operator's choice overrides it.
+    pub(super) fn steps_to(&self, next: &Self, lead: Option<&[String]>, is_leader_chosen: bool) -> Vec<Step> {
+        let mut steps = Vec::new();
+        if next.strategy != self.strategy {
+            steps.push(Step::Switch(next.strategy.clone()));
+        } else if (next.quorum_sizes, next.quorums_by_region) != (self.quorum_sizes, self.quorums_by_region) {
+            steps.push(Step::Quorums(next.quorum_sizes));
+        }
+        if next.voters != self.voters {
+            steps.push(Step::Members(next.voters.clone()));
+        }
+        if let Some(leader) = &next.leader {
+            // Any other change ends an operator's choice.
+            let needs_transfer = lead.is_none() || (is_leader_chosen && steps.is_empty());
+            steps.extend(lead.map(|lead| Step::PreferLeaders(preferring(leader, lead))));
+            steps.extend(needs_transfer.then(|| Step::MoveLeader(leader.clone())));
+        }
+        steps
+    }
+
+    /// How it differs from `present`, as an instruction.
+    pub(super) fn describe_change(&self, present: &Self) -> String {
+        let change = match self.quorum_sizes {
+            _ if self.strategy != present.strategy => format!("switch to {}", self.strategy),
+            _ if self.voters != present.voters => format!("move to {}", self.voters.join(", ")),
+            _ if (self.quorum_sizes, self.quorums_by_region) == (present.quorum_sizes, present.quorums_by_region) => {
+                return format!("move the leader to {}", self.leader.as_deref().unwrap_or_default());
+            }
+            Some((prepare, accept, _)) => format!("use quorums of {accept} to write and {prepare} to elect"),
+            None => "use majority quorums".into(),
+        };
+        change + &self.leader.as_ref().map(|leader| format!(", led by {leader}")).unwrap_or_default()
+    }
+}
+
+/// A list of preferred leaders that begins with `leader`. The earlier preferences remain as fallbacks.
+pub(super) fn preferring(leader: &str, lead: &[String]) -> Vec<String> {
+    std::iter::once(leader).chain(lead.iter().map(String::as_str).filter(|name| *name != leader)).take(64).map(String::from).collect()
+}
+
+impl Step {
+    pub(super) fn command(&self, namespace: &str) -> String {
+        let namespace = quote(namespace);
+        match self {
+            Self::Switch(strategy) => format!("concur strategy switch {} --namespace {namespace}", quote(strategy)),
+            Self::Quorums(None) => format!("concur quorums set --by majority --namespace {namespace}"),
+            Self::Quorums(Some((prepare, accept, fast))) => {
+                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast} --namespace {namespace}")
+            }
+            Self::Members(names) => format!("concur namespace set {namespace} --members {}", quote(&names.join(","))),
+            Self::PreferLeaders(names) => format!("concur namespace set {namespace} --lead {}", quote(&names.join(","))),
+            Self::MoveLeader(name) => format!("concur member move-leader {} --namespace {namespace}", quote(name)),
+        }
+    }
+}
+
+/// Quotes a word for a POSIX shell.
+pub(super) fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

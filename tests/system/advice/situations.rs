@@ -1,0 +1,210 @@
+//! `concur advise` under running clients: its verdicts, their effect, and the autopilot.
+
+use super::start_cluster;
+use crate::concur;
+use concur_client::{Freshness, Options, Store};
+use concur_testkit::{Cluster, CommandExt, Process};
+use serde_json::Value;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+const REGIONS: [&str; 3] = ["virginia", "ireland", "tokyo"];
+const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 100, 240], [100, 0, 200], [240, 200, 0]];
+/// How long each setup is measured.
+const MEASURING_TIME: Duration = Duration::from_secs(6);
+/// Setups whose measured latencies differ by less are equally good.
+const TIE_SHARE: f64 = 0.05;
+
+/// An acknowledged write: the member, the key, its start and its latency.
+type Acknowledgement = (usize, String, Instant, Duration);
+
+/// Closed-loop writers on the namespace `orders`.
+struct Clients {
+    acknowledgements: Arc<Mutex<Vec<Acknowledgement>>>,
+    /// Dropping it stops the writers. They have their own thread, because the tests block on commands.
+    stop: oneshot::Sender<()>,
+}
+
+impl Clients {
+    /// Starts one writer at each listed member. Every write has a new key, unless all use the hot one.
+    fn start(cluster: &Cluster, members: &[usize], has_hot_key: bool) -> Self {
+        let (acknowledgements, (stop, stopped)) = (Arc::<Mutex<Vec<_>>>::default(), oneshot::channel());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        for (client, &member) in members.iter().enumerate() {
+            let _context = runtime.enter();
+            let (store, acknowledgements) = (open_store(cluster, member), acknowledgements.clone());
+            runtime.spawn(async move {
+                for number in 0.. {
+                    let (key, started_at) = (if has_hot_key { "hot".into() } else { format!("{client}/{number}") }, Instant::now());
+                    if store.put(key.clone(), "value").await.is_ok() {
+                        acknowledgements.lock().unwrap().push((member, key, started_at, started_at.elapsed()));
+                    }
+                }
+            });
+        }
+        std::thread::spawn(move || runtime.block_on(stopped));
+        Self { acknowledgements, stop }
+    }
+
+    /// The number of writes and their mean latency in ms at each member, over the next [`MEASURING_TIME`].
+    async fn measure(&self, member_count: usize) -> Vec<(f64, f64)> {
+        let start = Instant::now() + Duration::from_secs(1);
+        tokio::time::sleep_until((start + MEASURING_TIME).into()).await;
+        let acknowledgements = self.acknowledgements.lock().unwrap();
+        let at_member = |member: usize| {
+            let own = acknowledgements.iter().filter(|(at, _, started_at, _)| *at == member && *started_at >= start);
+            let (count, total_ms) =
+                own.fold((0.0, 0.0), |(count, total), (.., latency)| (count + 1.0, total + latency.as_secs_f64() * 1e3));
+            (count, if count > 0.0 { total_ms / count } else { MEASURING_TIME.as_secs_f64() * 1e3 })
+        };
+        (0..member_count).map(at_member).collect()
+    }
+
+    /// Stops the writers, and checks that each key has at least as many versions as acknowledged writes.
+    async fn assert_nothing_lost(self, cluster: &Cluster) {
+        drop(self.stop);
+        let acknowledgements = self.acknowledgements.lock().unwrap().clone();
+        let all_keys = concur_client::kv::RangeQuery { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
+        let store = open_store(cluster, 0);
+        let stored = cluster.retry(async || store.range(Freshness::Strong, all_keys.clone()).await).await.value.kvs;
+        let mut versions: std::collections::BTreeMap<_, _> = stored.iter().map(|kv| (&kv.key[..], kv.version)).collect();
+        for (_, key, ..) in &acknowledgements {
+            let version = versions.entry(key.as_bytes()).or_default();
+            *version -= 1;
+            assert!(*version >= 0, "an acknowledged write to {key} is lost");
+        }
+    }
+}
+
+fn open_store(cluster: &Cluster, member: usize) -> Store {
+    Store::open(Options { namespace: "orders".into(), prefer_nearest: false, ..Options::new([cluster.client_address(member)]) }).unwrap()
+}
+
+fn command(cluster: &Cluster, line: &str) -> Command {
+    let mut command = concur();
+    command.args(line.split(' ')).args(["--namespace", "orders", "--endpoints", cluster.client_address(0)]);
+    command
+}
+
+/// Gives the namespace a strategy and a leader.
+fn set_up(cluster: &Cluster, strategy: &str, leader: Option<&str>) {
+    let present = || {
+        command(cluster, "advise --window 2s -o json").output().ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok())
+    };
+    cluster.wait_for("the setup", || {
+        let present = present()?["namespaces"][0]["present"].clone();
+        let line = match leader {
+            _ if present["strategy"].as_str()? != strategy => format!("strategy switch {strategy}"),
+            Some(leader) if present["leader"] != leader => format!("member move-leader {leader}"),
+            _ => return Some(()),
+        };
+        command(cluster, &line).output().unwrap();
+        None
+    });
+}
+
+#[tokio::test]
+async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
+    let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\n");
+    set_up(&cluster, "raft", Some("n2"));
+    assert_eq!(command(&cluster, "advise").json_output()["namespaces"][0]["verdict"], "too-few-requests");
+    let clients = Clients::start(&cluster, &[0; 12], false);
+    let advise = |line: &str| command(&cluster, line).json_output();
+    let advice = cluster
+        .wait_for("advice", || Some(advise("advise --window 4s")["namespaces"][0].clone()).filter(|advice| advice["verdict"] == "change"));
+    assert_eq!(advice["alternatives"][0]["commands"], serde_json::json!(["concur member move-leader n0 --namespace orders"]));
+    assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
+    let apply = || advise("advise --window 4s --apply --verify-time 2s")["applied"].get(0).cloned();
+    assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");
+    assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n0");
+    clients.assert_nothing_lost(&cluster).await;
+}
+
+/// Applies the advice, compares its gain with the prediction, and then measures every other leader and strategy. Returns the advice.
+async fn check_advice(cluster: &Cluster, clients: Clients) -> Value {
+    clients.measure(cluster.size()).await;
+    let before = clients.measure(cluster.size()).await;
+    let mean_ms = |latencies: &[(f64, f64)]| {
+        before.iter().zip(latencies).map(|((count, _), (_, ms))| count * ms).sum::<f64>()
+            / before.iter().map(|(count, _)| count).sum::<f64>()
+    };
+    let report = cluster.dir().file("report.html");
+    let result = command(cluster, &format!("advise --window 15s --apply --verify-time 6s --report {report}")).json_output();
+    let (advice, applied) = (&result["namespaces"][0], &result["applied"][0]);
+    println!("{}\n{applied}", advice["summary"]);
+    assert_eq!(advice["verdict"], "change", "{advice:#}");
+    assert!(std::fs::read_to_string(&report).unwrap().contains("measured after"));
+    let advised_ms = mean_ms(&clients.measure(cluster.size()).await);
+    for gain_ms in [mean_ms(&before) - advised_ms, applied["measured_gain_ms"].as_f64().unwrap()] {
+        assert!((gain_ms / applied["predicted_gain_ms"].as_f64().unwrap() - 1.0).abs() <= 0.2, "a gain of {gain_ms:.0} ms: {result:#}");
+    }
+    let leaders: Vec<String> = (0..cluster.size()).map(|i| format!("n{i}")).collect();
+    let leaderless =
+        concur::strategies().iter().filter(|strategy| !strategy.traits.has_leader).map(|strategy| (strategy.traits.name, None));
+    for (strategy, leader) in leaders.iter().map(|leader| ("raft", Some(leader.as_str()))).chain(leaderless) {
+        set_up(cluster, strategy, leader);
+        let ms = mean_ms(&clients.measure(cluster.size()).await);
+        println!(
+            "{}: {strategy} {leader:?} measures {ms:.0} ms, and the advice {advised_ms:.0} ms",
+            advice["alternatives"][0]["description"]
+        );
+        assert!(advised_ms <= ms * (1.0 + TIE_SHARE), "{strategy} with the leader {leader:?} is better: {advice:#}");
+    }
+    set_up(cluster, "raft", None);
+    clients.assert_nothing_lost(cluster).await;
+    advice.clone()
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full advice"]
+async fn misplaced_leader_gets_the_best_advice() {
+    let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\n");
+    set_up(&cluster, "raft", Some("n2"));
+    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 0, 0, 0, 1], false)).await;
+    assert_eq!(advice["alternatives"][0]["description"], "move the leader to n0");
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full advice"]
+async fn writers_on_their_own_keys_get_the_best_advice() {
+    let cluster =
+        start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\ndecision_making = \"epaxos\"\norder = \"per-key\"\n");
+    set_up(&cluster, "raft", Some("n1"));
+    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 1, 2], false)).await;
+    assert_eq!(advice["alternatives"][0]["description"], "switch to epaxos");
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full advice"]
+async fn hot_key_gets_the_best_advice() {
+    let round_trips_ms =
+        [[0, 80, 80, 140, 140], [80, 0, 150, 200, 210], [80, 150, 0, 210, 200], [140, 200, 210, 0, 260], [140, 210, 200, 260, 0]];
+    let sections = "[[namespace]]\nname = \"orders\"\ndecision_making = \"epaxos\"\norder = \"per-key\"\n";
+    let cluster = start_cluster(["virginia", "oregon", "ireland", "tokyo", "sao-paulo"], round_trips_ms, sections);
+    set_up(&cluster, "epaxos", None);
+    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 1, 2, 3, 4], true)).await;
+    assert_eq!(
+        (&advice["alternatives"][0]["description"], &advice["findings"][0]["kind"]),
+        (&"switch to raft, led by n0".into(), &"hot-key".into())
+    );
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full advice"]
+async fn autopilot_moves_a_misplaced_leader_once_and_then_changes_nothing() {
+    let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[system]\nlead = [\"tokyo\"]\n[[namespace]]\nname = \"orders\"\n");
+    cluster.wait_for("the preferred leader", || {
+        let output = command(&cluster, "advise -o json").output().ok()?;
+        (serde_json::from_slice::<Value>(&output.stdout).ok()?["namespaces"][0]["present"]["leader"] == "n2").then_some(())
+    });
+    let clients = Clients::start(&cluster, &[0, 0, 0, 0, 0, 1], false);
+    let watch = command(&cluster, "advise --watch --apply --window 5s --leader-interval 30s");
+    let watch = Process::start(&mut watch.with_shell_setup("exec 1>&2"), &cluster.dir().join("watch.log"));
+    cluster.wait_for("steady windows", || (watch.log().matches("nothing to gain").count() >= 8).then_some(()));
+    let log = watch.log();
+    println!("{log}");
+    assert_eq!(["moved the leader", "moved the leader to n0", "kept the move"].map(|action| log.matches(action).count()), [1; 3]);
+    clients.assert_nothing_lost(&cluster).await;
+}
