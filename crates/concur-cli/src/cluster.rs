@@ -38,6 +38,8 @@ struct MemberRow {
     lag: Option<u64>,
     is_connected: Option<bool>,
     region: String,
+    /// Why it is outside the namespace's allowed regions, or empty.
+    region_fault: String,
     peer: String,
     client: String,
 }
@@ -109,6 +111,7 @@ fn native_member_rows(group: &GroupStatus, etcd_members: &[pb::Member]) -> Vec<M
             lag: member.lag,
             is_connected: Some(member.heard),
             region: member.region.clone(),
+            region_fault: member.region_fault.clone(),
             peer: member.peer.clone(),
             client: if etcd_row.client.is_empty() { member.client.clone() } else { etcd_row.client },
         }
@@ -139,6 +142,7 @@ impl MemberRow {
             "lag": self.lag,
             "heard": self.is_connected,
             "region": self.region,
+            "region_fault": Some(&self.region_fault).filter(|fault| !fault.is_empty()),
             "peer": self.peer,
             "client": self.client,
         })
@@ -170,7 +174,8 @@ fn members_text(rows: &[MemberRow], is_wide: bool) -> String {
         }
         table.add_row(cells);
     }
-    table.render()
+    let faults = rows.iter().filter(|member| !member.region_fault.is_empty()).map(|member| format!("warning: {}\n", member.region_fault));
+    table.render() + &faults.collect::<String>()
 }
 
 fn role_name(member: &pb::Member) -> &'static str {

@@ -33,6 +33,9 @@ pub(crate) struct ServeArgs {
     /// Name of this member
     #[arg(long, env = "CONCUR_NAME", value_name = "NAME")]
     name: Option<String>,
+    /// Region of this node, which cannot change later [default: the file's, or the one under which the node was added]
+    #[arg(long, env = "CONCUR_REGION", value_name = "REGION")]
+    region: Option<String>,
     /// Data directory [default: NAME.concur]
     #[arg(long, env = "CONCUR_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
@@ -149,7 +152,13 @@ impl ServeArgs {
             let message = format!("--distance: unknown member `{unknown_name}`; the members are {}", names.join(", "));
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
+        let region = self.region.clone().filter(|region| !region.is_empty());
+        let file_region = system.members.iter().find(|member| member.name == name).map(|member| &member.region);
+        if let Some((flag, file)) = region.as_ref().zip(file_region).filter(|(flag, file)| !file.is_empty() && flag != file) {
+            return Err(Failure::new(ExitStatus::UsageError, format!("--region is {flag}, but the file puts {name} in {file}")));
+        }
         let mut options = ServeOptions {
+            region,
             data_dir: self.data_dir.clone(),
             listen_peer: parse_addresses("--listen-peer-urls", &self.listen_peer_urls)?,
             listen_client: parse_addresses("--listen-client-urls", &self.listen_client_urls)?,

@@ -287,7 +287,11 @@ impl<'a> Planner<'a> {
         };
         let count = group.voters.count_ones();
         match phase {
-            Phase::BrokenRule if is_moving => replace_any(!group.allowed),
+            // A newcomer outside the rule gets no data, so the move can end only without it.
+            Phase::BrokenRule if is_moving => replace_any(!group.allowed).or_else(|| {
+                let excluded = nodes_in(group.newcomers & !group.allowed).next().filter(|_| count > 1)?;
+                Some(Step { from: Some(excluded), to: None, reason: Reason::Unfit(excluded) })
+            }),
             Phase::BrokenRule if count > replicas => Some(self.shrink(group, survive)),
             Phase::BrokenRule if count < replicas => {
                 Some(Step { from: None, to: Some(self.best_newcomer(group, group.voters)?), reason: Reason::ReplicaCount })

@@ -132,6 +132,18 @@ pub enum Body {
         /// The id of the probe.
         id: u64,
     },
+    /// A non-voter measures its round trip to the receiver, which responds with [`Body::DistanceEcho`].
+    DistanceProbe {
+        /// The sender's time.
+        sent_at: u64,
+    },
+    /// The response to a [`Body::DistanceProbe`].
+    DistanceEcho {
+        /// The probe's time.
+        sent_at: u64,
+        /// Whether the sender votes, or follows a voter or a member with a lower id.
+        is_upstream: bool,
+    },
     /// The result of the sender's measurement.
     Speed(MemberSpeed),
     /// The sender cannot reach a leader, and asks whether the receiver can.
@@ -298,6 +310,39 @@ impl Envelope {
 }
 
 impl Body {
+    /// Whether the message may contain keys or values.
+    pub fn is_payload(&self) -> bool {
+        match self {
+            Self::Protocol(_)
+            | Self::Coalesced(_)
+            | Self::Forward(_)
+            | Self::Relay { .. }
+            | Self::SnapshotChunk(_)
+            | Self::FeedChunk(_)
+            | Self::BarrierRequest { .. } => true,
+            Self::ForwardRejected { .. }
+            | Self::Progress { .. }
+            | Self::NoDurableState { .. }
+            | Self::SnapshotRequest { .. }
+            | Self::SnapshotGone { .. }
+            | Self::FeedRequest { .. }
+            | Self::SnapshotRequired {}
+            | Self::BarrierResponse { .. }
+            | Self::ConfirmationRequest { .. }
+            | Self::Confirmation { .. }
+            | Self::Congestion { .. }
+            | Self::SpeedProbe { .. }
+            | Self::SpeedProbeAck { .. }
+            | Self::Speed(_)
+            | Self::LeaderQuery {}
+            | Self::NotAMember {}
+            | Self::LeaderReport { .. }
+            | Self::DistanceProbe { .. }
+            | Self::DistanceEcho { .. }
+            | Self::Term { .. } => false,
+        }
+    }
+
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         match self {
@@ -320,6 +365,8 @@ impl Body {
             | Self::Confirmation { .. }
             | Self::Congestion { .. }
             | Self::SpeedProbeAck { .. }
+            | Self::DistanceProbe { .. }
+            | Self::DistanceEcho { .. }
             | Self::Speed(_)
             | Self::LeaderQuery {}
             | Self::NotAMember {}
@@ -383,6 +430,8 @@ wire_enum!(Body {
     22 => LeaderReport { leader },
     23 => Relay { value, is_urgent },
     24 => NotAMember {},
+    25 => DistanceProbe { sent_at },
+    26 => DistanceEcho { sent_at, is_upstream },
 });
 
 #[cfg(test)]

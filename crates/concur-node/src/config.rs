@@ -93,7 +93,7 @@ pub struct NodeConfig {
     pub groups: Vec<GroupOptions>,
     /// The jurisdictions of each region, in lower case. The directory adopts them.
     pub jurisdictions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
-    /// The jurisdiction of each group that has one. The directory adopts it.
+    /// The jurisdiction of each group that has one. It applies until the group has recorded a rule, and the directory adopts it.
     pub namespace_jurisdictions: std::collections::BTreeMap<GroupId, String>,
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
@@ -307,6 +307,13 @@ impl NodeConfig {
         self.groups.iter().find(|group| group.id == id).map(|group| group.settings.clone()).unwrap_or_default()
     }
 
+    /// The regions of the jurisdiction that this node's configuration has for a group.
+    fn configured_regions(&self, id: GroupId) -> Option<Vec<String>> {
+        let jurisdiction = self.namespace_jurisdictions.get(&id)?.to_lowercase();
+        let regions = self.jurisdictions.iter().filter(|(_, jurisdictions)| jurisdictions.contains(&jurisdiction));
+        Some(regions.map(|(region, _)| region.clone()).collect())
+    }
+
     /// The initial configuration of a group.
     pub fn initial_configuration(&self, group: &GroupOptions) -> Configuration {
         let voters = group.quorums.voters;
@@ -355,6 +362,8 @@ impl NodeConfig {
             configuration: Arc::new(configuration.clone()),
             incarnation: identity.disk.incarnation,
             has_joined_existing: *has_joined,
+            region: identity.region.clone(),
+            configured_regions: self.configured_regions(group.id),
             strategy_lookup: self.find_strategy,
             preferred_leaders: group.settings.lead.clone().unwrap_or_else(|| self.preferred_leaders.clone()),
             absence_timeout: self.absence_timeout,

@@ -139,7 +139,7 @@ impl<K: Kind> AnyKind for K {
             )
         };
         let replica = catch_state_read_error(start_replica)?.map_err(|error| NodeError::Corrupt { group: options.name.clone(), error })?;
-        if is_new_group {
+        if is_new_group && replica.has_state() {
             // Store the initial membership, because recovery from this node alone needs it.
             output.write_batch.get_or_insert_with(|| full_state_batch(&replica));
         }

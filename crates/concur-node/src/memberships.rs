@@ -111,6 +111,22 @@ pub(super) fn discover_added(
     )
 }
 
+/// The regions that this node's groups list for it, beginning with the primary group's.
+pub(super) fn listed_regions(
+    memberships: &[Membership],
+    config: &NodeConfig,
+    identity: &ClusterIdentity,
+    engine: &RedbEngine,
+) -> Result<Vec<String>, NodeError> {
+    let (primary, others): (Vec<_>, Vec<_>) = memberships.iter().partition(|membership| membership.group.id == config.primary_group);
+    let mut regions = Vec::new();
+    for Membership { group, configuration, .. } in primary.into_iter().chain(others) {
+        let stored = stored_configuration(engine, group.id, &group.name)?;
+        regions.extend(stored.as_ref().unwrap_or(configuration).member_by_name(&identity.name).map(|member| member.region.clone()));
+    }
+    Ok(regions)
+}
+
 fn stored_configuration(engine: &RedbEngine, id: GroupId, namespace: &str) -> Result<Option<Configuration>, NodeError> {
     let entries = concur_replica::read_replica_entries(&engine.stored_state(id, 0)?);
     entries

@@ -81,7 +81,7 @@ pub(super) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Res
     Err(invalid_data_error(&dir.root().join("joined"), reason))
 }
 
-fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
+pub(crate) fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
     io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, reason))
 }
 

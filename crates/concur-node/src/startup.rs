@@ -11,7 +11,7 @@ use crate::kind::{GroupContext, Kinds};
 use crate::launcher::GroupLauncher;
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_run_id};
-use crate::{engine, memberships, metadata_files};
+use crate::{engine, memberships, metadata_files, region};
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
@@ -35,7 +35,7 @@ pub(crate) struct OpenedStorage {
     pub(crate) identity: Identity,
 }
 
-pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTransport) -> Result<OpenedStorage, NodeError> {
+pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &PeerTransport) -> Result<OpenedStorage, NodeError> {
     reject_etcd_directory(&config.data_dir)?;
     metadata_files::check_restore_finished(&config.data_dir)?;
     metadata_files::check_recovery_finished(&config.data_dir)?;
@@ -46,10 +46,10 @@ pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTra
     let mut data_dir = open_data_dir(&config, &cluster_identity, clock)?;
     // Record this first: opening the log modifies it, and leases must count from the earlier time.
     metadata_files::record_last_alive(&data_dir, last_alive_ms)?;
+    region::fix_region(&mut data_dir, &mut config)?;
     let (log, mut recovered_log) = open_log(&config, &mut data_dir)?;
     data_dir.ensure_reserve(config.reserve_bytes)?;
     let engine = engine::open_engine(&data_dir, recovered_log.groups.values().any(|records| !records.is_empty()))?;
-    let local_identity = build_local_identity(&config, &cluster_identity, &data_dir, recovered_log.end.0);
 
     let mut memberships = memberships::load_stored(&config, &cluster_identity, &engine)?;
     let hosted = HostedGroups::read(&config.data_dir)?;
@@ -58,6 +58,11 @@ pub(crate) fn open_storage(config: NodeConfig, kinds: Kinds, transport: &PeerTra
         #[cfg(feature = "serve")]
         memberships.extend(memberships::discover_added(&config, &cluster_identity, &engine, &memberships)?);
     }
+    if config.region().is_empty() {
+        let listed_regions = memberships::listed_regions(&memberships, &config, &cluster_identity, &engine)?;
+        region::adopt_listed_region(&mut data_dir, &mut config, listed_regions)?;
+    }
+    let local_identity = build_local_identity(&config, &cluster_identity, &data_dir, recovered_log.end.0);
     let (cluster_id, budget) =
         (config.mix_in_addresses(cluster_identity.link_cluster_id), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
     let context = Arc::new(GroupContext { config, last_alive_ms, state_file: data_dir.state_file(), clock, local_identity, budget });
@@ -138,6 +143,7 @@ fn build_local_identity(config: &NodeConfig, cluster_identity: &ClusterIdentity,
         disk: DiskReport { incarnation, boot_count, nonce: random_run_id(), log_end: Some(log_end) },
         client_urls: (!own_member.client.is_empty()).then(|| concur_tls::url(&own_member.client)).into_iter().collect(),
         peer_address: own_member.peer.clone(),
+        region: own_member.region.clone(),
         feature_level: FEATURE_LEVEL,
         display_name: if own_member.name == *name { String::new() } else { own_member.name.clone() },
     }

@@ -2,6 +2,7 @@
 
 use crate::configuration::{DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, TEXT_BYTES_MAX};
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
+use crate::residency::EXCLUSION_PREFIX;
 use crate::{Configuration, Member, Role};
 use concur_core::{Epoch, Phase, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
 
@@ -88,7 +89,7 @@ pub enum Change {
     },
     /// Founds the cluster's directory, with up to five of this group's voters. It happens once.
     FoundDirectory,
-    /// Records the regions in which the members may be.
+    /// Records the regions in which new members must be. Existing members outside them stay until they are replaced or removed.
     AllowRegions {
         /// The regions; `None` allows any.
         regions: Option<Vec<String>>,
@@ -131,10 +132,10 @@ pub enum ChangeError {
         /// The member that uses it.
         name: String,
     },
-    /// A name or address is empty or too long.
-    #[error("{what} is empty or too long; the limit is {TEXT_BYTES_MAX} bytes")]
+    /// A name or address is empty or too long, or a new member's region is not one that the namespace allows.
+    #[error("{}", describe_bad_text(what))]
     BadText {
-        /// The invalid field.
+        /// The invalid field, or the whole reason why the region is not allowed.
         what: String,
     },
     /// The configuration has no free replica id.
@@ -243,6 +244,14 @@ pub enum Outcome {
     Refused(ChangeError),
 }
 
+fn describe_bad_text(what: &str) -> String {
+    if what.starts_with(EXCLUSION_PREFIX) {
+        what.to_owned()
+    } else {
+        format!("{what} is empty or too long; the limit is {TEXT_BYTES_MAX} bytes")
+    }
+}
+
 fn is_valid_weight(weight: u64) -> bool {
     (1..=u64::from(u32::MAX)).contains(&weight)
 }
@@ -257,6 +266,9 @@ impl Configuration {
         let mut next = self.clone();
         // This epoch's first leader may no longer lead, so the next epoch has a first leader only if the change names one.
         (next.epoch, next.first, next.chosen) = (Epoch(self.epoch.0 + 1), None, false);
+        if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = change {
+            self.check_newcomer_region(newcomer)?;
+        }
         match change {
             Change::Add { newcomer, votes } => {
                 let role = if *votes { Role::Promised { replaces: None } } else { Role::Observer };
@@ -349,7 +361,7 @@ impl Configuration {
             Change::FoundDirectory => next.directory_founders = self.choose_founders()?,
             Change::AllowRegions { regions } => {
                 regions.iter().flatten().try_for_each(|region| check_text("a region", region))?;
-                next.allowed_regions.clone_from(regions);
+                (next.allowed_regions, next.is_region_rule_lifted) = (regions.clone(), regions.is_none());
             }
         }
         next.record_removals(self);

@@ -16,6 +16,8 @@ const HAS_IDS_FLAG: u64 = 1 << 61;
 const BY_REGION_FLAG: u64 = 1 << 60;
 /// From [`DIRECTORY_LEVEL`] on, a flag in the encoded `term_base`: the directory's founders and the allowed regions follow.
 const HAS_PLACEMENT_FLAG: u64 = 1 << 59;
+/// From [`DIRECTORY_LEVEL`] on, a flag in the encoded `term_base`: the rule for regions was lifted.
+const RULE_LIFTED_FLAG: u64 = 1 << 58;
 /// The maximum number of founders of the directory.
 pub(crate) const FOUNDERS_MAX: usize = 5;
 /// The maximum number of removed members that a configuration records.
@@ -92,6 +94,9 @@ pub struct Configuration {
     /// The regions in which its members may be; `None` allows any. Needs [`DIRECTORY_LEVEL`].
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub allowed_regions: Option<Vec<String>>,
+    /// Whether a change has allowed any region, which overrides the rule in the nodes' configuration files. Needs [`DIRECTORY_LEVEL`].
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub is_region_rule_lifted: bool,
 }
 
 /// One member.
@@ -173,7 +178,7 @@ impl Configuration {
     }
 
     /// Whether the group still has its `initial` configuration, because no operator has requested a change. Different addresses, a
-    /// different leader and a higher feature level do not count as changes.
+    /// different leader, a higher feature level and the recorded regions do not count as changes.
     pub fn is_initial(&self, initial: &Self) -> bool {
         let normalised = |configuration: &Self| {
             let mut normalised = configuration.clone();
@@ -183,6 +188,7 @@ impl Configuration {
             }
             (normalised.epoch, normalised.first, normalised.term_base, normalised.level) = (Epoch(0), None, 0, 0);
             (normalised.asked, normalised.chosen, normalised.history, normalised.cluster_id) = (Epoch(0), false, Epoch(0), 0);
+            normalised.allowed_regions = None;
             normalised
         };
         let has_operator_change = if self.level >= OPERATOR_CHANGE_LEVEL { self.asked.0 > 0 } else { self.epoch.0 > u64::from(self.level) };
@@ -195,8 +201,8 @@ impl Configuration {
         for member in &mut self.members {
             if let Some(Member { peer, client, region, .. }) = other.member_by_name(&member.name).cloned() {
                 (member.peer, member.client) = (peer, client);
-                // All members must agree on the regions that define quorums.
-                if !self.quorums_by_region {
+                // All members must agree on the regions that define quorums, and on those that are subject to a rule.
+                if !self.quorums_by_region && self.allowed_regions.is_none() {
                     member.region = region;
                 }
             }
@@ -331,6 +337,7 @@ impl Wire for Configuration {
             removed_members,
             directory_founders,
             allowed_regions,
+            is_region_rule_lifted,
         } = self;
         let has_ids = *level >= IDENTITY_LEVEL
             && (*cluster_id != 0 || !removed_members.is_empty() || members.iter().any(|member| member.member_id != 0));
@@ -341,8 +348,13 @@ impl Wire for Configuration {
         first.put(out);
         let is_by_region = *quorums_by_region && *level >= REGION_QUORUM_LEVEL;
         let has_placement = *level >= DIRECTORY_LEVEL && (!directory_founders.is_empty() || allowed_regions.is_some());
-        let flags =
-            [(*level > 0, HAS_LEVEL_FLAG), (has_ids, HAS_IDS_FLAG), (is_by_region, BY_REGION_FLAG), (has_placement, HAS_PLACEMENT_FLAG)];
+        let flags = [
+            (*level > 0, HAS_LEVEL_FLAG),
+            (has_ids, HAS_IDS_FLAG),
+            (is_by_region, BY_REGION_FLAG),
+            (has_placement, HAS_PLACEMENT_FLAG),
+            (*is_region_rule_lifted && *level >= DIRECTORY_LEVEL, RULE_LIFTED_FLAG),
+        ];
         flags.into_iter().filter(|(is_set, _)| *is_set).fold(*term_base, |field, (_, flag)| field | flag).put(out);
         last_id.put(out);
         if *level > 0 {
@@ -393,6 +405,10 @@ impl Wire for Configuration {
         if configuration.level >= REGION_QUORUM_LEVEL {
             configuration.quorums_by_region = configuration.term_base & BY_REGION_FLAG != 0;
             configuration.term_base &= !BY_REGION_FLAG;
+        }
+        if configuration.level >= DIRECTORY_LEVEL {
+            configuration.is_region_rule_lifted = configuration.term_base & RULE_LIFTED_FLAG != 0;
+            configuration.term_base &= !RULE_LIFTED_FLAG;
         }
         if configuration.level >= DIRECTORY_LEVEL && configuration.term_base & HAS_PLACEMENT_FLAG != 0 {
             configuration.term_base &= !HAS_PLACEMENT_FLAG;

@@ -26,6 +26,7 @@ mod change;
 mod configuration;
 mod first_strategies;
 mod quorum_checks;
+mod residency;
 mod stale_disk;
 
 pub use change::{Change, ChangeError, Newcomer, Outcome};
@@ -34,4 +35,5 @@ pub use configuration::{
     Role,
 };
 pub use first_strategies::FIRST_STRATEGIES;
+pub use residency::{describe_exclusion, is_region_allowed};
 pub use stale_disk::{DiskRecord, DiskReport, StaleDisk};

@@ -282,3 +282,42 @@ fn new_strategies_and_quorums_wait_for_the_feature_level() {
     }
     assert!(apply_change(&mixed, Change::Switch { strategy: "epaxos".into() }).is_ok());
 }
+
+#[test]
+fn change_adds_no_member_outside_the_allowed_regions() {
+    let restricted = apply_change(&three_voters(), Change::AllowRegions { regions: Some(vec!["fra".into(), "par".into()]) }).unwrap();
+    let in_region = |region: &str| Newcomer { region: region.into(), ..newcomer("n4") };
+    let additions = |region| {
+        [
+            Change::Add { newcomer: in_region(region), votes: true },
+            Change::Add { newcomer: in_region(region), votes: false },
+            Change::Replace { id: ReplicaId(0), newcomer: in_region(region) },
+        ]
+    };
+    for (region, location) in [("nyc", "n4, which is in the region nyc"), ("", "n4, which has no region")] {
+        for change in additions(region) {
+            let message = apply_change(&restricted, change).unwrap_err().to_string();
+            assert!([location, "jurisdiction", "fra, par"].iter().all(|part| message.contains(part)), "{message}");
+        }
+    }
+    // All three voters are outside the rule.
+    for change in additions("par").into_iter().chain([Change::Remove { id: ReplicaId(0) }, Change::Rebuild { id: ReplicaId(0) }]) {
+        apply_change(&restricted, change).unwrap();
+    }
+}
+
+#[test]
+fn recorded_or_lifted_rule_overrides_the_file() {
+    let (file_rule, recorded_rule) = (["fra".to_owned()], ["nyc".to_owned()]);
+    let after =
+        |regions| Configuration::from_bytes(&apply_change(&three_voters(), Change::AllowRegions { regions }).unwrap().to_bytes()).unwrap();
+    assert_eq!(three_voters().effective_regions(Some(&file_rule)), Some(&file_rule[..]));
+    assert_eq!(after(None).effective_regions(Some(&file_rule)), None);
+    let restricted = after(Some(recorded_rule.to_vec()));
+    assert_eq!(restricted.effective_regions(Some(&file_rule)), Some(&recorded_rule[..]));
+
+    let mut relabelled = three_voters();
+    relabelled.members[0].region = "nyc".into();
+    assert_eq!(restricted.clone().with_addresses_of(&relabelled), restricted);
+    assert!(restricted.into_automatic(&three_voters()).is_initial(&three_voters()));
+}

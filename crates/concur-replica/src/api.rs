@@ -35,6 +35,10 @@ pub struct Settings {
     /// Whether this disk joined an existing group. If so, a replica without state waits for a member's snapshot. Otherwise it is an initial
     /// member. The value is the same in every run on this disk.
     pub has_joined_existing: bool,
+    /// The region in this node's identity, or empty.
+    pub region: String,
+    /// The regions that this node's configuration file allows for the group. They apply until the group has recorded or lifted a rule.
+    pub configured_regions: Option<Vec<String>>,
     /// Whether all initial members are starting together for the first time. The configuration's first leader then leads without an
     /// election. Only a driver that starts the whole group, such as a simulator, can know this.
     pub is_bootstrap: bool,
@@ -124,6 +128,8 @@ impl Settings {
             configuration: Arc::new(configuration),
             incarnation: 1,
             has_joined_existing: false,
+            region: String::new(),
+            configured_regions: None,
             is_bootstrap: false,
             strategy_lookup: |_| None,
             order: Ordering::Total,
@@ -192,6 +198,9 @@ pub enum Event {
     PeerHealth(ReplicaId, Health),
     /// The highest feature level that a member's release supports. The driver reports it after each new connection to the member.
     PeerFeatureLevel(ReplicaId, u32),
+    /// What the node with this name has declared in its handshake. The driver reports it after each new connection, whether or not the node
+    /// is a member. A group with allowed regions sends no data to a member before that.
+    PeerIdentity(String, PeerIdentity),
     /// The driver has read a chunk of a view, as requested in [`Output::view_requests`]. `None` means that the view is no longer available.
     ViewChunkRead(u64, Option<ViewChunk>),
     /// The driver has measured its disk and its links. It reports about once per heartbeat interval while one of them is slow, and once
@@ -199,6 +208,26 @@ pub enum Event {
     Resources(ResourceLoad),
     /// The node is about to stop.
     Shutdown,
+}
+
+/// The region and the disk of another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerIdentity {
+    /// The region in its identity, or empty. `None` if its release declares none, in which case the configuration's entry counts.
+    pub region: Option<String>,
+    /// The incarnation of its disk.
+    pub incarnation: u64,
+}
+
+/// A member outside the group's allowed regions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegionFault {
+    /// The member.
+    pub member: ReplicaId,
+    /// The region that it has declared, or else the one in the configuration.
+    pub region: String,
+    /// Whether it is known to get no data. Otherwise it had the data before the rule excluded it, and continues until it is replaced.
+    pub is_refused: bool,
 }
 
 /// The load on the disk and the links that a replica uses.
@@ -582,6 +611,8 @@ pub struct Status {
     pub relay: Option<RelayRoute>,
     /// The voters whose disk or links are much slower than the others'.
     pub slow_members: Vec<(ReplicaId, SlowResource)>,
+    /// The members outside the allowed regions.
+    pub region_faults: Vec<RegionFault>,
     /// A description of the uncommitted change that it proposed.
     pub pending_change: Option<String>,
     /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.

@@ -2,6 +2,7 @@
 
 use crate::api::{MemberState, OutgoingMessage, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
+use crate::residency::Residency;
 use concur_core::{BatchId, Epoch, Inspection, LinkDelays, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
 use concur_network::{Body, Envelope};
 use concur_peers::{Configuration, Role};
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) is_evicted: bool,
     /// The route of a voter that cannot reach the leader directly.
     pub(crate) relay: Option<RelayRoute>,
+    pub(crate) residency: Residency,
 }
 
 impl Context {
@@ -62,8 +64,13 @@ impl Context {
     }
 
     /// Whether a peer is denied this replica's state. Below feature level 4, a removed member that lags can learn of its removal only from
-    /// a snapshot.
+    /// a snapshot, which it gets unless the group has allowed regions.
     pub(crate) fn denies_snapshot_to(&self, peer: ReplicaId) -> bool {
+        self.reports_removal_to(peer) || self.payload_recipients(ReplicaSet::one(peer)).is_empty()
+    }
+
+    /// Whether a peer is not a member, and its release understands a message that says so.
+    pub(crate) fn reports_removal_to(&self, peer: ReplicaId) -> bool {
         self.settings.configuration.level >= concur_peers::DIRECTORY_LEVEL && self.settings.configuration.member(peer).is_none()
     }
 
@@ -106,8 +113,14 @@ impl Context {
         (self.settings.config.heartbeat / 4).max(RETRY_DELAY_MIN)
     }
 
-    /// Sends a message to peers immediately.
+    /// Sends a message to peers immediately. A payload goes only to those that may have the group's data.
     pub(crate) fn send_body(&self, to: ReplicaSet, is_urgent: bool, body: Body, out: &mut Output) {
+        let to = if body.is_payload() { self.payload_recipients(to) } else { to };
+        self.send_unchecked(to, is_urgent, body, out);
+    }
+
+    /// Sends a message whose recipients the caller has checked.
+    pub(crate) fn send_unchecked(&self, to: ReplicaSet, is_urgent: bool, body: Body, out: &mut Output) {
         if to.is_empty() {
             return;
         }

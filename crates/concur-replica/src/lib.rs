@@ -31,6 +31,7 @@
 //! | `congestion` | tracks the queueing delays of the members' links |
 //! | `slow_members` | finds the voters whose disk or links are much slower than the others' |
 //! | `relay` | reaches the leader through another voter |
+//! | `residency` | keeps keys and values inside the group's allowed regions |
 //! | `membership` | proposes membership changes and leadership transfers, and derives the term |
 //! | `group_time` | advances the replicated clock, and expires sessions |
 //! | `feed` | streams applied entries to learners, and to voters that missed the end of an epoch |
@@ -65,6 +66,7 @@ mod reads;
 mod relay;
 mod replica;
 mod replication;
+mod residency;
 mod settings;
 mod slow_members;
 mod snapshot;

@@ -12,8 +12,9 @@
 //! ```
 //!
 //! These runs have a world of their own, because an ordinary run's groups and members are known in advance. `ledger` checks safety at every
-//! step, and `convergence` checks liveness after the faults have ended. The log is a list of records, and a namespace's state is a list of
-//! writes; ordinary runs cover the log's codec, the key-value store and reads. The handshake between nodes is not simulated.
+//! step, `residency` checks where the data goes and what the audit log says about it, and `convergence` checks liveness after the faults have ended. The log is a list of records, and a namespace's state is a list of
+//! writes; ordinary runs cover the log's codec, the key-value store and reads. Of the handshake between nodes, only the region
+//! and the disk that a node declares are simulated.
 
 mod agent;
 mod capacity;
@@ -29,6 +30,7 @@ mod node;
 mod operator;
 mod process;
 mod report;
+mod residency;
 mod run;
 mod world;
 

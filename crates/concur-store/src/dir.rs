@@ -42,7 +42,9 @@ const HEADER_LINE: &str = "concur data directory";
 const IDENTITY_LINE_COUNT: usize = 9;
 /// The known markers: the newest log segment is recorded; applied state exists; and, for the server, whether this member joined a cluster
 /// and the checksum of the stored cluster configuration. Other markers are dropped, since this release would not keep them up to date.
-pub const MARKERS: [&str; 4] = [NEWEST_SEGMENT_MARKER, STATE_MARKER, "joined", "system"];
+pub const MARKERS: [&str; 5] = [NEWEST_SEGMENT_MARKER, STATE_MARKER, "joined", "system", REGION_MARKER];
+/// The marker that records the node's region.
+pub const REGION_MARKER: &str = "region";
 const NEWEST_SEGMENT_MARKER: &str = "names";
 const STATE_MARKER: &str = "state";
 const NAME_BYTES_MAX: usize = 255;

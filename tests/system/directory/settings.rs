@@ -6,23 +6,19 @@ use concur_testkit::{CommandExt, free_address, http, wait_until};
 use std::net::TcpStream;
 
 #[test]
-fn directory_adopts_the_jurisdiction_of_the_file_once_and_reports_a_violation() {
+fn directory_adopts_the_jurisdiction_of_the_file_once() {
     let config = "[[namespace]]\nname = \"orders\"\nmembers = [\"n0\", \"n1\"]\njurisdiction = \"EU\"\nshare = 7\n";
     let mut fleet = Fleet::in_regions("file-jurisdiction", &["frankfurt", "paris", "virginia"], config);
     (0..3).for_each(|i| fleet.cluster.start(i));
     fleet.retry("put key value --namespace orders");
     fleet.command("namespace set orders --members n1,n2").assert_fails_with(3, &["n2 cannot be a member", "outside the allowed regions"]);
-    // Without a directory, nothing checks a new member's jurisdiction.
-    fleet.run(&format!("member add n2 {} --region virginia --observer --namespace orders", fleet.cluster.peer_address(2)));
-    fleet.cluster.kill(2);
-    fleet.cluster.start(2);
-    fleet.retry("member promote n2 --namespace orders");
+    let addition = format!("member add n2 {} --region virginia --observer --namespace orders", fleet.cluster.peer_address(2));
+    fleet.command(&addition).assert_fails_with(3, &["jurisdiction excludes n2", "frankfurt, paris"]);
 
     fleet.retry("region add basement");
     let orders = fleet.json("namespace describe orders");
     assert_eq!((&orders["jurisdiction"], &orders["share"]), (&"EU".into(), &7.into()));
-    assert!(orders["blocked"].as_str().unwrap().contains("n2"), "{orders}");
-    assert_eq!(fleet.voters("orders"), ["n0", "n1", "n2"]);
+    assert_eq!(fleet.voters("orders"), ["n0", "n1"]);
 
     fleet.run("namespace set orders --any-region");
     fleet.cluster.kill(0);

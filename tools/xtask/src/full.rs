@@ -14,7 +14,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 19] = [
+const PARTS: [Part; 20] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
@@ -23,6 +23,7 @@ const PARTS: [Part; 19] = [
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
+    Part { name: "locks", count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
     Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
@@ -142,7 +143,7 @@ fn check_console_in_browser() -> Result<()> {
     let (dir, concur) = (target_path("console"), tools::build_concur()?);
     script("tests/browser/check_console.py").arg(&concur).arg("--shots").arg(&dir).run()?;
     command_line("cargo test --locked -q --workspace --lib -- console::tests::large").env("CONCUR_CONSOLE_PAGES", &dir).run()?;
-    for view in ["cluster", "namespaces", "latency", "load"] {
+    for view in ["cluster", "namespaces", "latency", "load", "unmapped"] {
         script("tests/browser/check_page.py").arg(dir.join(format!("large-{view}.html"))).arg("--shots").arg(&dir).run()?;
     }
     script("tests/browser/picture_console.py").arg(&concur).arg(dir.join("tour.png")).run()?;
@@ -186,6 +187,22 @@ fn measure_scrub(options: &Options) -> Result<()> {
         test.env("CONCUR_SCRUB_BINARY", target_path("release/concur"));
     }
     test.env("CONCUR_SCRUB_KEYS", options.count.to_string()).run()
+}
+
+fn run_lock_tests(options: &Options) -> Result<()> {
+    tools::require(&["etcdctl", "mvn", "python3"])?;
+    tools::require_venv()?;
+    let venv = target_path("clients/locks");
+    command_line("python3 -m venv").arg(&venv).run()?;
+    command(venv.join("bin/pip")).args(["install", "-q", "grpcio-tools"]).run()?;
+    command_line("cargo test --locked -q --package concur-sim --test integration -- locks:: --nocapture")
+        .env("CONCUR_LOCK_SIMULATED_ROUNDS", options.count.saturating_mul(10).to_string())
+        .run()?;
+    system_tests("locks:: --include-ignored")
+        .env("CONCUR_LOCK_ROUNDS", options.count.to_string())
+        .env("CONCUR_RELEASED_BINARY", released::build_binary("0458f46")?)
+        .env("PATH", format!("{}:{}", venv.join("bin").display(), std::env::var("PATH")?))
+        .run()
 }
 
 fn run_partition_tests(options: &Options) -> Result<()> {

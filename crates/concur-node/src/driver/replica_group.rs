@@ -328,6 +328,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
+        self.local.enqueue_event(Event::PeerIdentity(peer_info.name.clone(), peer_info.identity.clone()));
         self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, peer_info.feature_level));
         let own_cluster_id = self.local.replica.settings().configuration.cluster_id;
         if own_cluster_id != 0 && peer_info.cluster_id != 0 && peer_info.cluster_id != own_cluster_id {

@@ -5,6 +5,7 @@ use super::{Links, Peers};
 use bytes::Bytes;
 use concur_core::Health;
 use concur_peers::{DiskRecord, FEATURE_LEVEL};
+use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
@@ -20,24 +21,28 @@ pub struct InProcessTransport {
 struct InProcessNetwork {
     inboxes: BTreeMap<u64, mpsc::Sender<PeerEvent>>,
     disk_records: BTreeMap<u64, DiskRecord>,
+    /// What each member in `inboxes` would say in a handshake.
+    hellos: BTreeMap<u64, PeerInfo>,
 }
 
 impl InProcessTransport {
     /// Adds a member, or returns why its disk is rejected.
     fn join(&self, identity: &LocalIdentity, inbox: mpsc::Sender<PeerEvent>) -> Result<(), String> {
-        let InProcessNetwork { inboxes, disk_records } = &mut *lock(&self.network);
+        let InProcessNetwork { inboxes, disk_records, hellos } = &mut *lock(&self.network);
         let disk_record = disk_records.entry(identity.node_id).or_default();
         disk_record.verify(&identity.disk).map_err(|reason| stale_disk_message(&identity.name, reason))?;
         disk_record.record_boot(&identity.disk);
+        let peer_identity = PeerIdentity { region: Some(identity.region.clone()), incarnation: identity.disk.incarnation };
+        // All members run in one process, so they support the same feature level.
+        let hello = PeerInfo { name: identity.name.clone(), identity: peer_identity, feature_level: FEATURE_LEVEL, cluster_id: 0 };
         for (&other_node, other_inbox) in inboxes.iter() {
-            // All members run in one process, so they support the same feature level.
-            let peer_info = || PeerInfo { feature_level: FEATURE_LEVEL, cluster_id: 0 };
-            let _ = other_inbox.try_send(PeerEvent::Hello(identity.node_id, peer_info()));
+            let _ = other_inbox.try_send(PeerEvent::Hello(identity.node_id, hello.clone()));
             let _ = other_inbox.try_send(PeerEvent::Health(identity.node_id, Health::Up));
-            let _ = inbox.try_send(PeerEvent::Hello(other_node, peer_info()));
+            let _ = inbox.try_send(PeerEvent::Hello(other_node, hellos[&other_node].clone()));
             let _ = inbox.try_send(PeerEvent::Health(other_node, Health::Up));
         }
         inboxes.insert(identity.node_id, inbox);
+        hellos.insert(identity.node_id, hello);
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use concur_core::{GroupId, Health, wire_struct};
 use concur_peers::{Configuration, DiskReport, Member, StaleDisk};
+use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -26,6 +27,8 @@ pub(crate) struct LocalIdentity {
     pub(crate) client_urls: Vec<String>,
     /// The configured peer address.
     pub(crate) peer_address: String,
+    /// The region in the identity file, or empty.
+    pub(crate) region: String,
     /// The highest feature level that this binary supports.
     pub(crate) feature_level: u32,
     /// The name that the node was started with, if the member list has a different one; otherwise empty.
@@ -128,6 +131,10 @@ pub(crate) enum PeerEvent {
 /// The information from a peer's hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerInfo {
+    /// The peer's member name.
+    pub(crate) name: String,
+    /// Its region and its disk.
+    pub(crate) identity: PeerIdentity,
     /// The highest feature level that the peer supports.
     pub(crate) feature_level: u32,
     /// The cluster id in the peer's configuration, or 0.

@@ -220,7 +220,17 @@ pub struct WatchEvent {
 }
 /// Nested message and enum types in `WatchEvent`.
 pub mod watch_event {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         Put = 0,
@@ -462,9 +472,15 @@ impl Level {
 }
 /// Generated client implementations.
 pub mod concur_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The native API.
     #[derive(Debug, Clone)]
     pub struct ConcurClient<T> {
@@ -496,15 +512,22 @@ pub mod concur_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ConcurClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConcurClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ConcurClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -543,12 +566,25 @@ pub mod concur_client {
         pub async fn open_session(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenSessionReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSessionReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/OpenSession");
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.v1.Concur/OpenSession",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("concur.v1.Concur", "OpenSession"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.v1.Concur", "OpenSession"));
             self.inner.unary(req, path, codec).await
         }
         /// Executes one command, at most once for each (session, number).
@@ -556,7 +592,14 @@ pub mod concur_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
         ) -> std::result::Result<tonic::Response<super::ExecuteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Execute");
             let mut req = request.into_request();
@@ -568,7 +611,14 @@ pub mod concur_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Read");
             let mut req = request.into_request();
@@ -579,8 +629,18 @@ pub mod concur_client {
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WatchRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::WatchReply>>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Watch");
             let mut req = request.into_streaming_request();
@@ -592,7 +652,14 @@ pub mod concur_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Status");
             let mut req = request.into_request();
@@ -604,7 +671,14 @@ pub mod concur_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Change");
             let mut req = request.into_request();
@@ -615,10 +689,22 @@ pub mod concur_client {
         pub async fn snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::SnapshotPart>>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SnapshotPart>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.v1.Concur/Snapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.v1.Concur/Snapshot",
+            );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("concur.v1.Concur", "Snapshot"));
             self.inner.server_streaming(req, path, codec).await
@@ -627,7 +713,13 @@ pub mod concur_client {
 }
 /// Generated server implementations.
 pub mod concur_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConcurServer.
     #[async_trait]
@@ -636,7 +728,10 @@ pub mod concur_server {
         async fn open_session(
             &self,
             request: tonic::Request<super::OpenSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenSessionReply>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSessionReply>,
+            tonic::Status,
+        >;
         /// Executes one command, at most once for each (session, number).
         async fn execute(
             &self,
@@ -648,7 +743,9 @@ pub mod concur_server {
             request: tonic::Request<super::ReadRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadReply>, tonic::Status>;
         /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::WatchReply, tonic::Status>>
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchReply, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Watches keys. Several watches, in any namespaces, share one stream.
@@ -667,7 +764,9 @@ pub mod concur_server {
             request: tonic::Request<super::ChangeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeReply>, tonic::Status>;
         /// Server streaming response type for the Snapshot method.
-        type SnapshotStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::SnapshotPart, tonic::Status>>
+        type SnapshotStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SnapshotPart, tonic::Status>,
+            >
             + std::marker::Send
             + 'static;
         /// Streams this node's applied state of a namespace. The concatenated parts form a snapshot file.
@@ -698,7 +797,10 @@ pub mod concur_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -742,7 +844,10 @@ pub mod concur_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -750,12 +855,23 @@ pub mod concur_server {
                 "/concur.v1.Concur/OpenSession" => {
                     #[allow(non_camel_case_types)]
                     struct OpenSessionSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::UnaryService<super::OpenSessionRequest> for OpenSessionSvc<T> {
+                    impl<
+                        T: Concur,
+                    > tonic::server::UnaryService<super::OpenSessionRequest>
+                    for OpenSessionSvc<T> {
                         type Response = super::OpenSessionReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::OpenSessionRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenSessionRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::open_session(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::open_session(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -768,8 +884,14 @@ pub mod concur_server {
                         let method = OpenSessionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -778,12 +900,21 @@ pub mod concur_server {
                 "/concur.v1.Concur/Execute" => {
                     #[allow(non_camel_case_types)]
                     struct ExecuteSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::UnaryService<super::ExecuteRequest> for ExecuteSvc<T> {
+                    impl<T: Concur> tonic::server::UnaryService<super::ExecuteRequest>
+                    for ExecuteSvc<T> {
                         type Response = super::ExecuteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ExecuteRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExecuteRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::execute(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::execute(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -796,8 +927,14 @@ pub mod concur_server {
                         let method = ExecuteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -806,12 +943,21 @@ pub mod concur_server {
                 "/concur.v1.Concur/Read" => {
                     #[allow(non_camel_case_types)]
                     struct ReadSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::UnaryService<super::ReadRequest> for ReadSvc<T> {
+                    impl<T: Concur> tonic::server::UnaryService<super::ReadRequest>
+                    for ReadSvc<T> {
                         type Response = super::ReadReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ReadRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::read(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::read(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -824,8 +970,14 @@ pub mod concur_server {
                         let method = ReadSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -834,13 +986,24 @@ pub mod concur_server {
                 "/concur.v1.Concur/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::StreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<T: Concur> tonic::server::StreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchReply;
                         type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<tonic::Streaming<super::WatchRequest>>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::WatchRequest>,
+                            >,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -853,8 +1016,14 @@ pub mod concur_server {
                         let method = WatchSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
@@ -863,12 +1032,21 @@ pub mod concur_server {
                 "/concur.v1.Concur/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<T: Concur> tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::StatusRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StatusRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -881,8 +1059,14 @@ pub mod concur_server {
                         let method = StatusSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -891,12 +1075,21 @@ pub mod concur_server {
                 "/concur.v1.Concur/Change" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::UnaryService<super::ChangeRequest> for ChangeSvc<T> {
+                    impl<T: Concur> tonic::server::UnaryService<super::ChangeRequest>
+                    for ChangeSvc<T> {
                         type Response = super::ChangeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::ChangeRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::change(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::change(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -909,8 +1102,14 @@ pub mod concur_server {
                         let method = ChangeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -919,13 +1118,24 @@ pub mod concur_server {
                 "/concur.v1.Concur/Snapshot" => {
                     #[allow(non_camel_case_types)]
                     struct SnapshotSvc<T: Concur>(pub Arc<T>);
-                    impl<T: Concur> tonic::server::ServerStreamingService<super::SnapshotRequest> for SnapshotSvc<T> {
+                    impl<
+                        T: Concur,
+                    > tonic::server::ServerStreamingService<super::SnapshotRequest>
+                    for SnapshotSvc<T> {
                         type Response = super::SnapshotPart;
                         type ResponseStream = T::SnapshotStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::SnapshotRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Concur>::snapshot(&inner, request).await };
+                            let fut = async move {
+                                <T as Concur>::snapshot(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -938,20 +1148,38 @@ pub mod concur_server {
                         let method = SnapshotSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -975,9 +1203,15 @@ pub mod concur_server {
 }
 /// Generated client implementations.
 pub mod directory_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The cluster's directory of nodes and namespaces.
     #[derive(Debug, Clone)]
     pub struct DirectoryClient<T> {
@@ -1009,15 +1243,22 @@ pub mod directory_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> DirectoryClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DirectoryClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DirectoryClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1056,12 +1297,25 @@ pub mod directory_client {
         pub async fn administer(
             &mut self,
             request: impl tonic::IntoRequest<super::AdministerRequest>,
-        ) -> std::result::Result<tonic::Response<super::AdministerReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+        ) -> std::result::Result<
+            tonic::Response<super::AdministerReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.v1.Directory/Administer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.v1.Directory/Administer",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("concur.v1.Directory", "Administer"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.v1.Directory", "Administer"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the members of a namespace, from this node's copy of the directory. It requires no user, because a client logs in at a member.
@@ -1069,18 +1323,34 @@ pub mod directory_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.v1.Directory/Locate");
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.v1.Directory/Locate",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("concur.v1.Directory", "Locate"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.v1.Directory", "Locate"));
             self.inner.unary(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod directory_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DirectoryServer.
     #[async_trait]
@@ -1118,7 +1388,10 @@ pub mod directory_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1162,7 +1435,10 @@ pub mod directory_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1170,12 +1446,23 @@ pub mod directory_server {
                 "/concur.v1.Directory/Administer" => {
                     #[allow(non_camel_case_types)]
                     struct AdministerSvc<T: Directory>(pub Arc<T>);
-                    impl<T: Directory> tonic::server::UnaryService<super::AdministerRequest> for AdministerSvc<T> {
+                    impl<
+                        T: Directory,
+                    > tonic::server::UnaryService<super::AdministerRequest>
+                    for AdministerSvc<T> {
                         type Response = super::AdministerReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::AdministerRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdministerRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Directory>::administer(&inner, request).await };
+                            let fut = async move {
+                                <T as Directory>::administer(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1188,8 +1475,14 @@ pub mod directory_server {
                         let method = AdministerSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
@@ -1198,12 +1491,21 @@ pub mod directory_server {
                 "/concur.v1.Directory/Locate" => {
                     #[allow(non_camel_case_types)]
                     struct LocateSvc<T: Directory>(pub Arc<T>);
-                    impl<T: Directory> tonic::server::UnaryService<super::LocateRequest> for LocateSvc<T> {
+                    impl<T: Directory> tonic::server::UnaryService<super::LocateRequest>
+                    for LocateSvc<T> {
                         type Response = super::LocateReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::LocateRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LocateRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Directory>::locate(&inner, request).await };
+                            let fut = async move {
+                                <T as Directory>::locate(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1216,20 +1518,38 @@ pub mod directory_server {
                         let method = LocateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1253,9 +1573,15 @@ pub mod directory_server {
 }
 /// Generated client implementations.
 pub mod measurements_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// What the nodes have measured about their clients, disks and links. A client names its region in the metadata `concur-region`.
     #[derive(Debug, Clone)]
     pub struct MeasurementsClient<T> {
@@ -1287,15 +1613,22 @@ pub mod measurements_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> MeasurementsClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MeasurementsClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MeasurementsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1335,18 +1668,34 @@ pub mod measurements_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MeasureRequest>,
         ) -> std::result::Result<tonic::Response<super::MeasureReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.v1.Measurements/Measure");
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.v1.Measurements/Measure",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("concur.v1.Measurements", "Measure"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.v1.Measurements", "Measure"));
             self.inner.unary(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod measurements_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MeasurementsServer.
     #[async_trait]
@@ -1379,7 +1728,10 @@ pub mod measurements_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1423,7 +1775,10 @@ pub mod measurements_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1431,12 +1786,23 @@ pub mod measurements_server {
                 "/concur.v1.Measurements/Measure" => {
                     #[allow(non_camel_case_types)]
                     struct MeasureSvc<T: Measurements>(pub Arc<T>);
-                    impl<T: Measurements> tonic::server::UnaryService<super::MeasureRequest> for MeasureSvc<T> {
+                    impl<
+                        T: Measurements,
+                    > tonic::server::UnaryService<super::MeasureRequest>
+                    for MeasureSvc<T> {
                         type Response = super::MeasureReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::MeasureRequest>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MeasureRequest>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Measurements>::measure(&inner, request).await };
+                            let fut = async move {
+                                <T as Measurements>::measure(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1449,20 +1815,38 @@ pub mod measurements_server {
                         let method = MeasureSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
-                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
                         let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -27,7 +27,7 @@ const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 4;
 pub(crate) struct FeedSender {
     window: FeedWindow,
     followers: BTreeMap<ReplicaId, Follower>,
-    /// For each former member, the last epoch of which it was a member.
+    /// For each former member, the last epoch whose entries it may have.
     last_epochs: BTreeMap<ReplicaId, Epoch>,
 }
 
@@ -54,7 +54,7 @@ impl FeedSender {
 
     /// Records the members of an epoch that this replica leaves.
     pub(crate) fn leave_epoch(&mut self, cx: &Context) {
-        self.last_epochs.extend(cx.other_members().iter().map(|id| (id, cx.epoch())));
+        self.last_epochs.extend(cx.admitted_members(cx.other_members()).iter().map(|id| (id, cx.epoch())));
     }
 
     /// One more than the feed number of the last instance.
@@ -146,14 +146,22 @@ impl FeedSender {
                     return deny_request(to, cx, out);
                 }
             }
+        } else if cx.payload_recipients(ReplicaSet::one(to)).is_empty() {
+            self.followers.remove(&to);
+            return;
         }
-        cx.send_body(ReplicaSet::one(to), false, Body::FeedChunk(FeedChunk { boot: cx.settings.boot_count, after, end, entries }), out);
+        cx.send_unchecked(
+            ReplicaSet::one(to),
+            false,
+            Body::FeedChunk(FeedChunk { boot: cx.settings.boot_count, after, end, entries }),
+            out,
+        );
     }
 }
 
 /// Tells a former member that it gets no further data, if its release understands that.
 pub(crate) fn deny_request(to: ReplicaId, cx: &Context, out: &mut Output) {
-    if cx.denies_snapshot_to(to) {
+    if cx.reports_removal_to(to) {
         cx.send_body(ReplicaSet::one(to), false, Body::NotAMember {}, out);
     }
 }

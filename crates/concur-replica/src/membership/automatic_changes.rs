@@ -1,5 +1,5 @@
 //! Changes that voters propose without a client: they promote members that have caught up, raise the feature level, confirm the initial
-//! configuration, and demote absent voters.
+//! configuration, record the allowed regions of their configuration file, and demote absent voters.
 //!
 //! A member that replaces another is promoted by the same entry that removes the other. An absent voter is demoted to an observer only in a
 //! leaderless group, and only if the others form a quorum without it.
@@ -10,7 +10,7 @@ use crate::api::Output;
 use crate::peers::LAG_INSTANCES_MAX;
 use crate::peers::group_view::GroupView;
 use concur_core::ReplicaId;
-use concur_peers::{Change, Role};
+use concur_peers::{Change, DIRECTORY_LEVEL, Role};
 
 /// A live voter that lags by more decisions than this is demoted until it has caught up.
 const LIVE_VOTER_LAG_MAX: u64 = 2 * LAG_INSTANCES_MAX;
@@ -31,6 +31,14 @@ impl Membership {
             // Only the first epoch of a history is derived independently by each member.
             if self.needs_confirmation && cx.epoch() == cx.settings.configuration.history {
                 return self.propose_staggered(Change::Confirm, "configuration confirmed", components, out);
+            }
+            if let Some(regions) = unrecorded_regions(components.group) {
+                return self.propose_staggered(
+                    Change::AllowRegions { regions: Some(regions) },
+                    "allowed regions recorded",
+                    components,
+                    out,
+                );
             }
             self.auto_change_due_since = None;
             return self.demote_absent_voter(components, out);
@@ -84,6 +92,13 @@ impl Membership {
             out.trace_notes.push(("absent voter demoted", None));
         }
     }
+}
+
+/// The rule of this node's file, if the group can record it and has none. Snapshots, and members without the file, know only a recorded rule.
+fn unrecorded_regions(group: GroupView<'_>) -> Option<Vec<String>> {
+    let settings = &group.cx.settings;
+    let is_unrecorded = settings.configuration.level >= DIRECTORY_LEVEL && settings.configuration.allowed_regions.is_none();
+    settings.allowed_regions().filter(|_| is_unrecorded).map(<[String]>::to_vec)
 }
 
 /// The next feature level, if every member's release supports a higher one.

@@ -77,6 +77,8 @@ impl Membership {
         let cx = group.cx;
         let find_strategy = |name: &str| cx.settings.find_strategy(name);
         let mut current = (*cx.settings.configuration).clone();
+        // The rule of this node's file applies too. From feature level 4 on, the next configuration records it.
+        current.allowed_regions = cx.settings.allowed_regions().map(<[String]>::to_vec);
         if *change == Change::FoundDirectory {
             bind_voters_to_disks(&mut current, group);
         }

@@ -34,6 +34,7 @@ impl<M: StateMachine> Replica<M> {
                 Event::StateStored(frontier) => self.handle_state_stored(frontier, out),
                 Event::PeerHealth(id, health) => self.handle_peer_health(id, health, out),
                 Event::PeerFeatureLevel(id, level) => self.peers.record_level(id, level),
+                Event::PeerIdentity(name, identity) => self.cx.residency.record_identity(name, identity),
                 Event::ViewChunkRead(view, chunk) => self.snapshots.sender.handle_view_chunk(view, chunk, &self.cx, out),
                 Event::Resources(load) => {
                     self.slow_members.record_sync_latency(load.sync_latency);
@@ -52,7 +53,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn handle_request(&mut self, request_id: RequestId, request: Request, options: CommandOptions, out: &mut Output) {
         let CommandOptions { priority, client, .. } = options;
-        if self.cx.is_stopping || self.cx.is_removed() {
+        if self.cx.is_stopping || self.cx.is_removed() || self.cx.refuses_data() {
             return out.replies.push((request_id, Err(Refused::Stopping)));
         }
         match request {
@@ -133,7 +134,10 @@ impl<M: StateMachine> Replica<M> {
                 self.handle_progress(from, applied_frontier, durable_frontier, incarnation, out)
             }
             Body::Term { term } => self.membership.terms.handle_term(term),
-            Body::NoDurableState { incarnation } => self.peers.handle_no_durable_state(from, incarnation, &self.cx),
+            Body::NoDurableState { incarnation } => {
+                self.cx.record_disk(from, incarnation, false);
+                self.peers.handle_no_durable_state(from, incarnation, &self.cx)
+            }
             Body::NotAMember {} => self.handle_eviction(epoch, out),
             Body::SnapshotRequest { .. } if self.cx.denies_snapshot_to(from) => deny_request(from, &self.cx, out),
             Body::SnapshotRequest { transfer_id, chunk_index } => {
@@ -155,6 +159,8 @@ impl<M: StateMachine> Replica<M> {
             }
             Body::SpeedProbe { id, .. } => self.slow_members.handle_probe(from, id, &self.congestion, &self.cx, out),
             Body::SpeedProbeAck { id } => self.slow_members.handle_probe_ack(from, id, &self.congestion, &self.cx, out),
+            Body::DistanceProbe { sent_at } => self.feeds.receiver.handle_distance_probe(from, sent_at, &self.cx, out),
+            Body::DistanceEcho { sent_at, is_upstream } => self.feeds.receiver.handle_distance_echo(from, sent_at, is_upstream, &self.cx),
             Body::Speed(speed) => self.slow_members.handle_speed(from, speed, &self.cx),
             // A barrier's frontier carries its own epoch.
             Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),
@@ -223,6 +229,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let (epoch, peer_epoch) = (self.cx.epoch(), applied_frontier.epoch);
+        self.cx.record_disk(from, incarnation, applied_frontier.count() > 0 || peer_epoch > self.cx.settings.configuration.history);
         self.snapshots.sender.close_if_stored(from, &durable_frontier);
         let is_member = |id| self.cx.settings.configuration.member(id).is_some();
         // A removed member stops once it learns that the others have stored this epoch.

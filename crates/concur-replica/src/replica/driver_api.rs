@@ -27,6 +27,7 @@ impl<M: StateMachine> Replica<M> {
             feed_source: self.feeds.receiver.source(),
             relay: self.cx.relay,
             slow_members: self.slow_members.flagged().collect(),
+            region_faults: self.cx.region_faults(),
             pending_change: self.proposer.pending_change(),
             pending_leader_transfer: self
                 .membership

@@ -86,6 +86,7 @@ impl<M: StateMachine> Replica<M> {
         self.peers.reset_for_epoch(&self.cx);
         self.cx.disconnected_members = self.cx.disconnected_members.intersection(self.cx.other_members());
         self.cx.relay = None;
+        self.cx.residency.retain_members(self.cx.settings.configuration.replica_ids());
         self.confirmations.waiter.forget_removed_members(&self.cx);
         let sources = if self.cx.settings.may_vote() { ReplicaSet::EMPTY } else { self.cx.other_members() };
         self.feeds.receiver.reset_for_epoch(sources, self.cx.now);

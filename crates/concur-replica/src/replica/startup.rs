@@ -17,6 +17,7 @@ use crate::proposer::Proposer;
 use crate::reads::Reads;
 use crate::relay::Relay;
 use crate::replication::Replication;
+use crate::residency::Residency;
 use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
@@ -59,7 +60,9 @@ impl<M: StateMachine> Replica<M> {
     ) -> Result<Self, Corrupt> {
         let mut settings = settings;
         let (metadata, machine_entries) = ReplicaMetadata::read(recovered_state.state_entries)?;
-        let is_empty = settings.has_joined_existing && metadata.mark.is_none();
+        // A founder outside the allowed regions starts without a state, unless it has voted before.
+        let is_excluded = recovered_state.records.is_empty() && !settings.may_store(&settings.configuration);
+        let is_empty = (settings.has_joined_existing || is_excluded) && metadata.mark.is_none();
         // Within the same epoch, prefer the given configuration: it has the members' current addresses.
         if let Some(configuration) =
             metadata.configuration.filter(|stored_configuration| stored_configuration.epoch != settings.config.epoch)
@@ -102,6 +105,7 @@ impl<M: StateMachine> Replica<M> {
             disconnected_members: ReplicaSet::EMPTY,
             is_evicted: false,
             relay: None,
+            residency: Residency::default(),
         };
         let mut replication = Replication::default();
         if !is_empty && cx.settings.may_vote() {

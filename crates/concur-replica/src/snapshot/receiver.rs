@@ -171,12 +171,18 @@ impl<M> SnapshotReceiver<M> {
     fn load_chunk(&mut self, chunk: EncodedChunk, machine: &M, cx: &Context, out: &mut Output) {
         let Some(incoming) = &mut self.incoming_snapshot else { return };
         (incoming.next_chunk, incoming.request_count, incoming.request_at) = (chunk.chunk_index + 1, 0, cx.now);
-        out.snapshot_chunks.push(FetchedChunk { is_first: chunk.chunk_index == 0, entries: chunk.entries.clone() });
         let staged_state = incoming.staged_state.get_or_insert_with(|| StagedState::new((self.loader)(machine)));
-        if staged_state.add(chunk.entries).is_err() {
+        if staged_state.add(chunk.entries.clone()).is_err() {
             self.incoming_snapshot = None;
-            out.trace_notes.push(("malformed snapshot dropped", None));
+            return out.trace_notes.push(("malformed snapshot dropped", None));
         }
+        // Only the ids of applied batches precede the configuration, whose rule may be later than the one that this replica joined with.
+        let configuration = staged_state.metadata.configuration.as_ref();
+        if cx.lifecycle.is_empty() && configuration.is_some_and(|configuration| !cx.settings.may_store(configuration)) {
+            self.incoming_snapshot = None;
+            return out.trace_notes.push(("snapshot refused outside the allowed regions", None));
+        }
+        out.snapshot_chunks.push(FetchedChunk { is_first: chunk.chunk_index == 0, entries: chunk.entries });
     }
 
     /// Returns the loaded snapshot if it is valid and ahead. If it is ahead in one lane and behind in another, requests a later snapshot.

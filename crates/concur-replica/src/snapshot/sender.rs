@@ -197,6 +197,10 @@ impl SnapshotSender {
 
     /// Sends the buffered chunks that the window allows, and requests the next read.
     fn send_chunks(&mut self, peer: ReplicaId, cx: &Context, out: &mut Output) {
+        // The peer may have been removed or excluded since it requested them.
+        if cx.denies_snapshot_to(peer) {
+            self.outgoing_snapshots.remove(&peer);
+        }
         let now = cx.now;
         let Some(view) = self.outgoing_snapshots.get_mut(&peer) else { return };
         if !view.is_reading && !view.is_fully_read && (view.buffered_chunks.len() as u64) < CHUNKS_IN_FLIGHT_MAX {

@@ -4,6 +4,7 @@
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::namespaces::node::{DIRECTORY_ID, DirectoryReader, JobKey, LocalReplica, Node, Process, RunningJob, Waiter, node_index};
+use crate::namespaces::residency::{REGIONS, Trace};
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Phase, ReplicaSet, Wire};
@@ -20,6 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The rates of faults between two operations.
 const PAUSES_PER_MILLION: u32 = 80_000;
 const CRASHES_PER_MILLION: u32 = 40_000;
+/// The rate of crashes during a scrub.
+const SCRUB_CRASHES_PER_MILLION: u32 = 300_000;
 
 impl World {
     pub(super) fn request_pass(&mut self, node: usize) {
@@ -150,9 +153,14 @@ impl World {
             Operation::Write(group, body) => (group, command(body)),
             Operation::ProbeQuorum(group) => (group, strong_read(Footprint::read(Bytes::from_static(b"health")))),
             Operation::Change(group, epoch, change) => (group, Request::ChangeInEpoch { epoch, change, timeout }),
-            Operation::Start(_) | Operation::Stop(_) | Operation::Erase(_) => {
+            Operation::Start(_) | Operation::Stop(_) | Operation::Erase(_) | Operation::Scrub => {
                 let body = self.perform_on_node(node, &operation)?.then(Bytes::new);
-                let duration = self.random_millis(1, 30);
+                let is_scrub = matches!(operation, Operation::Scrub);
+                let duration = self.random_millis(1, if is_scrub { 1000 } else { 30 });
+                if is_scrub && self.strikes(Fault::Chase, SCRUB_CRASHES_PER_MILLION) {
+                    self.schedule(duration / 2, Event::Crash { node });
+                    self.coverage.insert("scrub interrupted");
+                }
                 self.schedule(duration, Event::Reply { node, run, waiter, body });
                 return Ok(());
             }
@@ -180,6 +188,7 @@ impl World {
             // The log and the engine are erased separately, and a crash may come in between.
             Operation::Erase(group) if self.rng.chance(500_000) => drop(disk.records.remove(&group)),
             Operation::Erase(group) => drop(disk.states.remove(&group)),
+            Operation::Scrub => self.ledger.copies.advance(disk.incarnation, None, Trace::Deleted, Trace::Scrubbing),
             _ => unreachable!("{operation:?} is a request to a group"),
         }
         Ok(true)
@@ -225,6 +234,10 @@ impl World {
                 match (*group == DIRECTORY_ID, change) {
                     (_, Change::Rebuild { .. }) => Some("voter rebuilt"),
                     (true, Change::Promote { .. } | Change::Demote { .. }) => Some("directory's voters changed"),
+                    (false, Change::AllowRegions { .. }) => Some("rule changed"),
+                    (false, Change::Add { newcomer, .. }) if newcomer.region != self.nodes[node_index(&newcomer.name)].identity.region => {
+                        Some("mislabelled member added")
+                    }
                     (false, Change::Replace { .. }) => Some("member replaced"),
                     (false, Change::Add { .. }) => Some("member added"),
                     (false, Change::Remove { .. }) => Some("member removed"),
@@ -235,7 +248,13 @@ impl World {
                 let disk = self.nodes[node].disk.as_mut().expect("a running node has a disk");
                 disk.records.remove(group);
                 disk.states.remove(group);
+                self.ledger.copies.advance(disk.incarnation, Some(*group), Trace::Live, Trace::Deleted);
                 (true, Some("copy erased"))
+            }
+            Operation::Scrub => {
+                let disk = self.nodes[node].disk.as_ref().expect("a running node has a disk");
+                self.ledger.copies.advance(disk.incarnation, None, Trace::Scrubbing, Trace::Scrubbed);
+                (true, Some("files scrubbed"))
             }
             _ => (true, None),
         };
@@ -253,6 +272,7 @@ impl World {
             Operation::Start(group) => format!("starts {}", self.describe(*group)),
             Operation::Stop(group) => format!("stops {}", self.describe(*group)),
             Operation::Erase(group) => format!("erases {}", self.describe(*group)),
+            Operation::Scrub => "scrubs its files".into(),
             Operation::Write(group, _) => format!("initialises {}", self.describe(*group)),
             Operation::ProbeQuorum(group) => format!("probes the quorum of {}", self.describe(*group)),
             Operation::Change(group, epoch, change) => format!("proposes to {change} in epoch {} of {}", epoch.0, self.describe(*group)),
@@ -264,7 +284,7 @@ impl World {
                 }
                 Command::Register { incarnation, .. } => format!("registers disk {incarnation}"),
                 Command::Update { id, spec, target } => {
-                    format!("sets {} to {}, with the target {target:?}", self.describe(*id), spec.placement)
+                    format!("sets {} to {} in {}, with the target {target:?}", self.describe(*id), spec.placement, spec.regions)
                 }
                 command => format!("executes {command:?}"),
             },
@@ -284,13 +304,14 @@ impl Node {
             is_removed: local.replica.is_removed(),
         };
         let names = self.directory().into_iter().flat_map(|directory| directory.nodes.keys());
+        let regions = REGIONS.into_iter().filter(|_| !identity.region.is_empty());
         LocalNode {
             identity: identity.clone(),
             incarnation: disk.incarnation,
             groups: process.replicas.iter().map(|(&group, local)| (group, running_group(local))).collect(),
             unreachable: names.filter(|name| !process.connections[node_index(name)]).cloned().collect(),
             running_jobs: process.jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
-            ..LocalNode::default()
+            regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
         }
     }
 }

@@ -33,6 +33,7 @@ pub fn write_capacity(strategy: Strategy, namespace_count: usize, node_count: us
         find_strategy: concur_decision::find,
         is_per_key: false,
         node_count,
+        regions: Vec::new(),
         cost,
         delay: (ONE_WAY_DELAY, ONE_WAY_DELAY),
         absence_timeout: Duration::from_secs(600),

@@ -3,10 +3,11 @@
 use crate::checkers::ledger::Violation;
 use crate::namespaces::machine::Machine;
 use crate::namespaces::node::{DIRECTORY_ID, Node, node_index};
+use crate::namespaces::residency::is_inside;
 use crate::namespaces::world::World;
 use concur_core::GroupId;
 use concur_directory::{Availability, Holder, Lifecycle, Namespace, NodeState, next_directory_change, plan};
-use concur_peers::{Configuration, Role};
+use concur_peers::{Configuration, Member, Role};
 use concur_replica::MemberState;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,6 +49,9 @@ impl World {
             if listed.incarnation != disk.incarnation || !listed.has_disk() {
                 return Err(format!("{name} has not registered its disk"));
             }
+            if directory.awaits_scrub(name) {
+                return Err(format!("{name} has not scrubbed its files"));
+            }
             if listed.state == NodeState::Leaving && directory.namespaces_on(name).next().is_none() && configuration.voters().len() > 1 {
                 return Err(format!("{name} has not left the cluster"));
             }
@@ -73,12 +77,13 @@ impl World {
         let is_member = |(name, holder): (&String, &Holder)| {
             matches!(holder, Holder::Founder | Holder::Member) && configuration.member_by_name(name).is_some()
         };
+        let pinned_members = history.pinned_members.as_ref().filter(|_| history.intruders.is_empty());
         let pending = match () {
             () if *lifecycle != Lifecycle::Ready => format!("is {lifecycle:?}, with the holders {holders:?}"),
             () if history.latest().is_none_or(|latest| **latest != *configuration) => "has not reported its epoch".into(),
             () if target.is_some() => format!("has not reached its target {target:?}"),
             () if !holders.iter().all(is_member) => format!("has the holders {holders:?}"),
-            () if history.pinned_members.as_ref().is_some_and(|members| *members != namespace.voters()) => {
+            () if pinned_members.is_some_and(|members| *members != namespace.voters()) => {
                 format!("is pinned to {:?}, but has the voters {:?}", history.pinned_members, namespace.voters())
             }
             () => return self.check_members(group, configuration),
@@ -86,9 +91,17 @@ impl World {
         Err(format!("{} {pending}", self.describe(group)))
     }
 
+    /// Whether a member is outside the group's rule and does not vote. One that the configuration lists outside may continue with its copy.
+    fn is_refused(&self, group: GroupId, member: &Member) -> bool {
+        let (node, latest) = (&self.nodes[node_index(&member.name)], self.ledger.groups[&group].latest());
+        let is_outside = |region| latest.is_some_and(|configuration| !is_inside(configuration, region));
+        let has_copy = node.replica(group).is_some_and(|local| local.replica.has_state());
+        !member.role.votes() && is_outside(&node.identity.region) && !(has_copy && is_outside(&member.region))
+    }
+
     /// Checks that every member runs in the latest epoch, in its role, and has the whole history.
     fn check_members(&self, group: GroupId, configuration: &Configuration) -> Result<(), Pending> {
-        for member in &configuration.members {
+        for member in configuration.members.iter().filter(|member| !self.is_refused(group, member)) {
             let pending = |what: String| Err(format!("{} on {} {what}", self.describe(group), member.name));
             let Some(local) = self.nodes[node_index(&member.name)].replica(group) else { return pending("does not run".into()) };
             let (epoch, state) = (local.configuration().epoch, local.replica.role());

@@ -33,6 +33,7 @@ impl World {
         let settings = Settings {
             incarnation: disk.incarnation,
             has_joined_existing: record.has_joined,
+            region: identity.region.clone(),
             order: if record.is_per_key { Ordering::Partial } else { Ordering::Total },
             ..self.replica_settings(group, &record.configuration, me, BootCount(run))
         };
@@ -69,7 +70,10 @@ impl World {
             history.stored_epochs.entry(disk.incarnation).or_insert(record.configuration.epoch);
         }
         history.record_configuration(&Arc::new(record.configuration)).map_err(|violation| self.locate(node, group, violation))?;
+        let hellos: Vec<_> = self.nodes.iter().map(Node::hello).collect();
         let process = self.nodes[node].process.as_mut().expect("the process is running");
+        let connected_hellos = hellos.into_iter().enumerate().filter(|(peer, _)| *peer != node && process.connections[*peer]);
+        connected_hellos.filter_map(|(_, hello)| hello).for_each(|hello| local.offer(hello));
         for (_, id) in local.ids_by_node.clone().into_iter().filter(|(peer, _)| *peer != node && process.connections[*peer]) {
             local.offer(ReplicaEvent::PeerHealth(id, Health::Up));
         }
@@ -257,7 +261,7 @@ impl World {
             Machine::Directory { unchecked_commands, .. } => unchecked_commands
                 .take()
                 .iter()
-                .try_for_each(|(version, command)| self.ledger.record_directory_command(*version, command))?,
+                .try_for_each(|(version, time_ms, command)| self.ledger.record_directory_command(*version, *time_ms, command))?,
             Machine::Namespace { lists, .. } => {
                 for (key, list) in lists.iter().enumerate().filter(|_| out.has_state_changed) {
                     let start = std::mem::replace(&mut local.checked_lengths[key], list.len());
@@ -271,7 +275,12 @@ impl World {
                 }
             }
         }
+        if group != DIRECTORY_ID {
+            self.check_stored_payloads(node, group, out)?;
+            self.check_sent_payloads(node, group, first_epoch, out)?;
+        }
         if has_new_epoch {
+            self.ledger.groups[&group].configurations.get(&epoch).map_or(Ok(()), |next| self.check_newcomers(group, next))?;
             self.note(node, |world| format!("{} enters {}", world.describe(group), describe_epoch(world.ledger.groups[&group].latest())));
         }
         if self.ledger.directory.version != version {

@@ -3,6 +3,7 @@
 use crate::checkers::decisions::Decisions;
 use crate::checkers::ledger::Violation;
 use crate::namespaces::machine::{KEY_COUNT, WriteId};
+use crate::namespaces::residency::Copies;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Strategy, Value, Wire};
 use concur_directory::{Command, Directory, Placement};
@@ -19,6 +20,7 @@ pub(super) struct Ledger {
     /// The command that led to each of its versions.
     directory_commands: Vec<Bytes>,
     pub(super) groups: BTreeMap<GroupId, GroupHistory>,
+    pub(super) copies: Copies,
     writes: Vec<Write>,
     pub(super) acknowledged_count: u64,
 }
@@ -38,6 +40,8 @@ pub(super) struct GroupHistory {
     pub(super) is_removal_forced: bool,
     /// The members to which an operator has pinned it.
     pub(super) pinned_members: Option<BTreeSet<String>>,
+    /// The nodes that an operator has tried to add by hand, although they are outside its rule.
+    pub(super) intruders: BTreeSet<String>,
     is_removed: bool,
     has_initial_command: bool,
     /// For each disk, the lowest epoch and ballot at which it may still vote.
@@ -86,17 +90,17 @@ impl Ledger {
     }
 
     /// Records the command that took a replica of the directory to this version.
-    pub(super) fn record_directory_command(&mut self, version: u64, command: &Bytes) -> Result<(), Violation> {
+    pub(super) fn record_directory_command(&mut self, version: u64, time_ms: u64, command: &Bytes) -> Result<(), Violation> {
         match self.directory_commands.get(version as usize - 1) {
             Some(first) if first == command => return Ok(()),
             Some(_) => return Err(Violation::new("agreement", format!("two commands lead to version {version} of the directory"))),
             None => self.directory_commands.push(command.clone()),
         }
-        self.directory.apply(command, &ApplyContext { time_ms: 0 });
+        self.directory.apply(command, &ApplyContext { time_ms });
         if self.directory.version != version {
             return Err(Violation::new("agreement", format!("version {version} of the directory does not follow from its history")));
         }
-        if let Ok((_, Command::Update { id, target, .. })) = <(Option<u64>, Command)>::from_bytes(command) {
+        if let (_, _, Command::Update { id, target, .. }) = <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied") {
             self.group_mut(id).pinned_members = target;
         }
         for (&id, namespace) in &self.directory.namespaces {
@@ -199,8 +203,9 @@ impl GroupHistory {
             Some(_) => joiners().any(|joiner| is_replaced_by(member, joiner)),
             None => !promoted().any(|successor| is_replaced_by(member, successor)),
         });
-        let (joiners, leavers): (Vec<_>, Vec<_>) =
+        let (mut joiners, mut leavers): (Vec<_>, Vec<_>) =
             (joiners().map(|member| &member.name).collect(), leavers.map(|member| &member.name).collect());
+        [&mut joiners, &mut leavers].into_iter().for_each(|names| names.retain(|name| !self.intruders.contains(*name)));
         let leads_to = |target: &BTreeSet<String>| {
             joiners.iter().all(|name| target.contains(*name)) && !leavers.iter().any(|name| target.contains(*name))
         };

@@ -18,8 +18,8 @@ pub(super) struct WriteId(pub(super) u32);
 pub(super) enum Machine {
     Directory {
         state: Directory,
-        /// The commands that have changed it since the checkers last looked, each with the version after it.
-        unchecked_commands: RefCell<Vec<(u64, Bytes)>>,
+        /// The commands that have changed it since the checkers last looked, each with the version after it and its date.
+        unchecked_commands: RefCell<Vec<(u64, u64, Bytes)>>,
     },
     Namespace {
         /// The applied writes of each key, in order.
@@ -72,7 +72,7 @@ impl StateMachine for Machine {
         match self {
             Self::Directory { state, unchecked_commands } => {
                 let (version, reply) = (state.version, state.apply(command, context));
-                unchecked_commands.get_mut().extend((state.version != version).then(|| (state.version, command.clone())));
+                unchecked_commands.get_mut().extend((state.version != version).then(|| (state.version, context.time_ms, command.clone())));
                 reply
             }
             Self::Namespace { lists, .. } => {

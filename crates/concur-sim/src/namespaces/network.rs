@@ -2,7 +2,7 @@
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
-use crate::namespaces::node::DIRECTORY_ID;
+use crate::namespaces::node::{DIRECTORY_ID, Node};
 use crate::namespaces::world::{Event, World};
 use bytes::Bytes;
 use concur_core::{GroupId, Health};
@@ -72,9 +72,11 @@ impl World {
 
     pub(super) fn update_connections(&mut self, node: usize) {
         let connections: Vec<bool> = (0..self.nodes.len()).map(|peer| self.are_connected(node, peer)).collect();
+        let hellos: Vec<_> = self.nodes.iter().map(Node::hello).collect();
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.connections != connections) else { return };
         for peer in (0..connections.len()).filter(|&peer| peer != node && connections[peer] != process.connections[peer]) {
             for local in process.replicas.values_mut() {
+                hellos[peer].clone().filter(|_| connections[peer]).into_iter().for_each(|hello| local.offer(hello));
                 if let Some(&id) = local.ids_by_node.get(&peer) {
                     local.offer(ReplicaEvent::PeerHealth(id, if connections[peer] { Health::Up } else { Health::Down }));
                 }

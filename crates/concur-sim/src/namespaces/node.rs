@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concur_core::{GroupId, ReplicaId, Ticket, Time};
 use concur_directory::{AdminRequest, Agent, Directory, HostingState, JobId, LeaderView, Operation};
 use concur_peers::{Configuration, Newcomer};
-use concur_replica::{Event, Replica, RequestId, SnapshotCollector, WriteBatch};
+use concur_replica::{Event, PeerIdentity, Replica, RequestId, SnapshotCollector, WriteBatch};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -116,9 +116,9 @@ pub(super) enum DirectoryReader {
 }
 
 impl Node {
-    pub(super) fn new(index: usize) -> Self {
+    pub(super) fn new(index: usize, region: &str) -> Self {
         let name = node_name(index);
-        let identity = Newcomer { peer: format!("{name}:2380"), name, ..Newcomer::default() };
+        let identity = Newcomer { peer: format!("{name}:2380"), name, region: region.into(), ..Newcomer::default() };
         let [down_until, directory_lags_until, slow_engine_until, stale_directory_until] = [Time(0); 4];
         Self {
             identity,
@@ -139,6 +139,12 @@ impl Node {
 
     pub(super) fn replica_mut(&mut self, group: GroupId) -> Option<&mut LocalReplica> {
         self.process.as_mut()?.replicas.get_mut(&group)
+    }
+
+    /// What it declares in a handshake.
+    pub(super) fn hello(&self) -> Option<Event> {
+        let identity = PeerIdentity { region: Some(self.identity.region.clone()), incarnation: self.disk.as_ref()?.incarnation };
+        Some(Event::PeerIdentity(self.identity.name.clone(), identity))
     }
 
     /// Its copy of the directory.

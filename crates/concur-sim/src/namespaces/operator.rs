@@ -3,11 +3,13 @@
 
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::node::{DirectoryReader, JobKey, RunningJob, node_index};
+use crate::namespaces::residency::{REGIONS, is_inside};
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::GroupId;
 use concur_directory::{
-    AdminRequest, Availability, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, Survival,
+    AdminRequest, Availability, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
 };
+use concur_peers::{Change, Newcomer};
 
 /// The names of the namespaces that come and go.
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
@@ -49,13 +51,20 @@ impl World {
         let (active_nodes, draining_nodes) = (nodes_in(NodeState::Active), nodes_in(NodeState::Draining));
         let namespaces: Vec<String> = directory.live_namespaces().map(|(_, namespace)| namespace.name.clone()).collect();
         let free_names: Vec<&str> = NAMES.into_iter().filter(|name| !namespaces.iter().any(|taken| taken == name)).collect();
-        let new_node = self.nodes.iter().find(|node| !node.was_listed).map(|node| node.identity.clone());
+        let new_node = self.nodes.iter().position(|node| !node.was_listed);
         let has_spare_node = active_nodes.len() > ACTIVE_NODES_MIN;
+        if !self.parameters.regions.is_empty() && self.rng.chance(200_000) {
+            let name = self.choose(&namespaces)?;
+            let (rule, replicas) = self.random_rule(&active_nodes);
+            return Some(update(name, |update| {
+                (update.regions, update.placement) = (Some(rule), Some(Placement::Planned { replicas, survive: Survival::Node }))
+            }));
+        }
         Some(match self.rng.below(20) {
             0..8 if !free_names.is_empty() && self.rng.chance(700_000) => {
                 let name = self.choose(&free_names)?;
-                let replicas = self.random_replica_count(active_nodes.len());
-                self.creation(name, replicas)
+                let (rule, replicas) = self.random_rule(&active_nodes);
+                self.restricted_creation(name, replicas, rule)
             }
             0..3 => AdminRequest::RemoveNamespace { name: self.choose(&NAMES)?.into(), force: self.rng.chance(300_000) },
             3..5 => self.choose(&self.creations.clone())?,
@@ -66,11 +75,16 @@ impl World {
                 })
             }
             9..13 => {
-                let (count, mut members) = (self.random_replica_count(active_nodes.len()) as usize, active_nodes);
+                let (name, mut members) = (self.choose(&namespaces)?, active_nodes);
+                let directory = &self.ledger.directory;
+                members.retain(|node| {
+                    directory.namespace(&name).is_some_and(|(_, namespace)| directory.allows_node(&namespace.spec.regions, node))
+                });
+                let count = self.random_replica_count(members.len()) as usize;
                 while members.len() > count {
                     members.remove(self.rng.below(members.len() as u64) as usize);
                 }
-                update(self.choose(&namespaces)?, |update| update.members = Some(members))
+                update(name, |update| update.members = Some(members))
             }
             13..16 if has_spare_node => AdminRequest::DrainNode(self.choose(&active_nodes)?),
             16 if has_spare_node => AdminRequest::RemoveNode { name: self.choose(&active_nodes)?, force: true },
@@ -79,13 +93,70 @@ impl World {
                 let name = self.choose(&draining_nodes)?;
                 AdminRequest::AddNode(self.nodes[node_index(&name)].identity.clone())
             }
-            _ => AdminRequest::AddNode(new_node?),
+            _ => self.addition(new_node?),
         })
+    }
+
+    /// A request to add a node, sometimes under a wrong region.
+    pub(super) fn addition(&mut self, node: usize) -> AdminRequest {
+        let mut newcomer = self.nodes[node].identity.clone();
+        if !newcomer.region.is_empty() && self.rng.chance(300_000) {
+            newcomer.region = self.choose(&REGIONS).map_or(newcomer.region, |(region, _)| region.into());
+        }
+        AdminRequest::AddNode(newcomer)
+    }
+
+    /// Tries to add a node outside a namespace's rule as `concur member add` does, under its true region, a false one or none. Or removes a
+    /// learner that was added like that.
+    pub(super) fn change_members_by_hand(&mut self) -> Option<()> {
+        let replicas = self.nodes.iter().enumerate().flat_map(|(node, machine)| {
+            machine
+                .process
+                .iter()
+                .flat_map(|process| &process.replicas)
+                .map(move |(&group, local)| (node, group, local.run, local.configuration().clone()))
+        });
+        let restricted: Vec<_> = replicas.filter(|(.., configuration)| configuration.allowed_regions.is_some()).collect();
+        let (node, group, run, configuration) = self.choose(&restricted)?;
+        let is_candidate = |name: &String| {
+            self.ledger.directory.nodes.get(name).is_some_and(|listed| listed.has_disk() && listed.state == NodeState::Active)
+        };
+        let identities = self.nodes.iter().map(|machine| machine.identity.clone());
+        let outsiders: Vec<_> =
+            identities.filter(|identity| is_candidate(&identity.name) && !is_inside(&configuration, &identity.region)).collect();
+        let outsider = self.choose(&outsiders)?;
+        let change = match configuration.member_by_name(&outsider.name) {
+            Some(member) if member.role.votes() || !self.ledger.groups[&group].intruders.contains(&member.name) => return None,
+            Some(member) => Change::Remove { id: member.id },
+            None => {
+                let allowed_region = self.choose(configuration.allowed_regions.as_deref()?)?;
+                let region = self.choose(&[allowed_region.clone(), allowed_region, outsider.region.clone(), String::new()])?;
+                self.ledger.group_mut(group).intruders.insert(outsider.name.clone());
+                Change::Add { newcomer: Newcomer { region, ..outsider }, votes: self.rng.chance(700_000) }
+            }
+        };
+        let (key, duties) = (JobKey::Operator(self.next_id()), [[Operation::Change(group, configuration.epoch, change)].into()].into());
+        self.start_job(node, key, RunningJob { duties, replica_run: Some(run), ..RunningJob::default() });
+        Some(())
+    }
+
+    /// A rule, and a number of replicas for which it allows enough of these nodes.
+    fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
+        let jurisdiction = |name: &str| RegionRule::Jurisdiction(name.into());
+        let rules = [RegionRule::Anywhere, jurisdiction("eu"), jurisdiction("us"), RegionRule::Regions(vec!["fra".into(), "nyc".into()])];
+        let rule = self.choose(&rules).filter(|_| !self.parameters.regions.is_empty()).unwrap_or_default();
+        let allowed_count = nodes.iter().filter(|name| self.ledger.directory.allows_node(&rule, name)).count();
+        (rule, self.random_replica_count(allowed_count))
     }
 
     /// A request to create a namespace under a new id.
     pub(super) fn creation(&mut self, name: &str, replicas: u32) -> AdminRequest {
+        self.restricted_creation(name, replicas, RegionRule::Anywhere)
+    }
+
+    fn restricted_creation(&mut self, name: &str, replicas: u32, rule: RegionRule) -> AdminRequest {
         let mut spec = NamespaceSpec::default();
+        spec.regions = rule;
         spec.placement = Placement::Planned { replicas, survive: Survival::Node };
         let (strategy, is_per_key) = (self.parameters.strategy.traits.name.into(), self.parameters.is_per_key);
         let request = AdminRequest::CreateNamespace {

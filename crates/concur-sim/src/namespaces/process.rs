@@ -78,8 +78,10 @@ impl World {
     pub(super) fn follow_directory(&mut self) -> Result<(), Violation> {
         for node in 0..self.nodes.len() {
             let Node { identity, was_listed, is_retired, .. } = &mut self.nodes[node];
+            // A member that an operator adds by hand becomes a node again.
+            let is_intruder = || self.ledger.groups.values().any(|history| history.intruders.contains(&identity.name));
             match (self.ledger.directory.nodes.get(&identity.name), *was_listed) {
-                (Some(listed), _) if *is_retired && !listed.is_explicit => {
+                (Some(listed), _) if *is_retired && !listed.is_explicit && !is_intruder() => {
                     return Err(Violation::new("revived", format!("{} was removed, and is listed again without a request", identity.name)));
                 }
                 (Some(_), _) if *is_retired || !*was_listed => {

@@ -12,7 +12,7 @@ use std::fmt::Write;
 
 /// A sweep of at least this many seeds, with all faults, must cover every fault and transition.
 const COVERING_SEEDS_MIN: u64 = 200;
-const TRANSITIONS: [&str; 15] = [
+const TRANSITIONS: [&str; 19] = [
     "node joined",
     "node removed",
     "directory's voters changed",
@@ -23,7 +23,11 @@ const TRANSITIONS: [&str; 15] = [
     "member removed",
     "snapshot installed",
     "voter rebuilt",
+    "rule changed",
+    "mislabelled member added",
     "copy erased",
+    "files scrubbed",
+    "scrub interrupted",
     "leaver added again",
     "namespace removed",
     "name used again",

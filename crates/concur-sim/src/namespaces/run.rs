@@ -6,12 +6,12 @@ use crate::kind::Ordering;
 use crate::load::Cost;
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::namespaces::operator::NAMES;
+use crate::namespaces::residency::REGIONS;
 use crate::namespaces::world::{Event, FOUNDER_COUNT, PRIMARY_NAME, Parameters, World};
 use crate::outcome::{Outcome, Verdict};
 use crate::panic_guard::catch_panic;
 use crate::schedule::Options;
 use concur_core::Rng;
-use concur_directory::AdminRequest;
 use std::time::Duration;
 
 /// How long the operator and the faults are active.
@@ -48,11 +48,16 @@ fn generate_parameters(options: &Options, rng: &mut Rng) -> Parameters {
     let mut short_or_never = |min| Duration::from_secs(if rng.chance(500_000) { rng.between(min, min + 2) } else { 600 });
     // An idle voter reports only every four seconds, and must not count as absent in between.
     let (absence_timeout, demotion_timeout) = (short_or_never(2), short_or_never(5));
+    let node_count = rng.between(4, 7) as usize;
+    let region_count = if rng.chance(600_000) { node_count } else { 0 };
+    // Half of the machines are in each jurisdiction.
+    let regions = (0..region_count).map(|_| REGIONS[rng.below(4).min(2) as usize].0).collect();
     Parameters {
         strategy: options.strategy,
         find_strategy: options.strategies,
         is_per_key: is_per_key && options.strategy.traits.order == concur_core::Ordering::Partial,
-        node_count: rng.between(4, 7) as usize,
+        node_count,
+        regions,
         cost: Cost { sync: rng.between(200_000, 8_000_000), ..Cost::default() },
         delay: (Duration::from_micros(200), Duration::from_millis(rng.between(1, 20))),
         absence_timeout,
@@ -65,7 +70,8 @@ impl World {
     fn run_phases(&mut self, enabled_faults: &[Fault]) -> Result<(), Violation> {
         self.run_until(|world| world.check_converged())?;
         for node in FOUNDER_COUNT..self.rng.between(4, 5).min(self.nodes.len() as u64) as usize {
-            self.send_request(AdminRequest::AddNode(self.nodes[node].identity.clone()));
+            let request = self.addition(node);
+            self.send_request(request);
             self.run_for(WRITE_INTERVAL)?;
         }
         self.schedule_faults(enabled_faults);
@@ -74,12 +80,17 @@ impl World {
             if let Some(request) = self.rng.chance(400_000).then(|| self.random_request()).flatten() {
                 self.send_request(request);
             }
+            if self.rng.chance(100_000) {
+                self.change_members_by_hand();
+            }
             let name = self.choose(&[PRIMARY_NAME, NAMES[0], NAMES[1]]).unwrap_or(PRIMARY_NAME);
             self.write_to(name);
             self.run_for(WRITE_INTERVAL)?;
+            self.check_audit_log()?;
         }
         self.heal();
         self.check_recovery()?;
+        self.check_audit_log()?;
         self.ledger.groups.values().try_for_each(|history| history.decisions.check_conflicts_ordered())
     }
 

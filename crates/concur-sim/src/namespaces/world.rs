@@ -30,6 +30,8 @@ pub(super) struct Parameters {
     pub(super) is_per_key: bool,
     /// The number of machines, including those that the operator may add.
     pub(super) node_count: usize,
+    /// The region of each machine; empty if the cluster has none.
+    pub(super) regions: Vec<&'static str>,
     pub(super) cost: Cost,
     /// The least and the greatest delay of a message.
     pub(super) delay: (Duration, Duration),
@@ -129,7 +131,7 @@ impl World {
             now: Time(1_000_000_000),
             rng,
             queue: Queue::default(),
-            nodes: (0..parameters.node_count).map(Node::new).collect(),
+            nodes: (0..parameters.node_count).map(|node| Node::new(node, parameters.regions.get(node).unwrap_or(&""))).collect(),
             ledger: Ledger::default(),
             faults: Vec::new(),
             sides: vec![false; parameters.node_count],
@@ -144,8 +146,8 @@ impl World {
             parameters,
         };
         let founder = |node: usize| {
-            let Newcomer { name, peer, .. } = world.nodes[node].identity.clone();
-            Member { id: ReplicaId(node as u8), name, peer, weight: 1, incarnation: world.next_id(), ..Member::default() }
+            let Newcomer { name, peer, region, .. } = world.nodes[node].identity.clone();
+            Member { id: ReplicaId(node as u8), name, peer, region, weight: 1, incarnation: world.next_id(), ..Member::default() }
         };
         let founders: Vec<Member> = (0..FOUNDER_COUNT).map(founder).collect();
         let mut configuration = Configuration::initial(world.parameters.strategy.traits.name, founders.clone());

@@ -24,7 +24,7 @@ pub(super) struct Defect {
     pub(super) edits: Vec<Edit>,
 }
 
-/// The check that must fail with the defect.
+/// The check that must fail with the defect, or pass despite it.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Check {
@@ -32,6 +32,8 @@ pub(super) enum Check {
     Sweep(String),
     /// Arguments of `cargo test`.
     Test(String),
+    /// Flags of a `concur check` that must pass, because the defect removes only one of two redundant safeguards.
+    Nothing(String),
 }
 
 #[derive(Debug, Deserialize)]
@@ -110,7 +112,9 @@ impl Sources {
     pub(super) fn validate_check(&self, defect: &Defect) -> Result<()> {
         let name = &defect.name;
         match &defect.caught_by {
-            Check::Sweep(flags) => ensure!(flags.starts_with("--strategy "), "defect {name}: a sweep begins with `--strategy NAME`"),
+            Check::Sweep(flags) | Check::Nothing(flags) => {
+                ensure!(flags.starts_with("--strategy "), "defect {name}: a sweep begins with `--strategy NAME`")
+            }
             Check::Test(arguments) => {
                 let ["-p", package, .., filter] = arguments.split_whitespace().collect::<Vec<_>>()[..] else {
                     bail!("defect {name}: a test has the form `-p CRATE [--lib | --test BINARY] TEST`");

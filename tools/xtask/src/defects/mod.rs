@@ -18,6 +18,8 @@ use std::time::Instant;
 
 /// A defect that makes its check hang counts as not caught.
 const CHECK_TIMEOUT: &str = "30m";
+/// The maximum number of seeds that a defect must survive, if it is expected to.
+const SURVIVAL_SEEDS_MAX: u64 = 500;
 
 /// The `defects` step of `cargo xtask ci`: every snippet occurs exactly once in its crate, and every named test exists.
 pub(crate) fn check_snippets() -> Result<()> {
@@ -68,7 +70,9 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result
     for (number, defect) in pending.iter().enumerate() {
         let start = Instant::now();
         let result = try_defect(defect, &sources, seeds)?;
-        let text = result.as_ref().map_or_else(|reason| format!("NOT CAUGHT: {reason}"), |check| format!("caught by {check}"));
+        let (failure, success) =
+            if matches!(defect.caught_by, Check::Nothing(_)) { ("NOT SURVIVED", "survived") } else { ("NOT CAUGHT", "caught by") };
+        let text = result.as_ref().map_or_else(|reason| format!("{failure}: {reason}"), |check| format!("{success} {check}"));
         println!("{}/{} {}: {text} ({} s)", number + 1, pending.len(), defect.name, start.elapsed().as_secs());
         match result {
             Ok(check) => writeln!(journal, "{} {check}", journal_key(defect))?,
@@ -76,7 +80,7 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result
         }
     }
     println!("{} passed, {} failed", defects.len() - missed_defects.len(), missed_defects.len());
-    ensure!(missed_defects.is_empty(), "these defects were not caught:\n  {}", missed_defects.join("\n  "));
+    ensure!(missed_defects.is_empty(), "these defects were not caught, or did not survive as expected:\n  {}", missed_defects.join("\n  "));
     Ok(())
 }
 
@@ -130,18 +134,24 @@ fn check_baseline(defects: &[&Defect]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the check that caught the defect, or the reason why none did.
+/// Returns the check that caught the defect, or that it survived as expected. Otherwise returns what happened instead.
 fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<String, String>> {
     let files = sources.apply(defect)?;
     files.iter().try_for_each(|(path, _, defective_text)| std::fs::write(path, defective_text))?;
+    let seeds = if matches!(defect.caught_by, Check::Nothing(_)) { seeds.min(SURVIVAL_SEEDS_MAX) } else { seeds };
     let mut check = match &defect.caught_by {
-        Check::Sweep(flags) => cargo(&format!("run -q -p concur-sim --example check -- {flags} --seeds {seeds} --first-violation")),
+        Check::Sweep(flags) | Check::Nothing(flags) => {
+            cargo(&format!("run -q -p concur-sim --example check -- {flags} --seeds {seeds} --first-violation"))
+        }
         Check::Test(arguments) => cargo(&format!("test {arguments}")),
     };
     let (code, output) = check.capture()?;
     files.iter().try_for_each(|(path, original, _)| std::fs::write(path, original))?;
     std::fs::write(log_path(defect), &output)?;
     let verdict = parse_verdict(code, &output);
+    if matches!(defect.caught_by, Check::Nothing(_)) {
+        return Ok(if code == Some(0) { Ok(format!("{seeds} seeds")) } else { Err(verdict.unwrap_or_else(|reason| reason)) });
+    }
     if let (Check::Sweep(flags), Ok(violation)) = (&defect.caught_by, &verdict) {
         let seed = violation.rsplit(' ').next().unwrap_or_default();
         let replay = format!("{flags} --first {seed} --seeds 1 --first-violation");

@@ -9,8 +9,10 @@ use crate::directory::directory_id;
 use crate::ids::member_id;
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
+use crate::region::is_valid_region;
 use concur_peers::{DiskRecord, DiskReport, Member, Role};
 use concur_proto::concur::peer::v1::{Hello, Membership};
+use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -116,7 +118,7 @@ impl SharedPeerState {
     /// Admits a peer on an incoming or outgoing connection, or returns the rejection. Persists the identity of the peer's disk before any
     /// of its messages is processed.
     pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<PeerInfo, HelloRejection> {
-        let new_attributes = {
+        let (name, new_attributes) = {
             let directory = lock(&self.directory);
             let (peer, disk_record) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
             directory.check_removed(&self.local_identity, hello, &disk_record)?;
@@ -131,14 +133,16 @@ impl SharedPeerState {
                 return Err(HelloRejection { kind: RejectionKind::Other, reason });
             }
             self.disk_history.record_start(hello.node, &disk_report_of(hello));
-            self.learn_attributes(&directory, hello)
+            (peer.name.clone(), self.learn_attributes(&directory, hello))
         };
         self.disk_history.persist().await;
         self.attributes.persist().await;
         for (node, attributes) in new_attributes {
             let _ = self.inbox.send(PeerEvent::Attributes(node, attributes)).await;
         }
-        Ok(PeerInfo { feature_level: hello.level, cluster_id: hello.cluster_id })
+        let region = hello.region.as_ref().map(|region| if is_valid_region(region) { region.clone() } else { String::new() });
+        let identity = PeerIdentity { region, incarnation: hello.incarnation };
+        Ok(PeerInfo { name, identity, feature_level: hello.level, cluster_id: hello.cluster_id })
     }
 
     /// Rejects a dialling peer from another cluster that has the same token and member names. Any one proof is enough: the stored cluster
@@ -208,6 +212,7 @@ impl SharedPeerState {
             reverse: false,
             grpc_version: GRPC_VERSION,
             accepts_fragments: true,
+            region: Some(identity.region.clone()),
             rules: directory.groups.iter().map(decision_rules::to_message).collect(),
             members: other_members.map(attributes::to_message).collect(),
         }
@@ -370,6 +375,7 @@ mod tests {
             disk: DiskReport { incarnation: 1, boot_count: 1, nonce: 1, log_end: Some(0) },
             client_urls: Vec::new(),
             peer_address: String::new(),
+            region: String::new(),
             feature_level: FEATURE_LEVEL,
             display_name: String::new(),
         };

@@ -294,6 +294,9 @@ impl Thrifty {
 /// Sends a link's queue if it is due. Voters that get the same body share the encoding in `last_encoded`.
 fn send_due_queue(to: ReplicaId, link: &mut Link, last_encoded: &mut Option<(Envelope, Bytes)>, cx: &Context, out: &mut Output) {
     let Some((body, is_deferrable)) = link.take_due(cx.now) else { return };
+    if cx.payload_recipients(ReplicaSet::one(to)).is_empty() {
+        return;
+    }
     let envelope = Envelope { group: cx.settings.config.group, epoch: cx.epoch(), body };
     let bytes = last_encoded.take().filter(|(last, _)| *last == envelope).map_or_else(|| envelope.encode(), |(_, bytes)| bytes);
     out.deferrable_sends.extend(is_deferrable.then_some(out.sends.len()));

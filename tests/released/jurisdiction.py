@@ -1,0 +1,141 @@
+#!/usr/bin/env python3
+"""Upgrades a cluster in which an old release has put two of a namespace's three voters outside its jurisdiction.
+
+usage: jurisdiction.py OLD NEW     (two `concur` binaries)
+
+Checks that the namespace serves after every step of a rolling upgrade and of one rollback, that the two voters are reported and keep their data,
+that no further member can be added outside, that a lost disk outside is not filled again, and that both can be replaced. Needs etcdctl.
+"""
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
+import testkit
+
+if len(sys.argv) != 3:
+    sys.exit(__doc__)
+MARK = "MARKED-VALUE"
+INSIDE, OUTSIDE = ("n1", "n2", "n3"), ("n4", "n5")
+
+old, new = (os.path.realpath(program) for program in sys.argv[1:])
+scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
+members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name in INSIDE + OUTSIDE}
+checks, wait_for, written = testkit.Checks(), testkit.wait_for, []
+system_file = Path(scratch.name, "system.toml")
+
+
+def peer(name):
+    return members[name].peer_url.removeprefix("http://")
+
+
+def start(name, program):
+    """The members outside have no file and name no region, because the old release has no flag for it."""
+    member = members[name]
+    if name in INSIDE:
+        member.spawn([program, "serve", "--config", str(system_file), "--name", name, "--data-dir", member.data_dir])
+    else:
+        member.start([program, "serve", "--initial-cluster-state", "existing"], [members["n1"], members["n2"], member])
+
+
+def concur(*args, program=new, at="n1"):
+    return subprocess.run([program, *args, "--endpoints", members[at].client], capture_output=True, text=True)
+
+
+def patients(*args, **options):
+    return concur(*args, "--namespace", "patients", **options)
+
+
+def succeed(*args, **options):
+    return wait_for(" ".join(args), lambda: (result := patients(*args, **options)).returncode == 0 and result).stdout
+
+
+def voters():
+    return sorted(member["name"] for member in json.loads(succeed("members", "-o", "json")) if member["role"] == "voter")
+
+
+def write_and_read(step, holders):
+    """Writes a key, and waits until each holder's own copy has it."""
+    written.append(f"key-{len(written):02}")
+    succeed("put", written[-1], MARK, program=old)
+    for name in holders:
+        wait_for(f"{name} to get the write {step}", lambda name=name: MARK in patients("get", written[-1], "--level", "eventual", program=old, at=name).stdout)
+
+
+def restart(name, program):
+    members[name].stop()
+    start(name, program)
+    members[name].wait_until_serving()
+    write_and_read(f"after the restart of {name}", ("n1", *OUTSIDE))
+
+
+def has_mark(name):
+    return subprocess.run(["grep", "-rqa", MARK, members[name].data_dir]).returncode == 0
+
+
+def expect_report(step, text):
+    for name in OUTSIDE:
+        checks.expect(f"{name} is reported {step}", f"excludes {name}, which is in the region us (allowed regions: eu); {name} keeps its copy" in text, text)
+
+
+def expect_refusal(step):
+    result = patients("member", "add", "n6", "127.0.0.1:1", "--region", "us", "--wait", "false")
+    checks.expect(f"a member outside is refused {step}", result.returncode != 0 and "jurisdiction" in result.stderr, result.stderr)
+
+
+try:
+    tables = [f'[[members]]\nname = "{name}"\nregion = "eu"\npeer = "{peer(name)}"\nclient = "{members[name].client}"\n' for name in INSIDE]
+    tables.append('[regions.eu]\njurisdiction = "EU"\n[[namespace]]\nname = "patients"\nmembers = ["n1"]\njurisdiction = "EU"\n')
+    system_file.write_text("".join(tables))
+    for name in INSIDE:
+        start(name, old)
+    write_and_read("of the old release", ["n1"])
+    for name in OUTSIDE:
+        addition = ("member", "add", name, peer(name), "--client-url", members[name].client, "--region", "us", "--wait", "false")
+        succeed(*addition, program=old)
+        wait_for(f"default to add {name}", lambda addition=addition: concur(*addition, "--namespace", "default", program=old).returncode == 0)
+        start(name, old)
+        members[name].wait_until_serving()
+        wait_for(f"{name} to vote", lambda name=name: name in voters())
+    write_and_read("outside the jurisdiction", OUTSIDE)
+
+    restart("n1", new)
+    expect_report("below feature level 4", succeed("members"))
+    expect_refusal("below feature level 4")
+    for name, program in [("n4", new), ("n4", old), ("n1", old), *((name, new) for name in members)]:
+        restart(name, program)
+
+    wait_for("the directory to be founded", lambda: '"directory_voter": true' in concur("node", "list", "-o", "json").stdout)
+    expect_report("by `concur members`", succeed("members"))
+    expect_report("by `concur status`", concur("status").stdout)
+    expect_refusal("at feature level 4")
+    write_and_read("after the upgrade", OUTSIDE)
+    checks.expect_eq("the upgrade removes no voter", ["n1", *OUTSIDE], voters())
+    for name in OUTSIDE:
+        checks.expect_eq(f"{name} has every key", len(written), succeed("get", "key-", "--prefix", "--level", "eventual", program=old, at=name).count(MARK))
+
+    members["n5"].stop()
+    shutil.rmtree(members["n5"].data_dir)
+    start("n5", new)
+    rebuild = concur("member", "replace", "n5", "--wait-time", "60")
+    checks.expect("rebuilding a member outside ends with the reason", rebuild.returncode != 0 and "n5 gets no data" in rebuild.stderr, rebuild.stderr)
+    write_and_read("without n5", ["n4"])
+
+    for leaver, successor in (("n5", "n2"), ("n4", "n3")):
+        result = patients("member", "replace", leaver, successor, peer(successor), "--region", "eu", "--wait-time", "60")
+        checks.expect(f"{successor} replaces {leaver}", result.returncode == 0, result.stderr)
+    write_and_read("after the replacements", INSIDE)
+    checks.expect_eq("all voters are inside", list(INSIDE), voters())
+    checks.expect("no member is reported", "warning" not in succeed("members"))
+    checks.expect_eq("no write is lost", len(written), succeed("get", "key-", "--prefix").count(MARK))
+    checks.expect("the new disk of n5 never had the data", has_mark("n2") and not has_mark("n5"))
+finally:
+    if checks.failed or sys.exception():
+        for member in members.values():
+            if member.process:
+                print(f"-- {member.name}\n{member.log_tail()}")
+checks.finish()

@@ -1,0 +1,62 @@
+//! A namespace with a `jurisdiction` in the configuration file: which nodes may get its data, and who may change that.
+
+use super::Fleet;
+use concur_testkit::CommandExt;
+use std::path::Path;
+
+const SECTIONS: &str = r#"
+[regions.fra]
+jurisdiction = "EU"
+[regions.nyc]
+jurisdiction = "US"
+[[link]]
+between = ["fra", "nyc"]
+round_trip = "20 ms"
+[[namespace]]
+name = "patients"
+members = ["n0", "n1"]
+jurisdiction = "EU"
+"#;
+const MARK: &str = "MARKED-VALUE";
+
+fn contains_mark(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| contains_mark(&entry.path())),
+        Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(MARK)),
+    }
+}
+
+#[test]
+fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
+    let mut fleet = Fleet::in_regions("jurisdiction", &["fra", "fra", "nyc"], SECTIONS);
+    (0..3).for_each(|i| fleet.cluster.start(i));
+    fleet.retry(&format!("put name {MARK} -n patients"));
+    let has_directory = || fleet.retry("node list -o json").contains(r#""directory_voter": true"#);
+    fleet.cluster.wait_for("the cluster to found its directory", || has_directory().then_some(()));
+    let newcomer = format!("n2 {} -n patients", fleet.cluster.peer_address(2));
+    fleet.command(&format!("member add {newcomer} --region nyc")).assert_fails_with(3, &["jurisdiction", "n2", "nyc", "fra"]);
+    fleet.command(&format!("member replace n1 {newcomer}")).assert_fails_with(3, &["jurisdiction", "n2, which has no region"]);
+
+    let refusal = "excludes n2, which is in the region nyc (allowed regions: fra); n2 gets no data";
+    fleet.command(&format!("member add {newcomer} --region fra")).assert_fails_with(1, &[refusal]);
+    fleet.cluster.process(2).wait_for_log(refusal);
+    assert!(fleet.run("members -n patients").contains(refusal));
+    fleet.run(&format!("put other {MARK} -n patients"));
+    assert!(!contains_mark(&fleet.cluster.data_dir(2)));
+
+    fleet.cluster.kill(2);
+    let relabelled_file = fleet.cluster.dir().join("relabelled.toml");
+    let text = std::fs::read_to_string(fleet.cluster.dir().join("system.toml")).unwrap();
+    std::fs::write(&relabelled_file, text.replace(r#"region = "nyc""#, r#"region = "fra""#)).unwrap();
+    let mut relabelled = crate::concur();
+    relabelled.args(["serve", "--name", "n2", "--config"]).arg(relabelled_file).arg("--data-dir").arg(fleet.cluster.data_dir(2));
+    relabelled.assert_fails_with(1, &["this node is in the region nyc, but its file or flags say fra"]);
+
+    // The file still has the jurisdiction when the members restart.
+    fleet.run("namespace set patients --any-region --wait false");
+    fleet.cluster.wait_for("the rule to be lifted", || (!fleet.retry("members -n patients").contains("warning")).then_some(()));
+    (0..2).for_each(|i| fleet.cluster.kill(i));
+    (0..3).for_each(|i| fleet.cluster.start(i));
+    fleet.cluster.wait_for("n2 to get the data", || contains_mark(&fleet.cluster.data_dir(2)).then_some(()));
+    assert!(!fleet.retry("members -n patients").contains("warning"));
+}
