@@ -27,6 +27,8 @@ mod group_threads;
 mod identity;
 mod lab;
 mod large_requests;
+#[cfg(target_os = "linux")]
+mod locks;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory_limits;

@@ -28,6 +28,7 @@ mod kv;
 mod lab;
 mod learn;
 mod lease;
+mod lock;
 mod logs;
 mod maintenance;
 mod measurements;
@@ -79,6 +80,11 @@ enum Command {
     Txn(txn::TxnArgs),
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
+    Lock(lock::LockArgs),
+    Elect(lock::ElectArgs),
+    /// Internal: ends the command of `concur lock` in time
+    #[command(hide = true)]
+    LockWatchdog,
     Compact(maintenance::CompactArgs),
     #[command(subcommand)]
     Alarm(maintenance::AlarmCommand),
@@ -143,6 +149,9 @@ impl Command {
             Self::Watch(command) => command.run(),
             Self::Txn(command) => command.run(),
             Self::Lease(command) => command.run(),
+            Self::Lock(command) => command.run(),
+            Self::Elect(command) => command.run(),
+            Self::LockWatchdog => lock::run_watchdog(),
             Self::Compact(command) => command.run(),
             Self::Alarm(command) => command.run(),
             Self::User(command) => command.run(),

@@ -30,14 +30,20 @@ pub struct Lease {
 impl Lease {
     /// Grants a lease, and keeps it alive.
     pub(crate) async fn grant(store: &Store, ttl: Duration) -> Result<Self, ClientError> {
+        Self::grant_with_delay(store, ttl, Duration::ZERO).await
+    }
+
+    /// Grants a lease that lasts for `ttl` and `delay`, and renews it often enough for `ttl` alone.
+    pub(crate) async fn grant_with_delay(store: &Store, ttl: Duration, delay: Duration) -> Result<Self, ClientError> {
         // The store counts TTLs in whole seconds.
-        let ttl_s = i64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(i64::MAX);
+        let whole_ttl = Duration::from_secs(u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX));
+        let ttl_s = i64::try_from(whole_ttl.saturating_add(delay).as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let sent_at = now();
         let Reply::LeaseGranted { id, ttl_s, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?.value else {
             return Err(ClientError::Malformed("the reply does not match the request"));
         };
         let (sender, expiry) = watch::channel(expiry_time(sent_at, ttl_s));
-        let keep_alive_task = tokio::spawn(keep_alive(store.clone(), id, sender));
+        let keep_alive_task = tokio::spawn(keep_alive(store.clone(), id, delay, sender));
         Ok(Self { store: store.clone(), id, expiry, keep_alive_task, is_revoked: false })
     }
 
@@ -53,9 +59,28 @@ impl Lease {
 
     /// Waits until the client no longer holds the lease: it expired or was revoked, or no renewal succeeded in time.
     pub async fn lost(&self) {
+        self.wait_until_remaining(Duration::ZERO).await;
+    }
+
+    /// The time until the holder must consider the lease expired.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.expiry.borrow().saturating_sub(now())
+    }
+
+    /// Waits until more than `margin` remains, or the lease is lost.
+    pub(crate) async fn wait_until_renewed(&self, margin: Duration) {
+        let mut expiry = self.expiry.clone();
+        tokio::select! {
+            true = async { expiry.wait_for(|expires_at| expires_at.saturating_sub(now()) > margin).await.is_ok() } => {}
+            () = self.lost() => {}
+        }
+    }
+
+    /// Waits until at most `margin` remains.
+    pub(crate) async fn wait_until_remaining(&self, margin: Duration) {
         let mut expiry = self.expiry.clone();
         loop {
-            let remaining_time = expiry.borrow_and_update().saturating_sub(now());
+            let remaining_time = expiry.borrow_and_update().saturating_sub(now()).saturating_sub(margin);
             if remaining_time.is_zero() {
                 return;
             }
@@ -74,9 +99,11 @@ impl Lease {
     ///
     /// As for [`Store::execute`]. A lease that has already expired is not an error.
     pub async fn revoke(mut self) -> Result<(), ClientError> {
-        self.is_revoked = true;
         self.keep_alive_task.abort();
-        send_revoke(&self.store, self.id).await
+        let result = send_revoke(&self.store, self.id).await;
+        // If this future is dropped earlier, the lease is revoked in the background.
+        self.is_revoked = true;
+        result
     }
 }
 
@@ -92,7 +119,7 @@ impl Drop for Lease {
     }
 }
 
-async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
+pub(crate) async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
     match store.execute(Command::LeaseRevoke { id }).await {
         Ok(_) | Err(ClientError::Store(KvError::LeaseNotFound)) => Ok(()),
         Err(error) => Err(error),
@@ -100,8 +127,8 @@ async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
 }
 
 /// Renews a lease until it is lost.
-async fn keep_alive(store: Store, id: LeaseId, expiry: watch::Sender<Duration>) {
-    let mut renewal_delay = expiry.borrow().saturating_sub(now()) / RENEWALS_PER_TTL;
+async fn keep_alive(store: Store, id: LeaseId, delay: Duration, expiry: watch::Sender<Duration>) {
+    let mut renewal_delay = expiry.borrow().saturating_sub(now()).saturating_sub(delay) / RENEWALS_PER_TTL;
     loop {
         tokio::time::sleep(renewal_delay).await;
         let sent_at = now();
@@ -113,8 +140,13 @@ async fn keep_alive(store: Store, id: LeaseId, expiry: watch::Sender<Duration>) 
             Ok(Ok(response)) => match response.value {
                 Reply::LeasesRenewed { ttls_s, .. } if ttls_s.first().is_some_and(|&ttl_s| ttl_s > 0) => {
                     let expires_at = expiry_time(sent_at, ttls_s[0]);
+                    // The process may have been paused, and reported the loss already.
+                    if now() >= *expiry.borrow() {
+                        break;
+                    }
                     expiry.send_replace(expires_at);
-                    expires_at.saturating_sub(sent_at) / RENEWALS_PER_TTL
+                    (expires_at.saturating_sub(sent_at).saturating_sub(delay) / RENEWALS_PER_TTL)
+                        .saturating_sub(now().saturating_sub(sent_at))
                 }
                 _ => break,
             },

@@ -22,7 +22,7 @@
 //! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`.
 //!
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
-//! resource that it protects.
+//! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
 //!
 //! Each read specifies its [`Freshness`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
 //! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
@@ -37,6 +37,7 @@ mod aliases;
 mod cache;
 mod client;
 pub mod directory;
+mod election;
 mod erasure;
 mod error;
 mod lease;
@@ -53,11 +54,13 @@ pub use cache::{Cache, CacheOptions, Cached};
 pub use client::{Client, Options, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv as kv;
+pub use concur_kv::lock::{Leader, LockMode, Sequencer};
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use concur_tls as tls;
+pub use election::LeaderObserver;
 pub use erasure::Erased;
 pub use error::ClientError;
 pub use lease::Lease;
-pub use lock::{FencingToken, Lock};
+pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState};
 pub use store::Store;
 pub use watch::{Change, Watch, Watcher};

@@ -1,17 +1,22 @@
-//! A distributed lock, implemented as a key attached to its holder's lease.
+//! Distributed locks: exclusive, shared and counted. The client runs the rules of [`concur_kv::lock`] itself, with a lease per acquisition.
 //!
 //! A paused process cannot know that it has lost its lock, so a lock alone does not protect a resource. Each holder has a [`FencingToken`]:
 //! the resource remembers the largest token that it has seen, and rejects requests with a smaller one.
 
-use crate::lease::Lease;
+use crate::lease::{Lease, send_revoke};
 use crate::{ClientError, Level, Store, Watch};
 use bytes::Bytes;
-use concur_kv::{Compare, LeaseId, Op, OpReply, Put, RangeQuery, Relation, Target, Txn};
+use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::{KvError, LeaseId, RangeQuery, Revision, Txn};
 use std::fmt;
+use std::num::NonZeroU32;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// The interval at which a waiting client polls the lock, unless its watch fires first.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a waiter polls if it cannot watch, and retries after a transient error.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which a waiter reads again without a wakeup, because the member that serves its watch may be cut off.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The token that a lock's holder presents to the protected resource. Every later holder of the same lock has a larger token. This also
 /// holds across a restore from a snapshot, for up to a thousand reconfigurations after the snapshot.
@@ -36,36 +41,190 @@ impl fmt::Display for FencingToken {
     }
 }
 
+/// How to acquire a lock. Start from [`LockOptions::new`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct LockOptions {
+    /// Who may hold the lock at the same time.
+    pub mode: LockMode,
+    /// How long the holder relies on the lock after it sent its last successful renewal.
+    pub ttl: Duration,
+    /// How much longer the lock stays taken if its holder fails. The holder is in [jeopardy](LockState::Jeopardy) meanwhile.
+    pub lock_delay: Duration,
+    /// How long to wait; zero only tries, and `None` has no limit.
+    pub wait_time: Option<Duration>,
+    value: Bytes,
+    /// Whether the caller cannot use the key alone instead of the queue.
+    needs_queue: bool,
+}
+
+impl LockOptions {
+    /// An exclusive lock without lock-delay, and no limit on the wait.
+    pub fn new(ttl: Duration) -> Self {
+        Self { mode: LockMode::Exclusive, ttl, lock_delay: Duration::ZERO, wait_time: None, value: Bytes::new(), needs_queue: false }
+    }
+
+    /// Sets [`mode`](Self::mode).
+    #[must_use]
+    pub fn with_mode(self, mode: LockMode) -> Self {
+        Self { mode, ..self }
+    }
+
+    /// Sets [`lock_delay`](Self::lock_delay).
+    #[must_use]
+    pub fn with_lock_delay(self, lock_delay: Duration) -> Self {
+        Self { lock_delay, ..self }
+    }
+
+    /// Sets [`wait_time`](Self::wait_time).
+    #[must_use]
+    pub fn with_wait_time(self, wait_time: Duration) -> Self {
+        Self { wait_time: Some(wait_time), ..self }
+    }
+
+    pub(crate) fn exclusive_with(self, value: Bytes) -> Self {
+        Self { mode: LockMode::Exclusive, value, needs_queue: true, ..self }
+    }
+}
+
+/// Why a lock was not acquired.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LockError {
+    /// The wait time has passed.
+    #[error("the lock is held by another client, and the wait time has passed")]
+    Busy,
+    /// The holders of a counted lock use another limit.
+    #[error("the lock's holders use the limit {0}; use the same")]
+    LimitConflict(NonZeroU32),
+    /// A request failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// What a holder knows about its lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LockState {
+    /// The last renewal was sent within the time to live.
+    Held,
+    /// The time to live has passed, but not the lock-delay: start no new work. A renewal makes the lock held again.
+    Jeopardy,
+    /// Another client may hold the lock. This state is final.
+    Lost,
+}
+
 /// A lock that is held until it is dropped or its lease is lost.
 #[derive(Debug)]
 pub struct Lock {
-    lease: Lease,
-    token: FencingToken,
+    contender: Contender,
+    sequencer: Sequencer,
+    lock_delay: Duration,
 }
 
 impl Lock {
     /// The fencing token, which each request to the protected resource must carry.
     pub fn token(&self) -> FencingToken {
-        self.token
+        let (epoch, revision) = self.sequencer.token();
+        FencingToken { epoch, revision }
     }
 
-    /// Whether the client still holds the lock; see [`Lease::is_held`].
+    /// The proof of this acquisition, for [`Store::check`] or to [guard](Sequencer::guard) a transaction.
+    pub fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
+    }
+
+    /// Whether the state is [`LockState::Held`].
     pub fn is_held(&self) -> bool {
-        self.lease.is_held()
+        self.state() == LockState::Held
     }
 
-    /// Waits until the client no longer holds the lock; see [`Lease::lost`].
+    /// The current state.
+    pub fn state(&self) -> LockState {
+        match self.remaining() {
+            Duration::ZERO => LockState::Lost,
+            remaining if remaining <= self.lock_delay => LockState::Jeopardy,
+            _ => LockState::Held,
+        }
+    }
+
+    /// The time until the lock is lost, unless a renewal succeeds.
+    pub fn remaining(&self) -> Duration {
+        self.contender.lease.remaining()
+    }
+
+    /// Waits until the state differs from `seen` or is [`LockState::Lost`], and returns it. Cancel-safe.
+    pub async fn changed(&self, seen: LockState) -> LockState {
+        loop {
+            match self.state() {
+                LockState::Held if seen == LockState::Held => self.contender.lease.wait_until_remaining(self.lock_delay).await,
+                LockState::Jeopardy if seen == LockState::Jeopardy => self.contender.lease.wait_until_renewed(self.lock_delay).await,
+                state => return state,
+            }
+        }
+    }
+
+    /// Waits until the lock is [lost](LockState::Lost); see [`Lease::lost`].
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        self.contender.lease.lost().await;
     }
 
-    /// Releases the lock for the next waiting client.
+    /// Replaces the value that observers of the election see. Returns false if this client does not lead.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::txn`].
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
+        let Some(txn) = self.sequencer.proclaim(value.into()) else { return Ok(false) };
+        Ok(self.contender.cleanup.store.txn(txn).await?.value.succeeded)
+    }
+
+    /// Releases the lock for the next waiting client, without its lock-delay. If this is cancelled, it continues in the background.
     ///
     /// # Errors
     ///
     /// As for [`Lease::revoke`].
     pub async fn release(self) -> Result<(), ClientError> {
-        self.lease.revoke().await
+        self.contender.leave().await
+    }
+}
+
+/// A lease that waits for a lock or holds it. Dropping it leaves the queue.
+#[derive(Debug)]
+struct Contender {
+    lease: Lease,
+    cleanup: Cleanup,
+}
+
+impl Contender {
+    async fn leave(self) -> Result<(), ClientError> {
+        let Self { lease, mut cleanup } = self;
+        lease.revoke().await?;
+        if let Some(txn) = cleanup.txn.clone() {
+            cleanup.store.txn(txn).await?;
+        }
+        cleanup.txn = None;
+        Ok(())
+    }
+}
+
+/// Frees a jointly held key in the background, unless [`Contender::leave`] has done so.
+#[derive(Debug)]
+struct Cleanup {
+    store: Store,
+    lease: LeaseId,
+    txn: Option<Txn>,
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        if let (Some(txn), Ok(runtime)) = (self.txn.take(), tokio::runtime::Handle::try_current()) {
+            let (store, lease) = (self.store.clone(), self.lease);
+            runtime.spawn(async move {
+                send_revoke(&store, lease).await?;
+                store.txn(txn).await
+            });
+        }
     }
 }
 
@@ -89,16 +248,7 @@ impl Store {
     /// # }
     /// ```
     pub async fn lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
-        let key = key.into();
-        loop {
-            let lease = Lease::grant(self, ttl).await?;
-            while lease.is_held() {
-                match self.try_acquire(&key, lease.id()).await? {
-                    Ok(token) => return Ok(Lock { lease, token }),
-                    Err(revision) => self.wait_for_change(&key, revision).await,
-                }
-            }
-        }
+        self.acquire(key, LockOptions::new(ttl)).await.map_err(LockError::into_client_error)
     }
 
     /// Acquires the lock `key` if it is free; returns `None` if it is held.
@@ -107,48 +257,121 @@ impl Store {
     ///
     /// As for [`lock`](Self::lock).
     pub async fn try_lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
-        let lease = Lease::grant(self, ttl).await?;
-        match self.try_acquire(&key.into(), lease.id()).await? {
-            Ok(token) => Ok(Some(Lock { lease, token })),
-            Err(_) => Ok(None),
+        match self.acquire(key, LockOptions::new(ttl).with_wait_time(Duration::ZERO)).await {
+            Err(LockError::Busy) => Ok(None),
+            result => result.map(Some).map_err(LockError::into_client_error),
         }
     }
 
-    /// Tries to acquire a lock with a lease. On failure, returns the store revision at which another client held it.
-    async fn try_acquire(&self, key: &Bytes, lease: LeaseId) -> Result<Result<FencingToken, u64>, ClientError> {
-        let is_free = Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
-        let put = Op::Put(Put { key: key.clone(), lease, ..Put::default() });
-        let read_holder = Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() });
-        let txn = self.txn(Txn { compare: vec![is_free], success: vec![put], failure: vec![read_holder] }).await?.value;
-        if let (false, Some(OpReply::Range(range))) = (txn.succeeded, txn.replies.first())
-            && range.kvs.first().is_none_or(|kv| kv.lease != lease)
-        {
-            return Ok(Err(revision_to_u64(txn.revision.0)));
+    /// Acquires an exclusive lock, a shared one or a semaphore's permit, in order of arrival. Dropping the future leaves the queue.
+    ///
+    /// A waiter keeps its place through failures for as long as its lease lasts, and then joins again with a new one. An exclusive lock
+    /// uses only the key `name`, without a queue, if the namespace is ordered per key or the user has no permission for the prefix `name/`.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Busy`], [`LockError::LimitConflict`], or any error of [`Store::lease`] or [`Store::txn`].
+    pub async fn acquire(&self, name: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
+        let name = name.into();
+        let deadline = options.wait_time.and_then(|wait_time| Instant::now().checked_add(wait_time));
+        let needs_queue = options.needs_queue || options.mode != LockMode::Exclusive;
+        let mut has_queue = !self.is_ordered_per_key(&name).await?;
+        if needs_queue && !has_queue {
+            return Err(needs_total_order().into());
         }
-        // An epoch read while the lock is held is at least that of every earlier holder, and at most that of every later one.
-        let read = self.get(key.clone(), Level::Strong).await?;
-        match read.value {
-            Some(kv) if kv.lease == lease => Ok(Ok(FencingToken { epoch: read.stamp.epoch, revision: revision_to_u64(kv.mod_revision.0) })),
-            _ => Ok(Err(revision_to_u64(txn.revision.0))),
-        }
-    }
-
-    /// Waits until a key changes after a revision, for at most the poll interval.
-    async fn wait_for_change(&self, key: &Bytes, revision: u64) {
-        let change = async {
-            let watcher = self.watch(Watch { key: key.clone(), revision: revision + 1, ..Watch::default() }).await;
-            if let Ok(mut watcher) = watcher
-                && watcher.next().await.is_ok()
-            {
-                return;
+        loop {
+            let lease = Lease::grant_with_delay(self, options.ttl, options.lock_delay).await?;
+            let claim = Claim::new(name.clone(), options.mode, lease.id());
+            let contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
+            let acquisition = match has_queue {
+                true => Acquisition::new(claim, options.value.clone()),
+                false => Acquisition::without_queue(name.clone(), contender.lease.id()),
+            };
+            let result = tokio::select! {
+                result = self.run_acquisition(acquisition, deadline) => result,
+                () = contender.lease.lost() => continue,
+            };
+            match result {
+                Ok(sequencer) => {
+                    let lock = Lock { contender, sequencer, lock_delay: options.lock_delay };
+                    if lock.changed(LockState::Jeopardy).await == LockState::Held {
+                        return Ok(lock);
+                    }
+                }
+                Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
+                Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => has_queue = false,
+                Err(error @ LockError::Client(_)) => return Err(error),
+                Err(error) => {
+                    contender.leave().await?;
+                    return Err(error);
+                }
             }
-            // Fall back to polling if the watch fails: in a namespace ordered per key, or after a compaction.
-            std::future::pending().await
-        };
-        let _ = tokio::time::timeout(POLL_INTERVAL, change).await;
+        }
+    }
+
+    /// Whether the acquisition that a sequencer names still holds its lock.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
+    pub async fn check(&self, sequencer: &Sequencer) -> Result<bool, ClientError> {
+        Ok(self.txn(sequencer.check()).await?.value.succeeded)
+    }
+
+    async fn run_acquisition(&self, mut acquisition: Acquisition, deadline: Option<Instant>) -> Result<Sequencer, LockError> {
+        let remaining_time = || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        loop {
+            let reply = match self.txn(acquisition.request()).await {
+                Err(ClientError::NotDone(_) | ClientError::Unknown(_)) if !remaining_time().is_zero() => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                result => result?,
+            };
+            match acquisition.advance(&reply.value, reply.stamp.epoch) {
+                Progress::Continue => {}
+                Progress::Held(sequencer) => return Ok(sequencer),
+                Progress::LimitConflict(limit) => return Err(LockError::LimitConflict(limit)),
+                Progress::Wait(_) if remaining_time().is_zero() => return Err(LockError::Busy),
+                Progress::Wait(wakeup) => drop(tokio::time::timeout(remaining_time(), wait_for_change(self, wakeup)).await),
+            }
+        }
+    }
+
+    /// Every release refuses a read at an explicit revision in such a namespace, with an error of its own.
+    pub(crate) async fn is_ordered_per_key(&self, name: &Bytes) -> Result<bool, ClientError> {
+        let probe = RangeQuery { key: name.clone(), revision: Revision(i64::MAX), ..RangeQuery::default() };
+        match self.range(Level::Strong, probe).await {
+            Err(ClientError::Store(KvError::OrderedPerKey)) => Ok(true),
+            Ok(_) | Err(ClientError::Store(KvError::FutureRevision)) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 }
 
-fn revision_to_u64(revision: i64) -> u64 {
-    u64::try_from(revision).unwrap_or(0)
+impl LockError {
+    fn into_client_error(self) -> ClientError {
+        match self {
+            Self::Client(error) => error,
+            error => ClientError::Refused(error.to_string()),
+        }
+    }
+}
+
+pub(crate) fn needs_total_order() -> ClientError {
+    ClientError::Refused("this namespace is ordered per key; shared locks, counted locks and elections need a total order".into())
+}
+
+/// Returns after a change, and also early: the caller just reads again.
+pub(crate) async fn wait_for_change(store: &Store, Wakeup { key, range_end, revision, .. }: Wakeup) {
+    let change = async {
+        if let Ok(mut watcher) = store.watch(Watch { key, range_end, revision: revision.0.unsigned_abs(), ..Watch::default() }).await
+            && watcher.next().await.is_ok()
+        {
+            return;
+        }
+        // The watch fails in a namespace ordered per key, and after a compaction.
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let _ = tokio::time::timeout(RECHECK_INTERVAL, change).await;
 }

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use concur_proto::concur::lock::v1::locks_server::LocksServer;
 use concur_proto::etcdserverpb::auth_server::AuthServer;
 use concur_proto::etcdserverpb::cluster_server::ClusterServer;
 use concur_proto::etcdserverpb::kv_server::KvServer;
@@ -49,6 +50,7 @@ struct Services {
     maintenance: MaintenanceServer<Etcd>,
     auth: AuthServer<Etcd>,
     lock: LockServer<Etcd>,
+    locks: LocksServer<Etcd>,
     election: ElectionServer<Etcd>,
     health: HealthServer<Etcd>,
 }
@@ -64,6 +66,7 @@ impl EtcdFrontend {
             maintenance: MaintenanceServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             auth: AuthServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             lock: LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
+            locks: LocksServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             election: ElectionServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             health: HealthServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             etcd,
@@ -173,6 +176,7 @@ impl EtcdFrontend {
             }
             Some("v3lockpb.Lock") => services.lock.clone().call(request),
             Some("v3electionpb.Election") => services.election.clone().call(request),
+            Some("concur.lock.v1.Locks") => services.locks.clone().call(request),
             Some("grpc.health.v1.Health") => services.health.clone().call(request),
             Some("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection") => handle_reflection(request),
             _ => {

@@ -33,6 +33,7 @@ mod kv;
 mod large_range;
 mod lease;
 mod lock;
+mod lock_service;
 mod maintenance;
 pub mod metrics;
 mod namespaces;

@@ -35,7 +35,7 @@ const RESPONSES_MAX: usize = 16;
 /// The maximum total size of those responses.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The delay before retrying a read that failed for lack of a leader.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The context of one lock or election call.
 #[derive(Debug, Clone)]
@@ -176,12 +176,7 @@ impl Waiter {
     }
 
     pub(super) async fn watch(&self, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
-        let (store, stream) = (&self.etcd.store, StreamId::next());
-        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
-            store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
-        }
-        Ok(receiver)
+        open_watch(&self.etcd, spec).await
     }
 
     /// Creates the guard for a key that this call has put.
@@ -200,6 +195,16 @@ impl Waiter {
             tracing::debug!(%status, "cannot leave the wait queue; the key will be deleted with its lease");
         }
     }
+}
+
+/// Opens a stream with one watch.
+pub(super) async fn open_watch(etcd: &Etcd, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
+        let (store, stream) = (&etcd.store, StreamId::next());
+        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
+            store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
+        }
+        Ok(receiver)
 }
 
 /// The keys of one lock or election name.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Footprint, ReadToken, Span, Wire};
+use concur_core::{Confirmation, Epoch, Footprint, ReadToken, Span, Wire};
 use concur_kv::{Command, Kv};
 use concur_peers::Change;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -124,6 +124,16 @@ impl StoreHandle {
     {
         let result = self.group.read_until(level.into(), footprint, deadline, read_fn).await;
         result.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection))
+    }
+
+    /// Calls `read_fn` with the state, linearizably, and also returns the epoch in which the read was served.
+    pub async fn read_with_epoch<T, F>(&self, footprint: Footprint, deadline: Instant, read_fn: F) -> Result<(T, Epoch), StoreRequestError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Kv) -> T + Send + 'static,
+    {
+        let result = self.group.read_until(Level::Strong.into(), footprint, deadline, read_fn).await;
+        result.map(|(value, stamp)| (value, stamp.epoch)).map_err(|rejection| self.to_store_error(rejection))
     }
 
     /// The footprint for reading users, alarms or the membership. With per-key ordering a linearizable read through a callback covers one

@@ -47,6 +47,7 @@ mod index;
 mod job;
 mod kv;
 mod lease;
+pub mod lock;
 mod outline;
 mod portable;
 mod quota;

@@ -55,6 +55,14 @@ pub mod concur {
     pub mod v1 {
         include!("generated/concur.v1.rs");
     }
+    /// The lock service.
+    pub mod lock {
+        /// Version 1 of the lock service.
+        #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+        pub mod v1 {
+            include!("generated/concur.lock.v1.rs");
+        }
+    }
     /// The peer protocol between nodes.
     pub mod peer {
         /// Version 1 of the peer protocol.

@@ -133,7 +133,11 @@ impl NativeStore {
     }
 
     /// Converts a client error into a failure with the matching exit code.
-    async fn map_client_error<T>(&self, response: Result<T, ClientError>) -> CliResult<T> {
+    pub(crate) fn store(&self) -> &concur_client::Store {
+        &self.store
+    }
+
+    pub(crate) async fn map_client_error<T>(&self, response: Result<T, ClientError>) -> CliResult<T> {
         let error = match response {
             Ok(response) => return Ok(response),
             Err(error) => error,

@@ -1,4 +1,4 @@
-//! Maps gateway paths to gRPC methods, as etcd does. The path of `RangeStream` is Concur's own, because etcd has none.
+//! Maps gateway paths to gRPC methods, as etcd does. The paths of `RangeStream` and of Concur's lock service are Concur's own.
 
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::sync::LazyLock;
@@ -35,6 +35,7 @@ const CLUSTER: &str = "etcdserverpb.Cluster";
 const MAINTENANCE: &str = "etcdserverpb.Maintenance";
 const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
+const LOCKS: &str = "concur.lock.v1.Locks";
 const ELECTION: &str = "v3electionpb.Election";
 
 const PATHS: &[(&str, &str, &str)] = &[
@@ -90,6 +91,17 @@ const PATHS: &[(&str, &str, &str)] = &[
     ("election/leader", ELECTION, "Leader"),
     ("election/observe", ELECTION, "Observe"),
     ("election/resign", ELECTION, "Resign"),
+    ("concur/locks/session/open", LOCKS, "OpenSession"),
+    ("concur/locks/session/keepalive", LOCKS, "KeepAlive"),
+    ("concur/locks/session/close", LOCKS, "CloseSession"),
+    ("concur/locks/acquire", LOCKS, "Acquire"),
+    ("concur/locks/release", LOCKS, "Release"),
+    ("concur/locks/check", LOCKS, "Check"),
+    ("concur/locks/campaign", LOCKS, "Campaign"),
+    ("concur/locks/proclaim", LOCKS, "Proclaim"),
+    ("concur/locks/resign", LOCKS, "Resign"),
+    ("concur/locks/leader", LOCKS, "Leader"),
+    ("concur/locks/observe", LOCKS, "Observe"),
 ];
 
 #[cfg(test)]
@@ -103,7 +115,7 @@ mod tests {
             assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
         let routed_methods: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
-        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, ELECTION, "etcdserverpb.Watch"];
+        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {

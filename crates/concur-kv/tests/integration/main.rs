@@ -4,6 +4,7 @@ mod auth;
 mod erasure;
 mod etcd_semantics;
 mod large_responses;
+mod locks;
 mod model;
 mod per_key;
 mod retention;

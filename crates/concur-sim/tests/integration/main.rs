@@ -5,6 +5,7 @@ mod counters;
 mod groups;
 mod latency;
 mod load;
+mod locks;
 mod namespaces;
 mod overload;
 mod published_results;

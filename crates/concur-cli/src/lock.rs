@@ -1,0 +1,166 @@
+//! `concur lock` and `concur elect`: run a command while holding a lock.
+
+mod supervisor;
+mod watchdog;
+
+pub(crate) use watchdog::run as run_watchdog;
+
+use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
+use crate::output::escape_bytes;
+use crate::store::{NamespaceArgs, NativeStore};
+use clap::Args;
+use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer};
+use std::ffi::OsString;
+use std::io::Write;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use supervisor::Signals;
+
+/// The exit code if the wait time has passed.
+const BUSY_CODE: i32 = 75;
+/// The exit code if the lock may have been lost while the command ran.
+const LOST_CODE: i32 = 76;
+/// How long an interrupted waiter gives its lease's revocation, which runs in the background.
+const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
+
+const COMMAND_HELP: &str = "The command gets CONCUR_LOCK_TOKEN and CONCUR_LOCK_SEQUENCER. Its process group gets SIGTERM when --ttl passes \
+    without a renewal, and SIGKILL before --lock-delay has passed too.\n\
+    The exit code is the command's, or 75 if --wait-time passed, or 76 if the lock may have been lost.";
+
+/// Run a command while holding a lock
+#[derive(Debug, Args)]
+#[command(after_help = COMMAND_HELP)]
+pub(crate) struct LockArgs {
+    /// Name of the lock
+    #[arg(required_unless_present = "check", requires = "command")]
+    name: Option<String>,
+    /// Share the lock with other shared holders
+    #[arg(long, env = "CONCUR_LOCK_SHARED", conflicts_with = "limit")]
+    shared: bool,
+    /// Allow this many holders
+    #[arg(long, env = "CONCUR_LOCK_LIMIT", value_name = "COUNT")]
+    limit: Option<NonZeroU32>,
+    /// Only check a sequencer; exit with 1 unless it holds its lock
+    #[arg(long, env = "CONCUR_LOCK_CHECK", value_name = "SEQUENCER", conflicts_with_all = ["name", "command"])]
+    check: Option<Sequencer>,
+    #[command(flatten)]
+    holder: HolderArgs,
+}
+
+/// Run a command while leading an election
+#[derive(Debug, Args)]
+#[command(after_help = COMMAND_HELP)]
+pub(crate) struct ElectArgs {
+    /// Name of the election
+    name: String,
+    /// Value that observers see, such as the leader's address
+    #[arg(long, env = "CONCUR_ELECT_VALUE", default_value = "")]
+    value: String,
+    /// Only print the leader's value at each change, or "(no leader)"
+    #[arg(long, env = "CONCUR_ELECT_OBSERVE", conflicts_with = "command", required_unless_present = "command")]
+    observe: bool,
+    #[command(flatten)]
+    holder: HolderArgs,
+}
+
+#[derive(Debug, Args)]
+struct HolderArgs {
+    /// How long the lock is held without a renewal
+    #[arg(long, env = "CONCUR_LOCK_TTL", value_parser = parse_timeout, default_value = "10s", value_name = "DURATION")]
+    ttl: Duration,
+    /// How much longer it stays taken, so that the command can stop
+    #[arg(long, env = "CONCUR_LOCK_DELAY", value_parser = parse_duration, default_value = "5s", value_name = "DURATION")]
+    lock_delay: Duration,
+    /// How long to wait; 0 only tries [default: no limit]
+    #[arg(long, env = "CONCUR_LOCK_WAIT_TIME", value_parser = parse_duration, value_name = "DURATION")]
+    wait_time: Option<Duration>,
+    #[command(flatten)]
+    namespace: NamespaceArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// The command and its arguments
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_seconds(text).ok_or_else(|| "expected seconds or a duration with a unit: 0, 500ms, 2min".into())
+}
+
+impl LockArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let native = self.holder.open().await?;
+            if let Some(sequencer) = &self.check {
+                let is_held = native.map_client_error(native.store().check(sequencer).await).await?;
+                return if is_held { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, "the sequencer no longer holds its lock")) };
+            }
+            let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
+            let acquisition = native.store().acquire(self.name.unwrap_or_default(), self.holder.options().with_mode(mode));
+            self.holder.run(&native, acquisition).await
+        })
+    }
+}
+
+impl ElectArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let native = self.holder.open().await?;
+            if !self.observe {
+                return self.holder.run(&native, native.store().campaign(self.name, self.value, self.holder.options())).await;
+            }
+            let mut observer = native.store().observe(self.name);
+            loop {
+                let leader = native.map_client_error(observer.next().await).await?;
+                if writeln!(std::io::stdout(), "{}", leader.map_or("(no leader)".into(), |leader| escape_bytes(&leader.value))).is_err() {
+                    return Ok(());
+                }
+            }
+        })
+    }
+}
+
+impl HolderArgs {
+    async fn open(&self) -> CliResult<NativeStore> {
+        NativeStore::open(&self.connect, self.namespace.namespace.as_deref().unwrap_or_default()).await
+    }
+
+    fn options(&self) -> LockOptions {
+        let mut options = LockOptions::new(self.ttl).with_lock_delay(self.lock_delay);
+        options.wait_time = self.wait_time;
+        options
+    }
+
+    async fn run(&self, native: &NativeStore, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
+        let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot run the command: {error}"));
+        let mut signals = Signals::listen().map_err(io_failure)?;
+        let result = tokio::select! {
+            result = acquisition => Ok(result),
+            signal = signals.next() => Err(signal),
+        };
+        let lock = match result {
+            Ok(Ok(lock)) => lock,
+            Ok(Err(LockError::Client(error))) => return native.map_client_error(Err(error)).await,
+            Ok(Err(error @ LockError::Busy)) => return fail(BUSY_CODE, &error.to_string()),
+            Ok(Err(error)) => return Err(Failure::new(ExitStatus::InvalidInput, error.to_string())),
+            Err(signal) => {
+                tokio::time::sleep(WITHDRAWAL_TIME).await;
+                return from_exit_code(128 + signal.as_raw());
+            }
+        };
+        let outcome = supervisor::run(&self.command, &lock, self.lock_delay, &mut signals).await;
+        if let Err(error) = lock.release().await {
+            print_message(MessageKind::Warning, &format!("cannot release the lock, so it ends with its lease: {error}"));
+        }
+        match outcome.map_err(io_failure)? {
+            Some(code) => from_exit_code(code),
+            None => fail(LOST_CODE, "the lock was not renewed in time and may be lost, so the command was ended"),
+        }
+    }
+}
+
+fn fail(code: i32, message: &str) -> CliResult {
+    print_message(MessageKind::Error, message);
+    from_exit_code(code)
+}

@@ -1,0 +1,72 @@
+//! Leader election: an exclusive lock whose holder publishes a value.
+
+use crate::lock::wait_for_change;
+use crate::{ClientError, Lock, LockError, LockOptions, Store};
+use bytes::Bytes;
+use concur_kv::lock::{Leader, LeaderSearch, Wakeup};
+
+/// Follows the leader of an election.
+#[derive(Debug)]
+pub struct LeaderObserver {
+    store: Store,
+    name: Bytes,
+    /// The last result, once there is one.
+    reported: Option<Option<Leader>>,
+}
+
+impl LeaderObserver {
+    /// Returns the current leader at the first call, and then waits until the leader or its value differs. `None` means that there is no
+    /// candidate. A slow caller skips to the latest state. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::leader`]. Calling again retries.
+    pub async fn next(&mut self) -> Result<Option<Leader>, ClientError> {
+        loop {
+            let (leader, wakeup) = self.store.find_leader(&self.name).await?;
+            if self.reported.as_ref() != Some(&leader) {
+                self.reported = Some(leader.clone());
+                return Ok(leader);
+            }
+            wait_for_change(&self.store, wakeup).await;
+        }
+    }
+}
+
+impl Store {
+    /// Waits until this client leads the election `name`, and publishes `value` meanwhile. [`Lock::release`] resigns. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`acquire`](Self::acquire).
+    pub async fn campaign(&self, name: impl Into<Bytes>, value: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
+        self.acquire(name, options.exclusive_with(value.into())).await
+    }
+
+    /// The current leader of an election: its first candidate. That candidate may not know it yet.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query), and [`ClientError::Refused`] in a namespace that is ordered per key.
+    pub async fn leader(&self, name: impl Into<Bytes>) -> Result<Option<Leader>, ClientError> {
+        Ok(self.find_leader(&name.into()).await?.0)
+    }
+
+    /// Follows the leader of an election.
+    pub fn observe(&self, name: impl Into<Bytes>) -> LeaderObserver {
+        LeaderObserver { store: self.clone(), name: name.into(), reported: None }
+    }
+
+    async fn find_leader(&self, name: &Bytes) -> Result<(Option<Leader>, Wakeup), ClientError> {
+        if self.is_ordered_per_key(name).await? {
+            return Err(crate::lock::needs_total_order());
+        }
+        let mut search = LeaderSearch::new(name.clone());
+        loop {
+            let reply = self.txn(search.request()).await?.value;
+            if let Some(result) = search.advance(&reply) {
+                return Ok(result);
+            }
+        }
+    }
+}

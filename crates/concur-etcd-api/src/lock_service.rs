@@ -1,0 +1,320 @@
+//! Concur's lock service, which runs the rules of [`concur_kv::lock`] for clients in any language.
+//!
+//! All state is in the store, so any member can continue a call that another began. The store checks the caller's permission at each step.
+
+use crate::metrics::Call;
+use crate::wait_queue::{RETRY_DELAY, open_watch, watch_changes};
+use crate::{Etcd, RequestContext, kv_error_status, per_key, rejection_status, unexpected_reply};
+use concur_core::Footprint;
+use concur_kv::lock::{Acquisition, Claim, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
+use concur_kv_service::auth::Credentials;
+use concur_kv_service::full_read_footprint;
+use concur_kv_service::watch::WatchSpec;
+use concur_node::handle::Level;
+use concur_proto::concur::lock::v1 as pb;
+use concur_proto::concur::lock::v1::locks_server::Locks;
+use concur_proto::etcdserverpb as etcd_pb;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status};
+
+/// The interval at which a waiter polls in a namespace that is ordered per key, which has no watches.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a waiter reads again without a wakeup. It then notices that its lease has ended, or that this member is cut off.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+type CallResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Locks for Etcd {
+    type ObserveStream = ReceiverStream<Result<pb::LeaderResponse, Status>>;
+
+    async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> CallResult<pb::Session> {
+        let (caller, request) = Caller::split(self, request);
+        if i64::from(request.ttl_s) < self.limits.lease_ttl_min_s {
+            let minimum = self.limits.lease_ttl_min_s;
+            return Err(Status::invalid_argument(format!("concur: ttl_s is {}, but must be at least {minimum}", request.ttl_s)));
+        }
+        let grant = etcd_pb::LeaseGrantRequest { ttl: i64::from(request.ttl_s) + i64::from(request.lock_delay_s), id: 0 };
+        let lease = self.grant_lease(grant, &caller.context().await?).await?;
+        Ok(Response::new(pb::Session { lease: lease.id, lease_ttl_s: lease.ttl }))
+    }
+
+    async fn keep_alive(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Session> {
+        let (caller, pb::SessionRequest { lease }) = Caller::split(self, request);
+        match self.execute(Command::LeaseRenew { ids: vec![LeaseId(lease)] }, &caller.context().await?).await? {
+            Reply::LeasesRenewed { ttls_s, .. } => match ttls_s[..] {
+                [lease_ttl_s] if lease_ttl_s > 0 => Ok(Response::new(pb::Session { lease, lease_ttl_s })),
+                _ => Err(kv_error_status(KvError::LeaseNotFound)),
+            },
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn close_session(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Done> {
+        let (caller, request) = Caller::split(self, request);
+        match self.execute(Command::LeaseRevoke { id: LeaseId(request.lease) }, &caller.context().await?).await {
+            Err(status) if status.message() != KvError::LeaseNotFound.text() => Err(status),
+            _ => Ok(Response::new(pb::Done {})),
+        }
+    }
+
+    async fn acquire(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
+        let (caller, request) = Caller::split(self, request);
+        caller.acquire(request).await.map(Response::new)
+    }
+
+    async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
+        let (caller, request) = Caller::split(self, request);
+        caller.release(&parse_claim(request.name, request.lease, request.mode, request.limit)?).await?;
+        Ok(Response::new(pb::Done {}))
+    }
+
+    async fn check(&self, request: Request<pb::CheckRequest>) -> CallResult<pb::CheckResponse> {
+        let (caller, request) = Caller::split(self, request);
+        let sequencer = parse_sequencer(&request.sequencer)?;
+        let (reply, _) = caller.run(sequencer.claim().name(), sequencer.check()).await?;
+        Ok(Response::new(pb::CheckResponse { held: reply.succeeded }))
+    }
+
+    async fn campaign(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
+        self.require_total_order()?;
+        if request.get_ref().mode != pb::Mode::Exclusive as i32 {
+            return Err(Status::invalid_argument("concur: the mode of a campaign must be EXCLUSIVE"));
+        }
+        self.acquire(request).await
+    }
+
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> CallResult<pb::Done> {
+        self.require_total_order()?;
+        let (caller, request) = Caller::split(self, request);
+        let sequencer = parse_sequencer(&request.sequencer)?;
+        match sequencer.proclaim(request.value) {
+            Some(txn) if caller.run(sequencer.claim().name(), txn.clone()).await?.0.succeeded => Ok(Response::new(pb::Done {})),
+            _ => Err(Status::failed_precondition("concur: the sequencer is not that of the current leader")),
+        }
+    }
+
+    async fn resign(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
+        self.release(request).await
+    }
+
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> CallResult<pb::LeaderResponse> {
+        let (caller, request) = Caller::split(self, request);
+        Ok(Response::new(caller.find_leader(&request.name).await?.0))
+    }
+
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> CallResult<Self::ObserveStream> {
+        let (caller, request) = Caller::split(self, request);
+        let (sender, receiver) = mpsc::channel(1);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = sender.closed() => {}
+                Err(status) = caller.observe(&request.name, &sender) => drop(sender.send(Err(status)).await),
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+impl Etcd {
+    fn require_total_order(&self) -> Result<(), Status> {
+        if self.is_per_key() { Err(per_key::refusal("shared locks, counted locks and elections")) } else { Ok(()) }
+    }
+}
+
+/// The client of one call. It is authenticated again at each step, because users and roles may change during a wait.
+#[derive(Clone)]
+struct Caller {
+    etcd: Etcd,
+    credentials: Arc<Credentials>,
+}
+
+/// Withdraws a claim when its call is cancelled. A claim that holds its lock stays: a retry may have returned it.
+struct CancelGuard(Option<(Caller, Claim)>);
+
+impl Drop for CancelGuard {
+    fn drop(&mut self) {
+        if let (Some((caller, claim)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            // If this fails, the entry ends with its lease.
+            runtime.spawn(async move { caller.run(claim.name(), claim.withdraw()).await });
+        }
+    }
+}
+
+impl Caller {
+    fn split<R>(etcd: &Etcd, request: Request<R>) -> (Self, R) {
+        let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
+        (Self { etcd: etcd.clone(), credentials }, request.into_inner())
+    }
+
+    async fn context(&self) -> Result<RequestContext, Status> {
+        self.etcd.reauthenticate(Call::Lock, &self.credentials).await
+    }
+
+    async fn acquire(&self, request: pb::AcquireRequest) -> Result<pb::AcquireResponse, Status> {
+        let claim = parse_claim(request.name, request.lease, request.mode, request.limit)?;
+        let acquisition = if self.etcd.is_per_key() && claim.mode() == LockMode::Exclusive {
+            Acquisition::without_queue(claim.name().clone(), LeaseId(request.lease))
+        } else {
+            self.etcd.require_total_order()?;
+            Acquisition::new(claim.clone(), request.value)
+        };
+        let deadline = request.wait_ms.map(|wait_ms| Instant::now() + Duration::from_millis(wait_ms.into()));
+        let mut guard = CancelGuard(Some((self.clone(), claim.clone())));
+        let result = self.run_acquisition(acquisition, &claim, LeaseId(request.lease), deadline).await;
+        // After a transient error the claim keeps its place, for the client's retry.
+        if result.as_ref().err().is_none_or(|status| matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)) {
+            guard.0 = None;
+        }
+        let Some(sequencer) = result? else { return Ok(pb::AcquireResponse::default()) };
+        let (epoch, revision) = sequencer.token();
+        Ok(pb::AcquireResponse {
+            acquired: true,
+            token: Some(pb::FencingToken { epoch, revision }),
+            sequencer: sequencer.to_string(),
+            guard: sequencer.guard().into_iter().map(guard_to_proto).collect::<Result<_, _>>()?,
+        })
+    }
+
+    async fn run_acquisition(
+        &self,
+        mut acquisition: Acquisition,
+        claim: &Claim,
+        lease: LeaseId,
+        deadline: Option<Instant>,
+    ) -> Result<Option<Sequencer>, Status> {
+        loop {
+            let (reply, epoch) = self.run(claim.name(), acquisition.request()).await?;
+            match acquisition.advance(&reply, epoch) {
+                Progress::Continue => {}
+                Progress::Held(sequencer) => return self.require_live_lease(lease).await.map(|()| Some(sequencer)),
+                Progress::LimitConflict(limit) => {
+                    self.release(claim).await?;
+                    return Err(Status::failed_precondition(format!("concur: the lock's holders use the limit {limit}; use the same")));
+                }
+                Progress::Wait(wakeup) => {
+                    let remaining_time = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+                    if !remaining_time.is_zero() {
+                        self.wait_for_change(wakeup, remaining_time).await;
+                    } else if self.run(claim.name(), claim.withdraw()).await?.0.succeeded {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// A lease that is past its deadline keeps its keys until its expiry is applied.
+    async fn require_live_lease(&self, id: LeaseId) -> Result<(), Status> {
+        let query = Query::LeaseTimeToLive { id, keys: false, now_ms: crate::lease::now_ms() };
+        match self.etcd.query(query, Level::Strong, &self.context().await?).await? {
+            Answer::Lease(lease) if lease.ttl_s >= 0 => Ok(()),
+            _ => Err(kv_error_status(KvError::LeaseNotFound)),
+        }
+    }
+
+    async fn release(&self, claim: &Claim) -> Result<(), Status> {
+        for txn in [claim.release()].into_iter().chain(claim.cleanup()) {
+            self.run(claim.name(), txn).await?;
+        }
+        Ok(())
+    }
+
+    async fn find_leader(&self, name: &str) -> Result<(pb::LeaderResponse, Wakeup), Status> {
+        self.etcd.require_total_order()?;
+        let name = bytes::Bytes::copy_from_slice(name.as_bytes());
+        let mut search = LeaderSearch::new(name.clone());
+        loop {
+            let (reply, _) = self.run(&name, search.request()).await?;
+            if let Some((leader, wakeup)) = search.advance(&reply) {
+                let leader =
+                    leader.map(|leader| pb::LeaderResponse { lease: leader.lease.0, value: leader.value, revision: leader.revision.0 });
+                return Ok((leader.unwrap_or_default(), wakeup));
+            }
+        }
+    }
+
+    async fn observe(&self, name: &str, sender: &mpsc::Sender<Result<pb::LeaderResponse, Status>>) -> Result<(), Status> {
+        let mut reported = None;
+        loop {
+            let (leader, wakeup) = self.find_leader(name).await?;
+            if reported.replace(leader.clone()).as_ref() != Some(&leader) && sender.send(Ok(leader)).await.is_err() {
+                return Ok(());
+            }
+            self.wait_for_change(wakeup, Duration::MAX).await;
+        }
+    }
+
+    /// Runs a transaction on the lock `name`. A read also returns the epoch in which it was served.
+    async fn run(&self, name: &bytes::Bytes, txn: Txn) -> Result<(TxnReply, u64), Status> {
+        let context = self.context().await?;
+        if !txn.is_read_only() {
+            return match self.etcd.execute(Command::Txn(txn), &context).await? {
+                Reply::Txn(reply) => Ok((reply, 0)),
+                _ => Err(unexpected_reply()),
+            };
+        }
+        let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { full_read_footprint() };
+        let (account, query) = (context.account.clone(), Query::Txn(txn));
+        let read = move |kv: &concur_kv::Kv| kv.serve_query_with_limit(&account, &query, RESPONSE_BYTES_MAX);
+        let (answer, epoch) = self.etcd.store.read_with_epoch(footprint, context.deadline, read).await.map_err(rejection_status)?;
+        match answer.map_err(crate::oversized_status)? {
+            Answer::Txn(reply) => Ok((reply, epoch.0)),
+            Answer::Refused(error) => Err(kv_error_status(error)),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Returns after a change, and also early: when the watch fails, as after a compaction, the caller just reads again.
+    async fn wait_for_change(&self, Wakeup { key, range_end, revision, .. }: Wakeup, timeout: Duration) {
+        let wait = async {
+            if self.etcd.is_per_key() {
+                return tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let spec = WatchSpec { key, range_end, start_revision: revision.0, ..WatchSpec::default() };
+            if let Ok(mut watch) = open_watch(&self.etcd, spec).await {
+                while let Some(Ok((_, changes))) = watch.next().await.map(watch_changes) {
+                    if !changes.is_empty() {
+                        return;
+                    }
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        };
+        let _ = tokio::time::timeout(timeout.min(RECHECK_INTERVAL), wait).await;
+    }
+}
+
+fn parse_claim(name: String, lease: i64, mode: i32, limit: u32) -> Result<Claim, Status> {
+    if name.is_empty() || lease == 0 {
+        return Err(Status::invalid_argument("concur: a lock needs a name, and a lease from OpenSession"));
+    }
+    let mode = match (pb::Mode::try_from(mode), NonZeroU32::new(limit)) {
+        (Ok(pb::Mode::Exclusive), None) => LockMode::Exclusive,
+        (Ok(pb::Mode::Shared), None) => LockMode::Shared,
+        (Ok(pb::Mode::Counted), Some(limit)) => LockMode::Counted(limit),
+        _ => return Err(Status::invalid_argument("concur: use EXCLUSIVE or SHARED without a limit, or COUNTED with a limit above 0")),
+    };
+    Ok(Claim::new(name.into(), mode, LeaseId(lease)))
+}
+
+fn parse_sequencer(text: &str) -> Result<Sequencer, Status> {
+    text.parse().map_err(|error| Status::invalid_argument(format!("concur: {error}")))
+}
+
+fn guard_to_proto(compare: Compare) -> Result<etcd_pb::Compare, Status> {
+    use etcd_pb::compare::{CompareResult, CompareTarget, TargetUnion};
+    let (target, operand) = match compare.target {
+        Target::Mod(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision.0)),
+        Target::Lease(lease) => (CompareTarget::Lease, TargetUnion::Lease(lease.0)),
+        _ => return Err(unexpected_reply()),
+    };
+    let (result, target) = (CompareResult::Equal as i32, target as i32);
+    Ok(etcd_pb::Compare { result, target, key: compare.key, range_end: compare.range_end, target_union: Some(operand) })
+}

@@ -1,0 +1,457 @@
+//! The rules of locks and elections, as transactions without I/O. The lock service, the native client and the simulator all run them.
+//!
+//! A contender has one *entry* in the lock's queue: the key `NAME/LEASE`, as in etcd, with a suffix for a shared or counted lock. Entries
+//! are ordered by create revision. Other keys under `NAME/`, such as those of the lock `NAME/child`, are ignored.
+//!
+//! A contender whose turn has come also writes the key `NAME`, which excludes clients that use only that key. The revision of this write
+//! is the fencing token's. An exclusive holder attaches `NAME` to its lease. Shared and counted holders hold it *jointly*: it has no
+//! lease, because it must outlive each of them, and the last to leave or the next exclusive holder removes it.
+//!
+//! Every transaction here is idempotent, so it may be repeated after an unknown outcome, or arrive late.
+
+use crate::{
+    Compare, DeleteRange, KeyValue, LeaseId, Op, OpReply, Put, RangeAnswer, RangeQuery, Relation, Revision, SortOrder, SortTarget, Target,
+    Txn, TxnReply,
+};
+use bytes::Bytes;
+use std::fmt;
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+/// The value of `NAME` while it is held jointly.
+const JOINT_VALUE: Bytes = Bytes::from_static(b"concur: held jointly");
+/// The number of keys that the first read of a queue returns. It grows until it decides the question.
+const WINDOW_KEYS_MIN: i64 = 8;
+
+/// Who may hold a lock at the same time. Contenders of different modes exclude each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum LockMode {
+    /// One holder.
+    #[default]
+    Exclusive,
+    /// Any number of holders.
+    Shared,
+    /// At most this many holders: a semaphore.
+    Counted(NonZeroU32),
+}
+
+impl fmt::Display for LockMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exclusive => f.write_str("exclusive"),
+            Self::Shared => f.write_str("shared"),
+            Self::Counted(limit) => write!(f, "limit-{limit}"),
+        }
+    }
+}
+
+impl LockMode {
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "exclusive" => Some(Self::Exclusive),
+            "shared" => Some(Self::Shared),
+            _ => text.strip_prefix("limit-")?.parse().ok().map(Self::Counted),
+        }
+    }
+}
+
+/// One lease's claim on a lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    name: Bytes,
+    mode: LockMode,
+    lease: LeaseId,
+}
+
+impl Claim {
+    /// Creates a claim. A lease may have only one claim on a name.
+    pub fn new(name: Bytes, mode: LockMode, lease: LeaseId) -> Self {
+        Self { name, mode, lease }
+    }
+
+    /// The lock's name.
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// The mode of the claim.
+    pub fn mode(&self) -> LockMode {
+        self.mode
+    }
+
+    /// Releases the lock, or leaves its queue. Follow it with [`cleanup`](Self::cleanup).
+    pub fn release(&self) -> Txn {
+        let free_name = when(vec![compare(&self.name, Target::Lease(self.lease))], vec![delete(&self.name)], vec![]);
+        when(vec![], vec![delete(&self.entry_key()), Op::Txn(free_name)], vec![])
+    }
+
+    /// Leaves the queue, unless the claim holds the lock. The transaction succeeds unless it does.
+    pub fn withdraw(&self) -> Txn {
+        let is_waiting = match self.mode {
+            LockMode::Exclusive => Compare { relation: Relation::NotEqual, ..compare(&self.name, Target::Lease(self.lease)) },
+            _ => Compare { relation: Relation::Less, ..compare(&self.entry_key(), Target::Version(2)) },
+        };
+        when(vec![is_waiting], vec![delete(&self.entry_key())], vec![])
+    }
+
+    /// Frees `NAME` if its last joint holder has left. An exclusive claim needs no cleanup.
+    pub fn cleanup(&self) -> Option<Txn> {
+        let (key, range_end) = queue_range(&self.name);
+        let has_no_holder = Compare { key, range_end, relation: Relation::Less, target: Target::Version(2) };
+        let txn = when(vec![compare(&self.name, Target::Value(JOINT_VALUE)), has_no_holder], vec![delete(&self.name)], vec![]);
+        (self.mode != LockMode::Exclusive).then_some(txn)
+    }
+
+    /// The key whose last write took the lock.
+    fn token_key(&self) -> Bytes {
+        if self.mode == LockMode::Exclusive { self.name.clone() } else { self.entry_key() }
+    }
+
+    fn entry_key(&self) -> Bytes {
+        let suffix = if self.mode == LockMode::Exclusive { String::new() } else { format!(".{}", self.mode) };
+        [&self.name[..], b"/", lease_text(self.lease).as_bytes(), suffix.as_bytes()].concat().into()
+    }
+
+    fn put(&self, key: Bytes, value: Bytes) -> Op {
+        Op::Put(Put { key, value, lease: self.lease, ..Put::default() })
+    }
+}
+
+/// The proof of one acquisition: the name, the mode, the holder's lease and the fencing token. Its text is
+/// `MODE:EPOCH.REVISION:LEASE:NAME`, with the name percent-encoded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sequencer {
+    claim: Claim,
+    epoch: u64,
+    revision: Revision,
+}
+
+/// A text is not a [`Sequencer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("invalid sequencer: expected MODE:EPOCH.REVISION:LEASE:NAME, as an acquisition returns it")]
+#[non_exhaustive]
+pub struct InvalidSequencer;
+
+impl Sequencer {
+    /// The claim that acquired the lock.
+    pub fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    /// The fencing token, as the epoch and the revision.
+    pub fn token(&self) -> (u64, u64) {
+        (self.epoch, self.revision.0.unsigned_abs())
+    }
+
+    /// Conditions that are true only while this acquisition holds the lock. Add them to a transaction to fence it.
+    pub fn guard(&self) -> Vec<Compare> {
+        let key = self.claim.token_key();
+        // A restore may repeat a revision, but not with the same lease.
+        vec![compare(&key, Target::Mod(self.revision)), compare(&key, Target::Lease(self.claim.lease))]
+    }
+
+    /// A read that succeeds only while this acquisition holds the lock.
+    pub fn check(&self) -> Txn {
+        when(self.guard(), vec![], vec![])
+    }
+
+    /// Replaces a leader's value, if it still leads. `None` unless the lock is exclusive.
+    pub fn proclaim(&self, value: Bytes) -> Option<Txn> {
+        let key = self.claim.entry_key();
+        let conditions = [self.guard(), vec![compare(&key, Target::Lease(self.claim.lease))]].concat();
+        (self.claim.mode == LockMode::Exclusive).then(|| when(conditions, vec![self.claim.put(key, value)], vec![]))
+    }
+}
+
+impl fmt::Display for Sequencer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}.{}:{}:", self.claim.mode, self.epoch, self.revision.0, self.claim.lease.0)?;
+        self.claim.name.iter().try_for_each(|&byte| match byte {
+            _ if byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte) => write!(f, "{}", char::from(byte)),
+            _ => write!(f, "%{byte:02X}"),
+        })
+    }
+}
+
+impl FromStr for Sequencer {
+    type Err = InvalidSequencer;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSequencer> {
+        let parse = || {
+            let mut fields = text.splitn(4, ':');
+            let (mode, (epoch, revision)) = (LockMode::parse(fields.next()?)?, fields.next()?.split_once('.')?);
+            let (revision, lease) = (Revision(revision.parse().ok()?), LeaseId(fields.next()?.parse().ok()?));
+            let mut parts = fields.next()?.split('%');
+            let mut name = parts.next()?.as_bytes().to_vec();
+            for part in parts {
+                let (digits, rest) = part.split_at_checked(2)?;
+                name.push(u8::from_str_radix(digits, 16).ok()?);
+                name.extend_from_slice(rest.as_bytes());
+            }
+            // A missing key compares equal to revision 0 and lease 0, so those would pass the guard of a free lock.
+            let is_valid = revision.0 > 0 && lease != LeaseId::NONE && !name.is_empty();
+            is_valid.then_some(Self { claim: Claim::new(name.into(), mode, lease), epoch: epoch.parse().ok()?, revision })
+        };
+        parse().ok_or(InvalidSequencer)
+    }
+}
+
+/// The steps by which a claim acquires a lock. Run [`request`](Self::request), linearizably if it only reads, and pass the reply to
+/// [`advance`](Self::advance).
+#[derive(Debug, Clone)]
+pub struct Acquisition {
+    claim: Claim,
+    value: Bytes,
+    has_queue: bool,
+    phase: Phase,
+    /// The create revision of the claim's entry; 0 until it is known.
+    position: Revision,
+    window_keys: i64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Join,
+    Inspect,
+    Take,
+}
+
+/// The result of one step of an [`Acquisition`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Progress {
+    /// Run the next request.
+    Continue,
+    /// Run the next request after one of these keys has changed. Running it earlier is harmless.
+    Wait(Wakeup),
+    /// The claim holds the lock.
+    Held(Sequencer),
+    /// A holder uses this other limit. The caller must release its claim.
+    LimitConflict(NonZeroU32),
+}
+
+/// The keys to watch, and the first revision that matters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Wakeup {
+    /// The key, or the start of the range.
+    pub key: Bytes,
+    /// The end of the range; empty for one key.
+    pub range_end: Bytes,
+    /// The first revision that was not read.
+    pub revision: Revision,
+}
+
+impl Acquisition {
+    /// Acquires through the queue, which needs a total order. `value` is the value of the entry, which observers of an election see.
+    pub fn new(claim: Claim, value: Bytes) -> Self {
+        Self { claim, value, has_queue: true, phase: Phase::Join, position: Revision(0), window_keys: WINDOW_KEYS_MIN }
+    }
+
+    /// Acquires an exclusive lock through the key `NAME` alone, in no particular order.
+    pub fn without_queue(name: Bytes, lease: LeaseId) -> Self {
+        Self { has_queue: false, phase: Phase::Take, ..Self::new(Claim::new(name, LockMode::Exclusive, lease), Bytes::new()) }
+    }
+
+    /// The next transaction.
+    pub fn request(&self) -> Txn {
+        let (claim, entry_key) = (&self.claim, self.claim.entry_key());
+        match self.phase {
+            Phase::Join => {
+                let put = claim.put(entry_key.clone(), self.value.clone());
+                let join = when(vec![compare(&entry_key, Target::Version(0))], vec![put], vec![]);
+                when(vec![], self.reads_after(Some(join)), vec![])
+            }
+            Phase::Inspect if self.has_queue => when(vec![], self.reads_after(None), vec![]),
+            Phase::Inspect => when(vec![], vec![read(&claim.name)], vec![]),
+            Phase::Take => self.take(),
+        }
+    }
+
+    /// Consumes the reply to the last request, which was served in `epoch`.
+    pub fn advance(&mut self, reply: &TxnReply, epoch: u64) -> Progress {
+        let phase = std::mem::replace(&mut self.phase, Phase::Inspect);
+        if phase == Phase::Take {
+            return Progress::Continue;
+        }
+        let ranges: Vec<&RangeAnswer> = ranges(reply).collect();
+        let first_key = |index: usize| ranges.get(index).and_then(|range| range.kvs.first());
+        let (name, entry) = (first_key(0), first_key(1));
+        let holding_key = match self.claim.mode {
+            LockMode::Exclusive => name.filter(|name| name.lease == self.claim.lease),
+            _ => entry.filter(|entry| entry.version > 1),
+        };
+        if let Some(key) = holding_key {
+            // An epoch in which the lock is read as held is at least that of every earlier holder, and at most that of every later one.
+            let sequencer = Sequencer { claim: self.claim.clone(), epoch, revision: key.mod_revision };
+            return if phase == Phase::Inspect { Progress::Held(sequencer) } else { Progress::Continue };
+        }
+        let wait = |(key, range_end)| Progress::Wait(Wakeup { key, range_end, revision: Revision(reply.revision.0 + 1) });
+        if self.has_queue {
+            let (Some(entry), Some(window)) = (entry, ranges.get(2)) else {
+                (self.phase, self.position) = (Phase::Join, Revision(0));
+                return Progress::Continue;
+            };
+            let bound = std::mem::replace(&mut self.position, entry.create_revision);
+            if bound != Revision(0) && bound != self.position {
+                return Progress::Continue;
+            }
+            match self.find_obstacle(window) {
+                Some(Ok(keys)) => return wait(keys),
+                Some(Err(limit)) => return Progress::LimitConflict(limit),
+                None if window.more => {
+                    self.window_keys = self.window_keys.saturating_mul(4);
+                    return Progress::Continue;
+                }
+                None => {}
+            }
+        }
+        if name.is_some_and(|name| !self.has_queue || name.value != JOINT_VALUE) {
+            return wait((self.claim.name.clone(), Bytes::new()));
+        }
+        self.phase = Phase::Take;
+        Progress::Continue
+    }
+
+    /// Reads `NAME`, the claim's entry, and the newest keys up to that entry.
+    fn reads_after(&self, write: Option<Txn>) -> Vec<Op> {
+        let window =
+            RangeQuery { max_create_revision: self.position, ..queue_query(&self.claim.name, SortOrder::Descend, self.window_keys) };
+        write.map(Op::Txn).into_iter().chain([read(&self.claim.name), read(&self.claim.entry_key()), Op::Range(window)]).collect()
+    }
+
+    /// The keys to wait for, or a conflicting limit. Each waiter watches one predecessor, so a release wakes only those that may enter.
+    fn find_obstacle(&self, window: &RangeAnswer) -> Option<Result<(Bytes, Bytes), NonZeroU32>> {
+        let earlier_keys = window.kvs.iter().filter(|key| key.create_revision < self.position);
+        let predecessors: Vec<_> = earlier_keys.filter_map(|key| Some((key, entry_mode(&self.claim.name, key)?))).collect();
+        let only = |entry: &KeyValue| Some(Ok((entry.key.clone(), Bytes::new())));
+        // Only a holder's limit counts: a waiter with another limit may be about to be refused itself.
+        let other_limit = |mode| match (self.claim.mode, mode) {
+            (LockMode::Counted(limit), LockMode::Counted(other)) if limit != other => Some(other),
+            _ => None,
+        };
+        if let Some(limit) = predecessors.iter().filter(|(entry, _)| entry.version > 1).find_map(|&(_, mode)| other_limit(mode)) {
+            return Some(Err(limit));
+        }
+        for (count, &(entry, mode)) in (1u64..).zip(&predecessors) {
+            match (self.claim.mode, mode) {
+                (LockMode::Shared, LockMode::Shared) => {}
+                _ if other_limit(mode).is_some() => return if window.more { None } else { only(entry) },
+                (LockMode::Counted(limit), LockMode::Counted(_)) if count < u64::from(limit.get()) => {}
+                // Only the first waiter watches all holders. Taking the lock rewrites its entry, which wakes the second.
+                (LockMode::Counted(_), LockMode::Counted(_)) if predecessors[0].0.version > 1 => {
+                    return Some(Ok(queue_range(&self.claim.name)));
+                }
+                (LockMode::Counted(_), LockMode::Counted(_)) => return only(predecessors[0].0),
+                _ => return only(entry),
+            }
+        }
+        None
+    }
+
+    /// Predecessors only ever leave, so it is still the claim's turn if its entry is unchanged.
+    fn take(&self) -> Txn {
+        let (claim, entry_key) = (&self.claim, self.claim.entry_key());
+        let is_free = vec![compare(&claim.name, Target::Version(0))];
+        let mut conditions = vec![compare(&entry_key, Target::Create(self.position))];
+        let writes = if claim.mode == LockMode::Exclusive {
+            vec![claim.put(claim.name.clone(), Bytes::new())]
+        } else {
+            conditions.push(compare(&entry_key, Target::Version(1)));
+            vec![Op::Put(Put { key: claim.name.clone(), value: JOINT_VALUE, ..Put::default() }), claim.put(entry_key, self.value.clone())]
+        };
+        if !self.has_queue {
+            return when(is_free, writes, vec![]);
+        }
+        let take_joint = when(vec![compare(&claim.name, Target::Value(JOINT_VALUE))], writes.clone(), vec![]);
+        when(conditions, vec![Op::Txn(when(is_free, writes, vec![Op::Txn(take_joint)]))], vec![])
+    }
+}
+
+/// The leader of an election: the first candidate in its queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The leader's lease.
+    pub lease: LeaseId,
+    /// The value that it last proclaimed.
+    pub value: Bytes,
+    /// The revision at which it became a candidate.
+    pub revision: Revision,
+}
+
+/// The reads that find an election's leader.
+#[derive(Debug, Clone)]
+pub struct LeaderSearch {
+    name: Bytes,
+    window_keys: i64,
+}
+
+impl LeaderSearch {
+    /// Starts a search.
+    pub fn new(name: Bytes) -> Self {
+        Self { name, window_keys: WINDOW_KEYS_MIN }
+    }
+
+    /// The next read.
+    pub fn request(&self) -> Txn {
+        when(vec![], vec![Op::Range(queue_query(&self.name, SortOrder::Ascend, self.window_keys))], vec![])
+    }
+
+    /// The leader, if any, and the keys whose change may replace it. `None` if another read is needed.
+    pub fn advance(&mut self, reply: &TxnReply) -> Option<(Option<Leader>, Wakeup)> {
+        let entry = ranges(reply).flat_map(|window| &window.kvs).find(|key| entry_mode(&self.name, key).is_some());
+        if entry.is_none() && ranges(reply).any(|window| window.more) {
+            self.window_keys = self.window_keys.saturating_mul(4);
+            return None;
+        }
+        let (key, range_end) = entry.map_or_else(|| queue_range(&self.name), |entry| (entry.key.clone(), Bytes::new()));
+        let leader = entry.map(|entry| Leader { lease: entry.lease, value: entry.value.clone(), revision: entry.create_revision });
+        Some((leader, Wakeup { key, range_end, revision: Revision(reply.revision.0 + 1) }))
+    }
+}
+
+/// The mode of a key that is an entry of this lock's queue.
+fn entry_mode(name: &[u8], key: &KeyValue) -> Option<LockMode> {
+    let suffix = std::str::from_utf8(key.key.get(name.len() + 1..)?).ok()?.strip_prefix(&lease_text(key.lease))?;
+    match suffix {
+        _ if key.lease == LeaseId::NONE => None,
+        "" => Some(LockMode::Exclusive),
+        _ => LockMode::parse(suffix.strip_prefix('.')?),
+    }
+}
+
+/// A lease id in hexadecimal, formatted as Go does.
+fn lease_text(lease: LeaseId) -> String {
+    format!("{}{:x}", if lease.0 < 0 { "-" } else { "" }, lease.0.unsigned_abs())
+}
+
+fn queue_range(name: &[u8]) -> (Bytes, Bytes) {
+    ([name, b"/"].concat().into(), [name, b"0"].concat().into())
+}
+
+fn queue_query(name: &[u8], sort_order: SortOrder, limit: i64) -> RangeQuery {
+    let (key, range_end) = queue_range(name);
+    RangeQuery { key, range_end, limit, sort_order, sort_target: SortTarget::Create, ..RangeQuery::default() }
+}
+
+fn ranges(reply: &TxnReply) -> impl Iterator<Item = &RangeAnswer> {
+    reply.replies.iter().filter_map(|reply| if let OpReply::Range(range) = reply { Some(range) } else { None })
+}
+
+fn when(compare: Vec<Compare>, success: Vec<Op>, failure: Vec<Op>) -> Txn {
+    Txn { compare, success, failure }
+}
+
+fn compare(key: &Bytes, target: Target) -> Compare {
+    Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target }
+}
+
+fn read(key: &Bytes) -> Op {
+    Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() })
+}
+
+fn delete(key: &Bytes) -> Op {
+    Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() })
+}

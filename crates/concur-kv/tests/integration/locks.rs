@@ -1,0 +1,120 @@
+//! The rules of locks, on a store without replication.
+
+use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::{Command, Config, Kv, LeaseId, Reply, Txn, TxnReply};
+use std::num::NonZeroU32;
+
+struct Contender {
+    claim: Claim,
+    acquisition: Acquisition,
+    progress: Progress,
+}
+
+fn run(kv: &mut Kv, txn: Txn) -> TxnReply {
+    match kv.execute(&Command::Txn(txn), 0) {
+        Reply::Txn(reply) => reply,
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn counted(limit: u32) -> LockMode {
+    LockMode::Counted(NonZeroU32::new(limit).unwrap())
+}
+
+impl Contender {
+    fn join(kv: &mut Kv, name: &'static str, mode: LockMode, lease: i64) -> Self {
+        kv.execute(&Command::LeaseGrant { id: LeaseId(lease), ttl_s: 60 }, 0);
+        let claim = Claim::new(name.into(), mode, LeaseId(lease));
+        let mut contender = Self { acquisition: Acquisition::new(claim.clone(), "".into()), claim, progress: Progress::Continue };
+        contender.resume(kv);
+        contender
+    }
+
+    /// Sends each request twice, as after a lost reply.
+    fn resume(&mut self, kv: &mut Kv) {
+        self.progress = Progress::Continue;
+        while self.progress == Progress::Continue {
+            run(kv, self.acquisition.request());
+            self.progress = self.acquisition.advance(&run(kv, self.acquisition.request()), 1);
+        }
+    }
+
+    fn sequencer(&self) -> Option<&Sequencer> {
+        if let Progress::Held(sequencer) = &self.progress { Some(sequencer) } else { None }
+    }
+
+    /// Whether its watch has fired.
+    fn is_woken(&self, kv: &Kv) -> bool {
+        let Progress::Wait(Wakeup { key, range_end, revision, .. }) = self.progress.clone() else { return false };
+        let read =
+            |revision| kv.range(&concur_kv::RangeQuery { key: key.clone(), range_end: range_end.clone(), revision, ..Default::default() });
+        read(concur_kv::Revision(revision.0 - 1)).unwrap().kvs != read(kv.revision()).unwrap().kvs
+    }
+
+    fn release(&self, kv: &mut Kv) {
+        [self.claim.release()].into_iter().chain(self.claim.cleanup()).for_each(|txn| drop(run(kv, txn)));
+    }
+}
+
+#[test]
+fn release_wakes_one_of_a_thousand_waiters_and_waiting_writes_nothing() {
+    for (mode, holders) in [(LockMode::Exclusive, 1), (counted(3), 3)] {
+        let kv = &mut Kv::new(Config::default());
+        let mut queue: Vec<_> = (1..=1000 + holders as i64).map(|lease| Contender::join(kv, "n", mode, lease)).collect();
+        assert_eq!(queue.iter().filter(|contender| contender.sequencer().is_some()).count(), holders);
+        for waiter in &mut queue[holders..] {
+            assert!(waiter.acquisition.request().is_read_only());
+        }
+        queue[holders].resume(kv);
+        for round in 0..3 {
+            queue[round].release(kv);
+            let woken: Vec<_> = (0..queue.len()).filter(|&index| queue[index].is_woken(kv)).collect();
+            assert_eq!(woken, [holders + round], "{mode}");
+            queue[holders + round].resume(kv);
+            assert!(queue[holders + round].sequencer().is_some());
+            if queue[holders + round + 1].is_woken(kv) {
+                queue[holders + round + 1].resume(kv);
+            }
+        }
+    }
+}
+
+#[test]
+fn readers_share_and_do_not_overtake_a_writer() {
+    let kv = &mut Kv::new(Config::default());
+    let modes = [LockMode::Shared, LockMode::Shared, LockMode::Exclusive, LockMode::Shared];
+    let mut queue: Vec<_> = (1..).zip(modes).map(|(lease, mode)| Contender::join(kv, "n", mode, lease)).collect();
+    for (index, expected) in
+        [[true, true, false, false], [false, true, false, false], [false, false, true, false], [false, false, false, true]]
+            .into_iter()
+            .enumerate()
+    {
+        queue[index..].iter_mut().for_each(|contender| contender.resume(kv));
+        let holds = queue.iter().map(|contender| contender.sequencer().is_some_and(|sequencer| run(kv, sequencer.check()).succeeded));
+        assert_eq!(holds.collect::<Vec<_>>(), expected);
+        assert!(kv.get(b"n").is_some(), "clients that use only the key are excluded");
+        queue[index].release(kv);
+    }
+    assert!(kv.get(b"n").is_none());
+}
+
+#[test]
+fn other_limit_is_refused_and_nested_names_are_independent() {
+    let kv = &mut Kv::new(Config::default());
+    for lease in 1..30 {
+        assert!(Contender::join(kv, "a/1", LockMode::Shared, lease).sequencer().is_some());
+    }
+    assert!(Contender::join(kv, "a/2", LockMode::Exclusive, 30).sequencer().is_some());
+    assert!(Contender::join(kv, "a", counted(2), 31).sequencer().is_some());
+    assert_eq!(Contender::join(kv, "a", counted(3), 32).progress, Progress::LimitConflict(NonZeroU32::new(2).unwrap()));
+}
+
+#[test]
+fn sequencer_survives_its_text_and_cannot_match_a_free_lock() {
+    let contender = Contender::join(&mut Kv::new(Config::default()), "a b:%é", counted(2), -7);
+    let sequencer = contender.sequencer().unwrap();
+    assert_eq!(sequencer.to_string().parse().as_ref(), Ok(sequencer));
+    for text in ["", "exclusive:1.0:0:n", "exclusive:1.2:3:", "limit-0:1.2:3:n", "shared:1.2:3:%é", "shared:1.2:3:%4"] {
+        assert!(text.parse::<Sequencer>().is_err(), "{text}");
+    }
+}
