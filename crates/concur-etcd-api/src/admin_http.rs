@@ -39,6 +39,7 @@ pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFutu
             "/livez" => checks_response(&run_liveness_checks(&etcd).await, &params),
             "/readyz" => checks_response(&run_readiness_checks(&etcd, &params).await, &params),
             "/version" => version_response(),
+            "/" if is_get => probe::index(),
             "/debug/vars" => debug_vars_response(),
             path => match (path.strip_prefix("/livez/"), path.strip_prefix("/readyz/")) {
                 (Some(name), _) => single_check_response(run_liveness_checks(&etcd).await, name, &params),

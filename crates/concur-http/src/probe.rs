@@ -72,6 +72,12 @@ pub fn checks_response(checks: &[CheckResult], params: &HealthQuery) -> Response
     text_response(StatusCode::OK, PLAIN_TEXT, body)
 }
 
+/// The response of `/`, for somebody who opens a node's address in a browser.
+pub fn index() -> Response<Body> {
+    let text = "This is a Concur node. Run `concur console` to see its cluster in a browser.\nHealth: /health\nMetrics: /metrics\n";
+    text_response(StatusCode::OK, PLAIN_TEXT, text)
+}
+
 /// The response to an unknown path.
 pub fn not_found() -> Response<Body> {
     text_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "404 page not found\n")

@@ -44,6 +44,9 @@ mod aliases;
 mod annotated;
 mod canvas;
 mod chart;
+mod cluster_map;
+#[doc(hidden)]
+pub mod console;
 mod crossovers;
 mod fault_timeline;
 mod inputs;

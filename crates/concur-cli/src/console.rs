@@ -1,0 +1,59 @@
+//! `concur console`: serves a live, read-only page about a cluster, on loopback.
+//!
+//! `sources` polls the cluster while somebody looks, `overview` joins the results, `views` renders them as HTML, and `server` guards them.
+//! The page's script only fetches a view every second, and merges it into the document.
+
+mod advice;
+mod html;
+mod overview;
+mod residency;
+mod server;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod views;
+
+use crate::connection::{ConnectArgs, block_on};
+use crate::exit::{CliResult, MessageKind, print_message};
+use crate::measurements::Measurer;
+use crate::output::write_stdout;
+use clap::Args;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Serve a live, read-only page that shows the cluster
+#[derive(Debug, Args)]
+pub(crate) struct ConsoleArgs {
+    /// Loopback address to serve the page on; port 0 chooses a free one
+    #[arg(long, env = "CONCUR_CONSOLE_LISTEN", value_parser = parse_loopback, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
+    listen: SocketAddr,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+impl ConsoleArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(tokio::task::LocalSet::new().run_until(async {
+            // Wrong endpoints or credentials are reported in the terminal.
+            Measurer::new(&self.connect_args).gather(Duration::from_secs(1), None).await?;
+            write_stdout(format!("{}\n", start(self.listen, &self.connect_args).await?))?;
+            print_message(
+                MessageKind::Note,
+                "open this address in a browser; anybody on this machine who has it can read the page. Ctrl-C stops",
+            );
+            std::future::pending().await
+        }))
+    }
+}
+
+/// Starts a console on the current `LocalSet`, and returns its URL.
+pub(crate) async fn start(address: SocketAddr, connect_args: &ConnectArgs) -> CliResult<String> {
+    server::start(address, sources::Sources::start(connect_args)).await
+}
+
+fn parse_loopback(text: &str) -> Result<SocketAddr, String> {
+    let address: SocketAddr =
+        text.replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| "expected IP:PORT, such as 127.0.0.1:2390")?;
+    let refusal = "the console has no TLS, so it listens only on loopback; from another machine, forward the same port with SSH";
+    if address.ip().is_loopback() { Ok(address) } else { Err(refusal.into()) }
+}

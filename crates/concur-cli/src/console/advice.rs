@@ -1,0 +1,48 @@
+//! The view of advice, as `concur advise` computes it.
+
+use super::html::{Html, Selection, command, element, prose, table, text};
+use super::sources::Reading;
+use crate::advise::{Advice, NamespaceAdvice, Verdict};
+use crate::directory::evidence::count;
+
+const PAGE_ROWS: usize = 25;
+
+pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String {
+    let error = reading.error.as_ref().map(|error| element("li", "", format!("Cannot compute advice: {error}"))).unwrap_or_default();
+    let Some(advice) = reading.value.as_deref() else { return format!("<h1>Computing advice</h1><ul class=\"problems\">{error}</ul>") };
+    let saturated = advice.capacity.iter().take(PAGE_ROWS).map(|finding| {
+        let command = finding.command.as_ref().map(|line| element("code", "command", line)).unwrap_or_default();
+        format!("<li>{} {command}</li>", text(&finding.text))
+    });
+    let heading = match advice.namespaces.iter().filter(|namespace| namespace.verdict == Verdict::Change).count() as u64 {
+        0 => "No change is advised".into(),
+        changed_count => format!("{} could be faster", count(changed_count, "namespace")),
+    };
+    let mut namespaces: Vec<_> = advice.namespaces.iter().filter(|it| selection.matches([it.namespace.as_str()])).collect();
+    namespaces.sort_by_key(|namespace| (namespace.verdict != Verdict::Change, namespace.findings.is_empty()));
+    let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
+    let scope = format!(
+        "Computed {} s ago, from the minute before. `concur advise --apply` carries advice out, and measures the result.",
+        reading.age.unwrap_or_default().as_secs()
+    );
+    format!(
+        "{}<ul class=\"problems\">{error}{}</ul><p>{}</p><div>{pager}</div>{}",
+        element("h1", "", heading),
+        saturated.collect::<String>(),
+        prose(&scope),
+        table(&["Namespace", "Advice", "Commands"], page.iter().map(|namespace| row(namespace)))
+    )
+}
+
+fn row(advice: &NamespaceAdvice) -> Vec<Html> {
+    let summary = element(if advice.verdict == Verdict::Change { "b" } else { "span" }, "", &advice.summary);
+    let findings = advice.findings.iter().map(|finding| element("small", "warn", &finding.text));
+    let notes = advice.notes.iter().map(|note| element("small", "", note));
+    let lines = advice.recommendation().into_iter().flat_map(|alternative| &alternative.commands);
+    let lines = lines.chain(advice.findings.iter().filter_map(|finding| finding.command.as_ref()));
+    let mut commands: Vec<Html> = lines.map(|line| element("code", "command", line)).collect();
+    if commands.is_empty() {
+        commands.push(command("advise --namespace", &advice.namespace));
+    }
+    vec![text(&advice.namespace), std::iter::once(summary).chain(findings).chain(notes).collect(), commands.into_iter().collect()]
+}

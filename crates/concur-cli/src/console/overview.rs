@@ -1,0 +1,194 @@
+//! [`Overview`] joins the nodes' measurements with the directory's listing, and finds the problems in them.
+
+use super::html::command_line;
+use crate::directory::evidence::{count, join, rule_text};
+use crate::measurements::ClusterMeasurements;
+use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
+use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The period that rates and latencies cover.
+pub(super) const WINDOW: Duration = Duration::from_secs(10);
+
+/// What the console shows of the directory.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) is_stale: bool,
+    /// The nodes that are joining, draining or leaving.
+    pub(super) node_states: BTreeMap<String, &'static str>,
+    pub(super) namespaces: BTreeMap<String, ListedNamespace>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ListedNamespace {
+    pub(super) state: &'static str,
+    pub(super) strategy: String,
+    pub(super) voters: Vec<String>,
+    pub(super) placement: String,
+    /// The present move, and the planned ones.
+    pub(super) moves: Vec<String>,
+    pub(super) problem: Option<String>,
+}
+
+/// A cluster at one moment. Nodes and namespaces with a problem come first.
+pub(super) struct Overview<'a> {
+    pub(super) nodes: Vec<Node<'a>>,
+    pub(super) namespaces: Vec<Namespace<'a>>,
+    pub(super) directory_problem: Option<String>,
+}
+
+pub(super) struct Node<'a> {
+    pub(super) name: &'a str,
+    pub(super) region: &'a str,
+    pub(super) state: &'static str,
+    /// `None` if it is unreachable.
+    pub(super) measured: Option<&'a NodeMeasurements>,
+    pub(super) led_count: usize,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Namespace<'a> {
+    pub(super) name: &'a str,
+    pub(super) strategy: &'a str,
+    /// Empty if it has none, or its strategy is leaderless.
+    pub(super) leader: &'a str,
+    pub(super) voters: Vec<&'a str>,
+    pub(super) listed: Option<&'a ListedNamespace>,
+    /// The requests by client region.
+    pub(super) clients: BTreeMap<&'a str, Requests>,
+    pub(super) refused_per_s: f64,
+    pub(super) is_unavailable: bool,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    pub(super) writes: Latencies,
+    pub(super) reads: Latencies,
+    pub(super) per_s: f64,
+}
+
+impl Listing {
+    pub(super) fn of(view: &ClusterView) -> Self {
+        let mut listing = Self { is_stale: view.is_stale, ..Self::default() };
+        for node in &view.nodes {
+            let state = match node.state {
+                NodeState::Active if node.has_joined || !view.has_directory => continue,
+                NodeState::Active => "joining",
+                NodeState::Draining => "draining",
+                _ => "leaving",
+            };
+            listing.node_states.insert(node.name.clone(), state);
+        }
+        let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
+        listing.namespaces = namespaces.map(|namespace| (namespace.name.clone(), ListedNamespace::of(namespace))).collect();
+        for planned in &view.moves {
+            let [from, to] = [("from", &planned.from), ("to", &planned.to)].map(|(word, node)| Some(format!(" {word} {}", node.as_ref()?)));
+            let text = format!("planned{}{}: {}", from.unwrap_or_default(), to.unwrap_or_default(), planned.reason);
+            listing.namespaces.entry(planned.namespace.clone()).and_modify(|namespace| namespace.moves.push(text));
+        }
+        listing
+    }
+}
+
+impl ListedNamespace {
+    fn of(namespace: &NamespaceView) -> Self {
+        let chooser = match namespace.spec.placement {
+            Placement::Planned { replicas, survive: Survival::Region } => format!("{replicas} replicas that survive a region"),
+            Placement::Planned { replicas, .. } => count(replicas.into(), "replica"),
+            _ => "pinned".into(),
+        };
+        let outside = || (!namespace.outside.is_empty()).then(|| format!("has data outside its rule, on {}", join(&namespace.outside)));
+        let blocked = || namespace.blocked.as_ref().map(|reason| format!("cannot move: {reason}"));
+        Self {
+            state: namespace.state.as_str(),
+            strategy: namespace.strategy.clone(),
+            voters: namespace.voters.clone(),
+            placement: format!("{chooser}, in {}", rule_text(&namespace.spec.regions)),
+            moves: (!namespace.target.is_empty()).then(|| format!("to {}", join(&namespace.target))).into_iter().collect(),
+            problem: namespace.outage.as_ref().map(|outage| outage.message.clone()).or_else(blocked).or_else(outside),
+        }
+    }
+}
+
+impl<'a> Overview<'a> {
+    pub(super) fn new(measurements: &'a ClusterMeasurements, listing: &'a Listing, listing_error: Option<&str>) -> Self {
+        let mut views = measurements.namespaces();
+        for name in listing.namespaces.keys() {
+            views.entry(name).or_default();
+        }
+        let is_down = |name: &str| measurements.unreachable.iter().any(|node| node.name == name);
+        let namespace = |(name, views): (&'a str, Vec<_>)| Namespace::new(name, &views, listing.namespaces.get(name), is_down);
+        let mut namespaces: Vec<_> = views.into_iter().map(namespace).collect();
+        namespaces.sort_by_key(|it| (!it.is_unavailable, it.problem.is_none(), it.listed.is_none_or(|listed| listed.moves.is_empty())));
+        let node = |(name, region, measured): (&'a String, &'a String, Option<&'a NodeMeasurements>)| Node {
+            name,
+            region,
+            state: listing.node_states.get(name).copied().unwrap_or("up"),
+            measured,
+            led_count: namespaces.iter().filter(|namespace| namespace.leader == name).count(),
+            problem: measured.map_or(Some("unreachable".into()), node_problem),
+        };
+        let unreachable = measurements.unreachable.iter().map(|node| (&node.name, &node.region, None));
+        let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
+        nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
+        let directory_problem = listing_error.map(|error| format!("cannot be listed, so placements and moves may be old: {error}"));
+        let stale = || listing.is_stale.then(|| "has no quorum, so placements and moves may be old".into());
+        Self { nodes, namespaces, directory_problem: directory_problem.or_else(stale) }
+    }
+}
+
+impl<'a> Namespace<'a> {
+    fn new(
+        name: &'a str,
+        views: &[(&'a NodeMeasurements, &'a NamespaceMeasurements)],
+        listed: Option<&'a ListedNamespace>,
+        is_down: impl Fn(&str) -> bool,
+    ) -> Self {
+        let mut namespace = Self { name, listed, ..Self::default() };
+        if let Some(listed) = listed {
+            (namespace.strategy, namespace.voters) = (&listed.strategy, listed.voters.iter().map(String::as_str).collect());
+        }
+        let has_leader = |view: &NamespaceMeasurements| !view.leader.is_empty() && !is_down(&view.leader);
+        let newest = views.iter().max_by_key(|(node, view)| (view.epoch, has_leader(view), view.leader == node.name));
+        if let Some((_, view)) = newest {
+            let is_leaderless = crate::serve::parse_strategy(Some(&view.strategy)).is_ok_and(|strategy| !strategy.0.traits.has_leader);
+            namespace.strategy = &view.strategy;
+            namespace.leader = if has_leader(view) && !is_leaderless { &view.leader } else { "" };
+            namespace.voters = view.members.iter().filter(|member| member.role == "voter").map(|member| member.name.as_str()).collect();
+        }
+        for (node, view) in views {
+            namespace.refused_per_s += per_second(view.traffic.refused, view.window_ms);
+            for row in &view.traffic.regions {
+                let requests = namespace.clients.entry(if row.region.is_empty() { &node.region } else { &row.region }).or_default();
+                requests.writes.merge(&row.writes);
+                requests.reads.merge(&row.reads);
+                requests.per_s += per_second(row.request_count(), view.window_ms);
+            }
+        }
+        let should_serve = listed.is_none_or(|listed| matches!(listed.state, "ready" | "moving"));
+        namespace.is_unavailable = should_serve && !newest.is_some_and(|(_, view)| has_leader(view));
+        let down_voters: Vec<&str> = namespace.voters.iter().copied().filter(|voter| is_down(voter)).collect();
+        let members_command = || command_line("members --namespace", name);
+        namespace.problem = listed.and_then(|listed| listed.problem.clone()).or_else(|| match down_voters.len() {
+            _ if namespace.is_unavailable => Some(format!("has no leader or no quorum; see `{}`", members_command())),
+            0 => (namespace.refused_per_s > 0.0).then(|| "refuses requests because of overload".into()),
+            count => Some(format!("{count} of {} voters unreachable: {}", namespace.voters.len(), down_voters.join(", "))),
+        });
+        namespace
+    }
+
+    pub(super) fn requests_per_s(&self) -> f64 {
+        self.clients.values().map(|requests| requests.per_s).sum()
+    }
+}
+
+fn node_problem(node: &NodeMeasurements) -> Option<String> {
+    node.errors.first().cloned().or_else(|| (node.refused > 0).then(|| "refuses requests because of overload".into()))
+}
+
+pub(super) fn per_second(count: u64, window_ms: u64) -> f64 {
+    count as f64 * 1e3 / window_ms.max(1000) as f64
+}

@@ -1,0 +1,90 @@
+// Fetches the chosen view every second, and merges it into the document so that focus, selection and scroll position survive.
+'use strict';
+
+const POLL_MS = 1000, TIMEOUT_MS = 5000, STALE_MS = 8000;
+const [view, filter, notice, cause, detail] = ['view', 'filter', 'notice', 'cause', 'detail'].map(id => document.getElementById(id));
+const tabs = [...document.querySelectorAll('nav button')];
+let timer, latestRequest = 0, measuredAt = null;
+
+// The fragment holds the token and the chosen view. Browsers never send it.
+const readState = () => ({ token: '', view: 'cluster', filter: '', page: '0', ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))) });
+
+function navigate(changes, method) {
+  history[method](null, '', `#${new URLSearchParams({ ...readState(), ...changes })}`);
+  refresh();
+}
+
+// Makes the children of `old` equal to those of `fresh`. Selected text keeps its value until it is released.
+function merge(old, fresh) {
+  const [olds, freshes] = [[...old.childNodes], [...fresh.childNodes]];
+  olds.slice(freshes.length).forEach(node => node.remove());
+  freshes.forEach((node, index) => {
+    const current = olds[index];
+    if (!current) return old.append(node);
+    if (current.isEqualNode(node)) return;
+    if (current.nodeName !== node.nodeName) return current.replaceWith(node);
+    if (node.nodeType === Node.TEXT_NODE) {
+      if (getSelection().isCollapsed || !getSelection().containsNode(current, true)) current.data = node.data;
+      return;
+    }
+    for (const name of current.getAttributeNames()) if (!node.hasAttribute(name)) current.removeAttribute(name);
+    for (const { name, value } of node.attributes) if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+    merge(current, node);
+  });
+}
+
+function showNotice(headline, reason = '') {
+  const seconds = Math.round((Date.now() - measuredAt) / 1000);
+  const age = measuredAt === null ? '' : `What you see is ${seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`} old. `;
+  notice.hidden = !headline;
+  if (cause.textContent !== headline) cause.textContent = headline;
+  detail.textContent = age + reason;
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  const state = readState(), request = ++latestRequest;
+  const tab = tabs.find(tab => tab.dataset.view === state.view) ?? tabs[0];
+  tabs.forEach(other => other.setAttribute('aria-current', other === tab));
+  if (filter.value !== state.filter) filter.value = state.filter;
+  let status = 0, reply = null;
+  try {
+    const url = `/views/${tab.dataset.view}?filter=${encodeURIComponent(state.filter)}&page=${encodeURIComponent(state.page)}`;
+    const response = await fetch(url, { headers: { 'concur-console-token': encodeURIComponent(state.token) }, signal: AbortSignal.timeout(TIMEOUT_MS) });
+    status = response.status;
+    if (response.ok) reply = await response.json();
+  } catch {
+    // The notice below reports it.
+  }
+  if (request !== latestRequest) return;
+  if (reply) {
+    const template = document.createElement('template');
+    template.innerHTML = reply.html;
+    if (view.dataset.shown !== tab.dataset.view) view.replaceChildren();
+    view.dataset.shown = tab.dataset.view;
+    merge(view, template.content);
+    measuredAt = reply.age_ms === null ? null : Date.now() - reply.age_ms;
+    if (reply.error) showNotice('The console has lost the cluster, and keeps trying.', `Cause: ${reply.error}`);
+    else showNotice(reply.age_ms === null || reply.age_ms > STALE_MS ? 'Waiting for the cluster.' : '');
+  } else if (status === 401) {
+    showNotice('The token is missing or wrong.', 'Open the whole address that concur console printed; it changes with every start.');
+  } else {
+    showNotice('The page has lost its server, and keeps trying.', 'Check that concur console still runs.');
+  }
+  if (!document.hidden) timer = setTimeout(refresh, reply?.age_ms === null ? POLL_MS / 4 : POLL_MS);
+}
+
+document.addEventListener('click', event => {
+  const data = event.target.closest('button')?.dataset ?? {};
+  if (data.view) {
+    getSelection().removeAllRanges();
+    navigate({ view: data.view, filter: decodeURIComponent(data.filter ?? ''), page: 0 }, 'pushState');
+  } else if (data.page) {
+    getSelection().removeAllRanges();
+    navigate({ page: data.page }, 'replaceState');
+  }
+});
+filter.addEventListener('input', () => navigate({ filter: filter.value, page: 0 }, 'replaceState'));
+document.addEventListener('visibilitychange', () => document.hidden || refresh());
+addEventListener('hashchange', refresh);
+refresh();

@@ -1,0 +1,116 @@
+//! The console's data. Each [`Source`] is fetched in the background, once for all tabs, and only while a page asks for it.
+
+use super::overview::{Listing, WINDOW};
+use super::residency::AuditSummary;
+use crate::advise::{Advice, Scope, advise};
+use crate::connection::ConnectArgs;
+use crate::directory::DirectorySession;
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::measurements::{ClusterMeasurements, Measurer};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+const ADVICE_INTERVAL: Duration = Duration::from_secs(10);
+const ADVICE_WINDOW: Duration = Duration::from_secs(60);
+
+pub(super) struct Sources {
+    pub(super) measurements: Rc<Source<ClusterMeasurements>>,
+    pub(super) listing: Rc<Source<Listing>>,
+    pub(super) audit: Rc<Source<AuditSummary>>,
+    pub(super) advice: Rc<Source<Advice>>,
+}
+
+/// The latest result of a repeated request.
+pub(super) struct Source<T> {
+    value: RefCell<Option<(Rc<T>, Instant)>>,
+    error: RefCell<Option<String>>,
+    demand: Notify,
+}
+
+/// What a source has at one moment.
+pub(super) struct Reading<T> {
+    pub(super) value: Option<Rc<T>>,
+    pub(super) age: Option<Duration>,
+    /// Why the latest request failed.
+    pub(super) error: Option<String>,
+}
+
+impl Sources {
+    pub(super) fn start(connect_args: &ConnectArgs) -> Self {
+        let (mut measurer, mut advice_measurer) = (Measurer::new(connect_args), Measurer::new(connect_args));
+        let (mut lister, mut auditor) = (RenewingSession::new(connect_args), RenewingSession::new(connect_args));
+        // A survey costs more with every namespace, so a large cluster is asked less often.
+        let survey_interval = |measurements: &ClusterMeasurements| Duration::from_millis(800 + measurements.rules.len().min(4096) as u64);
+        Self {
+            measurements: Source::start(async move || measurer.gather(WINDOW, None).await, survey_interval),
+            listing: Source::start(
+                async move || lister.call(async |session| Ok(Listing::of(&session.list().await?))).await,
+                |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
+            ),
+            audit: Source::start(
+                async move || auditor.call(async |session| Ok(AuditSummary::of(session.audit_entries().await?))).await,
+                |_| AUDIT_INTERVAL,
+            ),
+            advice: Source::start(async move || compute_advice(&mut advice_measurer).await, |_| ADVICE_INTERVAL),
+        }
+    }
+}
+
+/// The simulations run on another thread, so that the other views stay live.
+async fn compute_advice(measurer: &mut Measurer) -> CliResult<Advice> {
+    let measurements = measurer.gather(ADVICE_WINDOW, None).await?;
+    let advice = tokio::task::spawn_blocking(move || advise(&measurements, Scope::default())).await;
+    advice.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
+}
+
+impl<T: 'static> Source<T> {
+    /// `interval` gives the shortest pause after a result.
+    pub(super) fn start(mut fetch: impl AsyncFnMut() -> CliResult<T> + 'static, interval: fn(&T) -> Duration) -> Rc<Self> {
+        let source = Rc::new(Self { value: RefCell::default(), error: RefCell::default(), demand: Notify::new() });
+        let shared = source.clone();
+        tokio::task::spawn_local(async move {
+            loop {
+                shared.demand.notified().await;
+                let result = fetch().await;
+                let pause = result.as_ref().map_or(RETRY_INTERVAL, interval);
+                let result = result.map(|value| shared.value.replace(Some((Rc::new(value), Instant::now()))));
+                shared.error.replace(result.err().map(Failure::into_message));
+                tokio::time::sleep(pause).await;
+            }
+        });
+        source
+    }
+
+    /// Returns the latest result at once, and asks for the next.
+    pub(super) fn read(&self) -> Reading<T> {
+        self.demand.notify_one();
+        let (value, age) = self.value.borrow().as_ref().map(|(value, at)| (value.clone(), at.elapsed())).unzip();
+        Reading { value, age, error: self.error.borrow().clone() }
+    }
+}
+
+/// A directory session that logs in again after a failure, such as an expired token.
+struct RenewingSession {
+    connect_args: ConnectArgs,
+    session: Option<DirectorySession>,
+}
+
+impl RenewingSession {
+    fn new(connect_args: &ConnectArgs) -> Self {
+        Self { connect_args: connect_args.clone(), session: None }
+    }
+
+    async fn call<T>(&mut self, request: impl AsyncFn(&DirectorySession) -> CliResult<T>) -> CliResult<T> {
+        if let Some(session) = &self.session
+            && let Ok(value) = request(session).await
+        {
+            return Ok(value);
+        }
+        self.session = None;
+        request(self.session.insert(DirectorySession::open(&self.connect_args).await?)).await
+    }
+}

@@ -1,0 +1,217 @@
+//! The views that show an [`Overview`]: the cluster, its namespaces, latency and load.
+
+use super::html::{Html, Selection, bar, command, element, link, prose, table, text};
+use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
+use crate::directory::evidence::count;
+use concur_measure::{Latencies, Merge};
+use concur_viz::console::{ClusterMap, ClusterSite, NodeMarker};
+use concur_viz::{Palette, Picture, Unit};
+use std::collections::BTreeMap;
+
+const PAGE_ROWS: usize = 25;
+const PROBLEMS_MAX: usize = 5;
+const CLIENT_REGIONS_MAX: usize = 16;
+
+pub(super) fn find(name: &str) -> Option<fn(&Overview, &Selection) -> String> {
+    Some(match name {
+        "cluster" => cluster,
+        "namespaces" => namespaces,
+        "latency" => latency,
+        "load" => load,
+        _ => return None,
+    })
+}
+
+fn cluster(overview: &Overview, selection: &Selection) -> String {
+    let (nodes, map) = (matching_nodes(overview, selection), cluster_map(overview));
+    let up_count = overview.nodes.iter().filter(|node| node.measured.is_some()).count();
+    let serving_count = overview.namespaces.iter().filter(|namespace| !namespace.is_unavailable).count();
+    let heading = format!(
+        "{up_count} of {} up, {serving_count} of {} available",
+        count(overview.nodes.len() as u64, "node"),
+        count(overview.namespaces.len() as u64, "namespace")
+    );
+    let row = |node: &&Node| {
+        let hosted = node.measured.map(|measured| format!("{}, leads {}", measured.namespaces.len(), node.led_count));
+        let nearest = node.measured.and_then(|measured| measured.round_trips.iter().min_by_key(|(_, trip)| trip.median_us));
+        let nearest = nearest.map(|(peer, trip)| format!("{peer}, {}", Unit::Milliseconds.text(trip.median_us as f64 / 1e3)));
+        let action = match node.measured {
+            Some(_) => [element("span", "muted", "to retire it: "), command("node drain", node.name)],
+            None => [element("span", "muted", "if its disk is lost: "), command("member replace", node.name)],
+        };
+        let [hosted, nearest] = [hosted, nearest].map(|cell| text(cell.unwrap_or_default()));
+        vec![link("namespaces", node.name), node_state(node), text(node.region), hosted, nearest, action.into_iter().collect()]
+    };
+    let (page, pager) = selection.page(&nodes, PAGE_ROWS);
+    let [wide, narrow] = [1100, 368].map(|width| map.draw(width, &Palette::default()));
+    format!(
+        "{}<ul class=\"problems\">{}</ul><figure><div class=\"large\">{wide}</div><div class=\"small\">{narrow}</div><figcaption>Dots are nodes, a ring \
+         marks a leader, and a cross an unreachable node. Lines show measured round trips.</figcaption></figure><div>{pager}</div>{}",
+        element("h1", "", heading),
+        problems(overview),
+        table(&["Node", "State", "Region", "Namespaces", "Nearest peer", "Action"], page.iter().map(row))
+    )
+}
+
+fn problems(overview: &Overview) -> String {
+    let directory = overview.directory_problem.iter().map(|problem| ("The", "directory", problem));
+    let nodes = overview.nodes.iter().filter_map(|node| Some(("Node", node.name, node.problem.as_ref()?)));
+    let namespaces = overview.namespaces.iter().filter_map(|it| Some(("Namespace", it.name, it.problem.as_ref()?)));
+    let problems: Vec<_> = directory.chain(nodes).chain(namespaces).collect();
+    let item = |(kind, name, problem): &(&str, &str, &String)| format!("<li>{kind} {}: {}</li>", element("b", "", name), prose(problem));
+    let rest = problems.len().saturating_sub(PROBLEMS_MAX);
+    let rest = (rest > 0).then(|| format!("<li>and {rest} more, which come first in the lists of nodes and namespaces</li>"));
+    problems.iter().take(PROBLEMS_MAX).map(item).chain(rest).collect()
+}
+
+/// One site for each region. Nodes without one are sites of their own, unless there are too many to label.
+fn cluster_map(overview: &Overview) -> ClusterMap {
+    let (mut map, mut site_of) = (ClusterMap::default(), BTreeMap::new());
+    let mut nodes: Vec<&Node> = overview.nodes.iter().collect();
+    nodes.sort_by_key(|node| (node.region, node.name));
+    for node in nodes {
+        let name = match node.region {
+            "" if overview.nodes.len() <= 12 => node.name,
+            "" => "no region",
+            region => region,
+        };
+        if map.sites.last().is_none_or(|site| site.name != name) {
+            let position = concur::regions::find(node.region).map(|region| (region.latitude, region.longitude));
+            map.sites.push(ClusterSite { name: name.into(), position, nodes: Vec::new() });
+        }
+        let marker = match (node.measured, node.led_count) {
+            (None, _) => NodeMarker::Unreachable,
+            (_, 0) => NodeMarker::Follower,
+            _ => NodeMarker::Leader,
+        };
+        let site = map.sites.len() - 1;
+        map.sites[site].nodes.push((node.name.into(), marker));
+        site_of.insert(node.name, (site, marker));
+    }
+    let mut shortest_us = BTreeMap::<(usize, usize), u64>::new();
+    for node in overview.nodes.iter().filter_map(|node| node.measured) {
+        for (peer, trip) in &node.round_trips {
+            if let (Some(&(from, _)), Some(&(to, marker))) = (site_of.get(node.name.as_str()), site_of.get(peer.as_str()))
+                && marker != NodeMarker::Unreachable
+            {
+                shortest_us.entry((from.min(to), from.max(to))).and_modify(|us| *us = trip.median_us.min(*us)).or_insert(trip.median_us);
+            }
+        }
+    }
+    map.round_trips = shortest_us.into_iter().map(|((from, to), us)| (from, to, us as f64 / 1e3)).collect();
+    map
+}
+
+fn namespaces(overview: &Overview, selection: &Selection) -> String {
+    let row = |namespace: &&Namespace| {
+        let listed = namespace.listed;
+        let state = match &namespace.problem {
+            Some(_) if namespace.is_unavailable => element("b", "bad", "unavailable"),
+            Some(_) => element("b", "warn", "degraded"),
+            None => element("span", "good", listed.map_or("ready", |listed| listed.state)),
+        };
+        let notes = namespace.problem.iter().chain(listed.iter().flat_map(|listed| &listed.moves));
+        let notes = notes.map(|note| element("small", "", note.replace('`', "")));
+        let placement = element("small", "", listed.map_or("", |listed| &listed.placement));
+        vec![
+            link("latency", namespace.name),
+            std::iter::once(state).chain(notes).collect(),
+            text(namespace.strategy),
+            text(namespace.leader),
+            [text(namespace.voters.join(", ")), placement].into_iter().collect(),
+            text(Unit::PerSecond.text(namespace.requests_per_s())),
+            command("namespace describe", namespace.name),
+        ]
+    };
+    let namespaces = matching_namespaces(overview, selection);
+    let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
+    let problem_count = overview.namespaces.iter().filter(|namespace| namespace.problem.is_some()).count();
+    format!(
+        "{}<p>{}</p><div>{pager}</div>{}",
+        element("h1", "", format!("{}, {problem_count} with a problem", count(overview.namespaces.len() as u64, "namespace"))),
+        prose("`concur namespace create NAME` adds one, and `concur namespace set NAME --lead REGION` moves its leader."),
+        table(&["Namespace", "State and moves", "Strategy", "Leader", "Voters", "Requests", "Details"], page.iter().map(row))
+    )
+}
+
+fn latency(overview: &Overview, selection: &Selection) -> String {
+    let (mut totals, mut rows) = (BTreeMap::<&str, Requests>::new(), Vec::new());
+    for namespace in &overview.namespaces {
+        let is_shown = |(region, _): &(&&str, _)| selection.matches([namespace.name, region]);
+        for (region, requests) in namespace.clients.iter().filter(is_shown) {
+            let total = totals.entry(region).or_default();
+            total.writes.merge(&requests.writes);
+            total.reads.merge(&requests.reads);
+            total.per_s += requests.per_s;
+            rows.push((namespace.name, *region, requests));
+        }
+    }
+    let mut totals: Vec<_> = totals.into_iter().collect();
+    if totals.len() > CLIENT_REGIONS_MAX {
+        totals.sort_by(|a, b| b.1.per_s.total_cmp(&a.1.per_s));
+        totals.truncate(CLIENT_REGIONS_MAX);
+        totals.sort_by_key(|(region, _)| *region);
+    }
+    let longest_ms = rows.iter().map(|(.., it)| it.writes.mean_ms().max(it.reads.mean_ms())).fold(0.0, f64::max);
+    let cell = |latencies: &Latencies| {
+        let [mean, p99] = [latencies.mean_ms(), latencies.quantile_ms(0.99)].map(|ms| Unit::Milliseconds.text(ms));
+        if latencies.count == 0 { Html::default() } else { bar(latencies.mean_ms() / longest_ms, &format!("{mean}, p99 {p99}")) }
+    };
+    let cells = |region: &str, it: &Requests| {
+        let region = text(if region.is_empty() { "no region" } else { region });
+        vec![region, text(Unit::PerSecond.text(it.per_s)), cell(&it.writes), cell(&it.reads)]
+    };
+    let (page, pager) = selection.page(&rows, PAGE_ROWS);
+    let by_namespace = page.iter().map(|(name, region, requests)| [vec![text(name)], cells(region, requests)].concat());
+    format!(
+        "<h1>Latency by client region</h1><p>Means of the last {} seconds, measured at the members. Clients that name no region count in \
+         their member's.</p>{}<h2>{}</h2><div>{pager}</div>{}",
+        WINDOW.as_secs(),
+        table(&["Client region", "Requests", "Writes", "Reads"], totals.iter().map(|(region, total)| cells(region, total))),
+        if rows.is_empty() { "No requests in this period" } else { "By namespace" },
+        table(&["Namespace", "Client region", "Requests", "Writes", "Reads"], by_namespace)
+    )
+}
+
+fn load(overview: &Overview, selection: &Selection) -> String {
+    let row = |node: &&Node| {
+        let mut cells = vec![link("namespaces", node.name), node_state(node)];
+        if let Some(it) = node.measured {
+            let busy_percent = it.thread_busy_percent.iter().max().copied().unwrap_or(0);
+            cells.push(bar(busy_percent as f64 / 100.0, &format!("{busy_percent} %")));
+            cells.extend([it.requests, it.refused, it.failed].map(|count| text(Unit::PerSecond.text(per_second(count, it.window_ms)))));
+            cells.push(text(if it.syncs.count == 0 { String::new() } else { Unit::Milliseconds.text(it.syncs.mean_ms()) }));
+        }
+        cells.resize(7, Html::default());
+        cells
+    };
+    let measured = || overview.nodes.iter().filter_map(|node| node.measured);
+    let served = Unit::PerSecond.text(measured().map(|node| per_second(node.requests, node.window_ms)).sum());
+    let refused = Unit::PerSecond.text(measured().map(|node| per_second(node.refused, node.window_ms)).sum());
+    let nodes = matching_nodes(overview, selection);
+    let (page, pager) = selection.page(&nodes, PAGE_ROWS);
+    format!(
+        "{}<p>Rates of the last {} seconds. {}</p><div>{pager}</div>{}",
+        element("h1", "", format!("Requests: {served} served, {refused} refused")),
+        WINDOW.as_secs(),
+        prose(
+            "An overloaded node refuses requests; failed ones timed out or found no leader. `concur node add NAME PEER-URL` adds capacity."
+        ),
+        table(&["Node", "State", "Busiest thread", "Served", "Refused", "Failed", "Log sync"], page.iter().map(row))
+    )
+}
+
+fn node_state(node: &Node) -> Html {
+    match &node.problem {
+        Some(problem) => element("b", if node.measured.is_none() { "bad" } else { "warn" }, problem),
+        None => element("span", "good", node.state),
+    }
+}
+
+fn matching_nodes<'a>(overview: &'a Overview, selection: &Selection) -> Vec<&'a Node<'a>> {
+    overview.nodes.iter().filter(|node| selection.matches([node.name, node.region])).collect()
+}
+
+fn matching_namespaces<'a>(overview: &'a Overview, selection: &Selection) -> Vec<&'a Namespace<'a>> {
+    overview.namespaces.iter().filter(|it| selection.matches([it.name, it.strategy].into_iter().chain(it.voters.iter().copied()))).collect()
+}

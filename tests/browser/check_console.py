@@ -1,0 +1,176 @@
+#!/usr/bin/env python3
+"""Checks `concur console` in Chromium, on a cluster of three real nodes.
+
+    check_console.py CONCUR --shots DIRECTORY
+
+Checks the layout of every view, that a refresh keeps the reader's state, that a page of another origin reads nothing, and that the page
+notices a killed node, a lost cluster and a lost server.
+"""
+
+import argparse
+import atexit
+import base64
+import http.server
+import json
+import pathlib
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/testkit"))
+from check_page import LAYOUT_SCRIPT, Browser, browser_problems
+from testkit import Checks, Member, free_port, wait_for
+
+VIEWS = ["cluster", "namespaces", "latency", "load", "residency", "advice"]
+REGIONS = ["virginia", "ireland", "frankfurt"]
+
+
+class Tab:
+    def __init__(self, browser):
+        self.browser = browser
+        target = browser.call("Target.createTarget", url="about:blank")["targetId"]
+        browser.session = browser.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        for domain in ["Page", "Runtime", "Log", "Network"]:
+            browser.call(f"{domain}.enable")
+
+    def open(self, url):
+        self.browser.events = []
+        self.browser.call("Page.navigate", url=url)
+        self.browser.wait("Page.loadEventFired")
+
+    def evaluate(self, expression):
+        return self.browser.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)["result"].get("value")
+
+    def wait_for_text(self, text):
+        wait_for(f"the page to show {text!r}", lambda: text in self.evaluate("document.body.innerText"))
+
+    def show(self, view):
+        self.evaluate(f"document.querySelector('nav [data-view={view}]').click()")
+        wait_for(f"the view {view}", lambda: self.evaluate(f"!!document.querySelector('[data-shown={view}] td')"))
+
+    def resize(self, width, scheme="light", height=900):
+        self.browser.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600)
+        self.browser.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def save(self, path, width):
+        clip = {"x": 0, "y": 0, "width": width, "height": self.evaluate("document.body.scrollHeight"), "scale": 1}
+        path.write_bytes(base64.b64decode(self.browser.call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]))
+
+
+class EmptyPage(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("content-type", "text/html")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def check_other_origin(tab, checks, url):
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", free_port()), EmptyPage)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    tab.open(f"http://127.0.0.1:{server.server_port}/")
+    origin, token = url.split("/#token=")
+    for options in [{}, {"mode": "no-cors"}, {"headers": {"concur-console-token": token}}]:
+        script = f"fetch('{origin}/views/cluster', {json.dumps(options)}).then(response => response.text()).catch(() => '')"
+        checks.expect_eq(f"another origin reads nothing with {list(options)}", "", tab.evaluate(script))
+    tab.open(f"{origin}/")
+    tab.wait_for_text("The token is missing or wrong")
+    checks.expect_eq("a page without the token is empty", "", tab.evaluate("document.querySelector('main').innerText"))
+    tab.open("about:blank")
+
+
+def check_layouts(tab, checks, shots, write):
+    for view in VIEWS:
+        write()
+        tab.show(view)
+        for width, scheme in [(width, scheme) for width in (400, 1200) for scheme in ("light", "dark")]:
+            tab.resize(width, scheme)
+            problems = tab.evaluate(LAYOUT_SCRIPT.replace("WIDTH", str(width)))["problems"]
+            checks.expect(f"layout of {view} at {width} px, {scheme}", not any(problems.values()), str(problems))
+            tab.save(shots / f"small-{view}-{width}-{scheme}.png", width)
+
+
+def check_killed_node(tab, checks, member):
+    tab.resize(1200, height=400)
+    tab.show("cluster")
+    tab.wait_for_text("3 of 3 nodes up")
+    tab.evaluate("document.getElementById('filter').focus()")
+    tab.browser.call("Input.insertText", text="n")
+    tab.evaluate("document.querySelector('main button').focus(); getSelection().selectAllChildren(document.querySelector('figcaption'))")
+    state = "[document.activeElement.className, String(getSelection()), document.getElementById('filter').value, scrollY > 0]"
+    before, killed_at = tab.evaluate(state), time.monotonic()
+    member.stop(signal.SIGKILL)
+    tab.wait_for_text(f"Node {member.name}: unreachable")
+    seconds = time.monotonic() - killed_at
+    print(f"the page showed the killed node after {seconds:.1f} s")
+    checks.expect("a killed node shows within five seconds", seconds < 5)
+    checks.expect("the reader has a focus, a selection, a filter and a scroll position", all(before), str(before))
+    checks.expect_eq("a refresh keeps them", before, tab.evaluate(state))
+    tab.resize(1200)
+
+
+def run(concur, shots, directory, tab, checks):
+    members = [Member(f"n{number}", f"{directory}/n{number}") for number in (1, 2, 3)]
+    section = '[[members]]\nname = "{}"\npeer = "{}"\nclient = "{}"\nregion = "{}"\n'
+    config = pathlib.Path(directory, "system.toml")
+    config.write_text("".join(section.format(it.name, it.peer_url.removeprefix("http://"), it.client, region) for it, region in zip(members, REGIONS)))
+    endpoints = ["--endpoints", ",".join(member.client for member in members)]
+
+    def start(member):
+        member.spawn([concur, "serve", "--config", config, "--name", member.name, "--data-dir", member.data_dir, "--log-segment-bytes", "1MiB"])
+
+    def command(line):
+        wait_for(line, lambda: subprocess.run([concur, *line.split(), *endpoints], capture_output=True).returncode == 0)
+
+    for member in members:
+        start(member)
+    command("namespace create orders --jurisdiction eu --replicas 2")
+    console = subprocess.Popen([concur, "console", *endpoints], stdout=subprocess.PIPE, text=True)
+    atexit.register(console.kill)
+    url = console.stdout.readline().strip()
+    check_other_origin(tab, checks, url)
+    tab.open(url)
+    check_layouts(tab, checks, shots, lambda: [command(line) for line in ("put a b", "get a", "put a b --namespace orders")])
+    check_killed_node(tab, checks, members[0])
+    problems = browser_problems(tab.browser.events, url)
+    checks.expect_eq("errors in the browser", [], problems["error"])
+    checks.expect_eq("requests to other origins", [], [request for request in problems["request"] if not request.startswith(url.split("#")[0])])
+    for member in members:
+        member.stop(signal.SIGKILL)
+    tab.wait_for_text("has lost the cluster")
+    checks.expect_contains("the notice has the age", " s old", tab.evaluate("document.getElementById('notice').innerText"))
+    tab.evaluate("scrollTo(0, 0)")
+    tab.save(shots / "small-lost-1200-light.png", 1200)
+    for member in members:
+        start(member)
+    tab.wait_for_text("3 of 3 nodes up")
+    checks.expect("the notice ends by itself", tab.evaluate("document.getElementById('notice').hidden"))
+    console.kill()
+    tab.wait_for_text("has lost its server")
+    for member in members:
+        member.stop(signal.SIGKILL)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("concur")
+    parser.add_argument("--shots", type=pathlib.Path, required=True, metavar="DIRECTORY")
+    args, checks = parser.parse_args(), Checks()
+    args.shots.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        browser = Browser(f"{directory}/profile")
+        try:
+            run(args.concur, args.shots, directory, Tab(browser), checks)
+        finally:
+            browser.process.terminate()
+            browser.process.wait()
+    checks.finish()
+
+
+if __name__ == "__main__":
+    main()

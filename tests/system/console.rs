@@ -1,0 +1,116 @@
+//! `concur console` over HTTP: who may read it, and what it shows of a real cluster. `tests/browser/check_console.py` tests the page.
+
+use crate::{SHORT_TIMEOUTS, cluster, concur};
+use concur_testkit::{CommandExt, http};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Stdio};
+
+struct Console {
+    process: Child,
+    address: String,
+    token: String,
+}
+
+impl Console {
+    fn start(arguments: &[&str]) -> Self {
+        let (mut process, mut url) = (concur().arg("console").args(arguments).stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        BufReader::new(process.stdout.take().unwrap()).read_line(&mut url).unwrap();
+        let (address, token) = url.trim().trim_start_matches("http://").split_once("/#token=").expect("the console prints its URL");
+        Self { process, address: address.into(), token: token.into() }
+    }
+
+    fn send(&self, request_line: &str, headers: &[&str]) -> String {
+        let (mut socket, mut response) = (TcpStream::connect(&self.address).unwrap(), String::new());
+        // The server may reset a connection whose request is too large.
+        drop(socket.write_all(format!("{request_line} HTTP/1.0\r\n{}\r\n\r\n", headers.join("\r\n")).as_bytes()));
+        drop(socket.read_to_string(&mut response));
+        response
+    }
+
+    fn view(&self, name: &str) -> Value {
+        let headers = [format!("Host: {}", self.address), format!("concur-console-token: {}", self.token)];
+        let response = self.send(&format!("GET /views/{name}"), &[&headers[0], &headers[1]]);
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    fn shows(&self, view: &str, text: &str) -> Option<()> {
+        let view = self.view(view);
+        (view["html"].as_str().unwrap().contains(text) && view["error"].is_null()).then_some(())
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+#[test]
+fn only_the_consoles_own_page_with_the_token_reads_the_cluster() {
+    let cluster = cluster("console-access", 1).with_args(&SHORT_TIMEOUTS).start_all();
+    let endpoint = cluster.client_address(0);
+    let put = || concur().args(["put", "secret", "secret", "--endpoints", endpoint]).output().unwrap().status.success().then_some(());
+    cluster.wait_for("a write", put);
+    let console = Console::start(&["--endpoints", endpoint]);
+    for view in ["cluster", "namespaces", "latency", "load", "residency", "advice"] {
+        cluster.wait_for(view, || put().and(console.shows(view, "<td")));
+        assert!(!console.view(view).to_string().contains("secret"), "{view}");
+    }
+
+    let (host, token) = (format!("Host: {}", console.address), format!("concur-console-token: {}", console.token));
+    let (wrong_token, padding) = (format!("concur-console-token: {}", "0".repeat(32)), format!("Padding: {}", "x".repeat(100_000)));
+    let cases: [(&str, &[&str], &str); 9] = [
+        ("GET", &[&host], " 401 "),
+        ("GET", &[&host, &wrong_token], " 401 "),
+        ("GET", &[&host, &token[..token.len() - 1]], " 401 "),
+        ("GET", &[&token], " 403 "),
+        ("GET", &["Host: other.invalid", &token], " 403 "),
+        ("GET", &[&host, &token, "Origin: http://127.0.0.1:1"], " 403 "),
+        ("GET", &[&host, &token, "Origin: null"], " 403 "),
+        ("POST", &[&host, &token], " 405 "),
+        ("GET", &[&host, &token, &padding], ""),
+    ];
+    for (method, headers, status) in cases {
+        let response = console.send(&format!("{method} /views/namespaces"), headers);
+        assert!(response.contains(status) && !response.contains("raft") && !response.contains("access-control"), "{response}");
+    }
+    let page = console.send("GET /", &[&host]);
+    assert!(page.contains("default-src 'none'") && !page.contains(&console.token) && !page.contains("set-cookie"), "{page}");
+
+    let _idle_connections: Vec<_> = (0..100).map(|_| TcpStream::connect(&console.address).unwrap()).collect();
+    assert!(console.shows("namespaces", "raft").is_some());
+    assert!(http::get(endpoint, "/").contains("concur console"));
+}
+
+#[test]
+fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
+    let mut cluster = cluster("console-recovery", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
+    cluster.process(0).wait_until_ready();
+    let endpoint = cluster.client_address(0).to_owned();
+    let command = |arguments: &str| {
+        let mut command = concur();
+        command.args(arguments.split(' ')).args(["--endpoints", &endpoint]);
+        command
+    };
+    for arguments in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        command(arguments).assert_success();
+    }
+    command("console").assert_fails_with(1, &["--user"]);
+    let console = Console::start(&["--endpoints", &endpoint, "--user", "root:pw", "--timeout", "2s"]);
+    cluster.wait_for("the first view", || console.shows("cluster", "1 of 1 node up"));
+
+    cluster.kill(0);
+    let lost = cluster.wait_for("the loss", || Some(console.view("cluster")).filter(|view| view["error"].is_string()));
+    assert!(lost["html"].as_str().unwrap().contains("n0") && lost["age_ms"].is_u64(), "{lost}");
+    cluster.clear_log(0);
+    cluster.start(0);
+    cluster.process(0).wait_until_ready();
+    // Enabling auth again ends all earlier tokens.
+    for arguments in ["auth disable --user root:pw", "auth enable", "namespace create later --replicas 1 --user root:pw"] {
+        command(arguments).assert_success();
+    }
+    cluster.wait_for("the recovery", || console.shows("namespaces", "1 replica, in any region"));
+}
