@@ -7,12 +7,14 @@
 
 mod client;
 mod control;
+mod geography;
 mod nodes;
 mod tour;
 
+use crate::connection::ConnectArgs;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::serve::{TransportArg, parse_strategy};
-use clap::Args;
+use clap::{Args, FromArgMatches};
 use nodes::DemoCluster;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -32,6 +34,9 @@ pub(crate) struct DemoArgs {
     /// Number of nodes
     #[arg(long, env = "CONCUR_NODES", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9), value_name = "COUNT")]
     nodes: u8,
+    /// Emulate three regions: show the console, follow advice, and lose a region
+    #[arg(long, env = "CONCUR_GLOBAL", conflicts_with_all = ["strategy", "nodes"])]
+    global: bool,
     /// Exit after the tour; the exit code is 0 only if every check passed
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
@@ -45,7 +50,8 @@ impl DemoArgs {
         let local_set = tokio::task::LocalSet::new();
         local_set.block_on(&runtime, async {
             nodes::remove_stale_directories();
-            let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, self.peer_transport, usize::from(self.nodes))?));
+            let node_count = if self.global { geography::NODE_REGIONS.len() } else { usize::from(self.nodes) };
+            let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, self.peer_transport, node_count, self.global)?));
             let result = tokio::select! {
                 result = self.run_tour(&nodes, strategy) => result,
                 name = shutdown_signal() => {
@@ -59,7 +65,12 @@ impl DemoArgs {
 
     async fn run_tour(&self, nodes: &Rc<RefCell<DemoCluster>>, strategy: concur::Strategy) -> CliResult {
         let control_server = tokio::task::spawn_local(control::serve(nodes.clone())?);
-        let all_checks_passed = tour::run(nodes, strategy).await?;
+        let all_checks_passed = if self.global {
+            let connect_args = default_connect_args(&nodes.borrow().endpoints())?;
+            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &connect_args).await?).await?
+        } else {
+            tour::run(nodes, strategy).await?
+        };
         if self.once {
             control_server.abort();
             return if all_checks_passed {
@@ -71,6 +82,13 @@ impl DemoArgs {
         tour::print_next_steps(&nodes.borrow());
         std::future::pending().await
     }
+}
+
+/// The default flags for these endpoints. This process's `CONCUR_*` variables describe another cluster.
+fn default_connect_args(endpoints: &str) -> CliResult<ConnectArgs> {
+    let command = ConnectArgs::augment_args(clap::Command::new("concur")).mut_args(|argument| argument.env(None));
+    let connect_args = command.try_get_matches_from(["concur", "--endpoints", endpoints]).and_then(|it| ConnectArgs::from_arg_matches(&it));
+    connect_args.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and returns the signal's name.

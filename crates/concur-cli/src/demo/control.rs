@@ -107,7 +107,7 @@ pub(super) fn serve(nodes: Rc<RefCell<DemoCluster>>) -> CliResult<impl Future<Ou
 
 fn handle_command(nodes: &mut DemoCluster, command: &str) -> Result<String, String> {
     if command == ENDPOINTS_COMMAND {
-        return Ok(nodes.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect::<Vec<_>>().join(","));
+        return Ok(nodes.endpoints());
     }
     let (verb, name) = command.split_once(' ').ok_or("expected a command and a node name")?;
     let names = || nodes.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");

@@ -1,5 +1,6 @@
 //! The nodes of a demo: child processes, their ports and their directory.
 
+use super::geography::{distance_flags, region_of};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::serve::TransportArg;
 use concur::Strategy;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log segment size of the nodes. It is small, so that the demo starts quickly.
 const SEGMENT_BYTES: &str = "8MiB";
+const SYSTEM_FILE: &str = "system.toml";
 const DIRECTORY_PREFIX: &str = "concur-demo-";
 
 /// A demo node.
@@ -34,6 +36,8 @@ pub(crate) struct DemoCluster {
     pub(crate) nodes: Vec<DemoNode>,
     strategy: Strategy,
     transport: TransportArg,
+    /// Whether the nodes are in emulated regions.
+    is_global: bool,
     /// Locked while the demo runs, so that other demos can tell that it is alive.
     _lock: File,
 }
@@ -66,7 +70,7 @@ pub(crate) fn remove_stale_directories() {
 
 impl DemoCluster {
     /// Starts `node_count` nodes.
-    pub(crate) fn start(strategy: Strategy, transport: TransportArg, node_count: usize) -> CliResult<Self> {
+    pub(crate) fn start(strategy: Strategy, transport: TransportArg, node_count: usize, is_global: bool) -> CliResult<Self> {
         let directory = std::env::temp_dir().join(format!("{DIRECTORY_PREFIX}{}", std::process::id()));
         let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot use {}: {error}", directory.display()));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).map_err(io_failure)?;
@@ -78,11 +82,27 @@ impl DemoCluster {
             .map(|node_index| allocate_node(node_index, &mut reserved_ports).map_err(io_failure))
             .collect::<CliResult<Vec<_>>>()?;
         drop(reserved_ports);
-        let mut cluster = Self { directory: directory.clone(), nodes, strategy, transport, _lock: lock };
+        let mut cluster = Self { directory: directory.clone(), nodes, strategy, transport, is_global, _lock: lock };
+        if is_global {
+            std::fs::write(directory.join(SYSTEM_FILE), cluster.members_with_regions()).map_err(io_failure)?;
+        }
         for node_index in 0..node_count {
             cluster.spawn(node_index)?;
         }
         Ok(cluster)
+    }
+
+    fn members_with_regions(&self) -> String {
+        let member = |(node_index, DemoNode { name, client_port, peer_port, .. }): (usize, &DemoNode)| {
+            let addresses = format!("peer = \"127.0.0.1:{peer_port}\"\nclient = \"127.0.0.1:{client_port}\"");
+            format!("[[members]]\nname = \"{name}\"\n{addresses}\nregion = \"{}\"\n", region_of(node_index))
+        };
+        self.nodes.iter().enumerate().map(member).collect()
+    }
+
+    /// The client addresses, separated by commas.
+    pub(crate) fn endpoints(&self) -> String {
+        self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the index of the node with this name.
@@ -98,17 +118,18 @@ impl DemoCluster {
         let initial_cluster = self.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
         let node = &self.nodes[node_index];
         let log = File::options().create(true).append(true).open(self.directory.join(format!("{}.log", node.name))).map_err(io_failure)?;
-        let mut command = Command::new(std::env::current_exe().map_err(io_failure)?);
-        // This process's `CONCUR_*` variables must not configure the nodes.
-        for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("CONCUR_")) {
-            command.env_remove(key);
-        }
+        let mut command = own_command().map_err(io_failure)?;
         command.arg("serve").args(["--name", &node.name]).arg("--data-dir").arg(self.directory.join(&node.name));
         let (client, peer) = (format!("http://127.0.0.1:{}", node.client_port), format!("http://127.0.0.1:{}", node.peer_port));
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &initial_cluster, "--initial-cluster-token", &self.directory.to_string_lossy()]);
-        command.args(["--strategy", self.strategy.traits.name, "--log-segment-bytes", SEGMENT_BYTES, "--until-stdin-ends"]);
+        if self.is_global {
+            command.arg("--config").arg(self.directory.join(SYSTEM_FILE)).args(distance_flags(node_index));
+        } else {
+            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--initial-cluster", &initial_cluster]);
+            command.args(["--strategy", self.strategy.traits.name]);
+        }
+        command.args(["--initial-cluster-token", &self.directory.to_string_lossy()]);
+        command.args(["--log-segment-bytes", SEGMENT_BYTES, "--until-stdin-ends"]);
         command.args(["--peer-transport", self.transport.name()]);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().map_err(io_failure)?;
         self.nodes[node_index].child = Some(child);
@@ -154,6 +175,15 @@ impl DemoCluster {
         }
         drop(std::fs::remove_dir_all(&self.directory));
     }
+}
+
+/// A command that runs this program. This process's `CONCUR_*` variables must not configure it.
+pub(crate) fn own_command() -> std::io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("CONCUR_")) {
+        command.env_remove(key);
+    }
+    Ok(command)
 }
 
 /// Sends SIGTERM to every node, kills those that do not exit in time, and removes the directory.

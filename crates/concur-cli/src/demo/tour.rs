@@ -1,5 +1,7 @@
 //! The demo's scripted tour: write, kill a node, restart it, and verify that no acknowledged write is lost.
 
+pub(super) mod global;
+
 use super::client::Client;
 use super::nodes::DemoCluster;
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -35,15 +37,15 @@ struct Tour<'n> {
 
 /// Runs the tour. Returns whether every check passed.
 pub(super) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Strategy) -> CliResult<bool> {
-    let clients = nodes.borrow().nodes.iter().map(|node| Client::new(node.client_port, CALL_TIMEOUT)).collect();
-    let mut tour = Tour { nodes, clients, all_checks_passed: true };
+    let mut tour = Tour::new(nodes);
     tour.report_nodes(strategy).await?;
     tour.put_and_get().await?;
     let acknowledged_writes = AcknowledgedWrites::default();
-    let writers = tour.spawn_writers(&acknowledged_writes);
+    let writers = tour.spawn_writers(0..WRITER_COUNT, &acknowledged_writes);
     tour.wait_for_writes(&acknowledged_writes).await;
     let killed_node = tour.kill_leader(strategy).await?;
-    tour.put_after_failure(killed_node, strategy).await?;
+    let survivors: Vec<usize> = (0..tour.clients.len()).filter(|&i| i != killed_node).collect();
+    tour.put_after_failure(&survivors, strategy).await?;
     tour.wait_for_writes(&acknowledged_writes).await;
     nodes.borrow_mut().spawn(killed_node)?;
     tour.wait_for_leader(killed_node).await?;
@@ -53,7 +55,7 @@ pub(super) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Strategy) ->
         // The writer was aborted, so the error is expected.
         drop(writer.await);
     }
-    tour.verify_no_write_is_lost(killed_node, &acknowledged_writes).await?;
+    tour.verify_no_write_is_lost(&tour.node_name(killed_node), &acknowledged_writes).await?;
     Ok(tour.all_checks_passed)
 }
 
@@ -68,7 +70,12 @@ pub(super) fn print_next_steps(nodes: &DemoCluster) {
     drop(write_stdout(text));
 }
 
-impl Tour<'_> {
+impl<'n> Tour<'n> {
+    fn new(nodes: &'n Rc<RefCell<DemoCluster>>) -> Self {
+        let clients = nodes.borrow().nodes.iter().map(|node| Client::new(node.client_port, CALL_TIMEOUT)).collect();
+        Self { nodes, clients, all_checks_passed: true }
+    }
+
     fn report_check(&mut self, has_passed: bool, text: &str) -> CliResult {
         self.all_checks_passed &= has_passed;
         print_marked(if has_passed { "✓" } else { "✗" }, if has_passed { "32" } else { "31" }, text)
@@ -130,13 +137,17 @@ impl Tour<'_> {
     }
 
     /// Spawns clients that write continuously, fail over between nodes and record the acknowledged writes.
-    fn spawn_writers(&self, acknowledged_writes: &AcknowledgedWrites) -> Vec<tokio::task::JoinHandle<()>> {
+    fn spawn_writers(
+        &self,
+        first_nodes: impl IntoIterator<Item = usize>,
+        acknowledged_writes: &AcknowledgedWrites,
+    ) -> Vec<tokio::task::JoinHandle<()>> {
         let ports: Vec<u16> = self.nodes.borrow().nodes.iter().map(|node| node.client_port).collect();
-        let writer = |writer_index: usize| {
+        let writer = |(writer_index, first_node): (usize, usize)| {
             let mut clients: Vec<Client> = ports.iter().map(|&port| Client::new(port, WRITE_TIMEOUT)).collect();
             let acknowledged_writes = acknowledged_writes.clone();
             tokio::task::spawn_local(async move {
-                let mut node_index = writer_index % clients.len();
+                let mut node_index = first_node % clients.len();
                 for sequence_number in 0u64.. {
                     let (key, value) =
                         (format!("{KEY_PREFIX}{writer_index}/{sequence_number:08}"), format!("{writer_index}-{sequence_number}"));
@@ -149,7 +160,7 @@ impl Tour<'_> {
                 }
             })
         };
-        (0..WRITER_COUNT).map(writer).collect()
+        first_nodes.into_iter().enumerate().map(writer).collect()
     }
 
     async fn wait_for_writes(&self, acknowledged_writes: &AcknowledgedWrites) {
@@ -181,9 +192,8 @@ impl Tour<'_> {
     }
 
     /// Retries a write on the surviving nodes until one acknowledges it.
-    async fn put_after_failure(&mut self, killed_node: usize, strategy: Strategy) -> CliResult {
+    async fn put_after_failure(&mut self, survivors: &[usize], strategy: Strategy) -> CliResult {
         let started_at = Instant::now();
-        let survivors: Vec<usize> = (0..self.clients.len()).filter(|&i| i != killed_node).collect();
         for i in survivors.iter().cycle() {
             let Err(status) = self.clients[*i].put("hello", "again").await else { break };
             if started_at.elapsed() > STEP_TIMEOUT {
@@ -192,7 +202,7 @@ impl Tour<'_> {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let downtime_ms = started_at.elapsed().as_millis().max(1);
-        let leader_text = if strategy.traits.has_leader { self.describe_leader(&survivors).await } else { "leaderless".into() };
+        let leader_text = if strategy.traits.has_leader { self.describe_leader(survivors).await } else { "leaderless".into() };
         self.report_check(true, &format!("put hello=again        writes were unavailable for {downtime_ms} ms · {leader_text}"))
     }
 
@@ -206,7 +216,7 @@ impl Tour<'_> {
     }
 
     /// Checks that every node has every acknowledged write.
-    async fn verify_no_write_is_lost(&mut self, killed_node: usize, acknowledged_writes: &AcknowledgedWrites) -> CliResult {
+    async fn verify_no_write_is_lost(&mut self, restarted: &str, acknowledged_writes: &AcknowledgedWrites) -> CliResult {
         let expected = acknowledged_writes.borrow().clone();
         let mut present_count_min = expected.len();
         let mut missing_note = String::new();
@@ -218,10 +228,10 @@ impl Tour<'_> {
             present_count_min = present_count_min.min(present_count);
         }
         let has_passed = present_count_min == expected.len() && !expected.is_empty();
-        let (name, count) = (self.node_name(killed_node), self.clients.len());
+        let count = self.clients.len();
         let counts = format!("{} of {}{missing_note}", format_thousands(present_count_min), format_thousands(expected.len()));
         let verdict = if has_passed { "every acknowledged write is there" } else { "acknowledged writes are missing" };
-        self.report_check(has_passed, &format!("{name} restarted, caught up; {verdict} on all {} ({counts})", number_word(count)))
+        self.report_check(has_passed, &format!("{restarted} restarted, caught up; {verdict} on all {} ({counts})", number_word(count)))
     }
 
     /// Counts the acknowledged writes on a node, once it has caught up or the step has timed out.

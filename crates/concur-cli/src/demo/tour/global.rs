@@ -1,0 +1,129 @@
+//! The tour of `concur demo --global`: a badly placed leader, the advice that moves it, and the loss of a region.
+
+use super::{AcknowledgedWrites, STEP_TIMEOUT, Tour, print_marked};
+use crate::demo::geography::{NODE_REGIONS, REGIONS, region_of};
+use crate::demo::nodes::{DemoCluster, own_command};
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::output::write_stdout;
+use concur::Strategy;
+use serde_json::Value;
+use std::cell::RefCell;
+use std::fs::File;
+use std::process::{Child, Stdio};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// The node to which each client connects. Most are in the first region, and the leader begins in the last.
+const CLIENT_NODES: [usize; 9] = [0, 0, 0, 1, 1, 1, 2, 3, 4];
+const WINDOW: Duration = Duration::from_secs(10);
+/// How long the lost region stays down, so that the console shows it.
+const OUTAGE: Duration = Duration::from_secs(8);
+
+/// A child process that is killed when the tour is interrupted.
+struct ChildGuard(Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+/// Runs the tour. Returns whether every check passed.
+pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Strategy, console_url: &str) -> CliResult<bool> {
+    let (mut tour, all_nodes) = (Tour::new(nodes), 0..NODE_REGIONS.len());
+    for i in all_nodes.clone() {
+        tour.wait_for_leader(i).await?;
+    }
+    let places = REGIONS.map(|region| format!("{} in {region}", tour.names_in(region))).join("   ");
+    tour.report_check(true, &format!("{} nodes   {places}      {} · emulated distances", all_nodes.len(), strategy.traits.name))?;
+    write_stdout(format!("  watch it in the console: {console_url}\n"))?;
+    let far_node = all_nodes.end - 1;
+    tour.run_concur(&format!("member move-leader {}", tour.node_name(far_node))).await?;
+    let acknowledged_writes = AcknowledgedWrites::default();
+    let writers = tour.spawn_writers(CLIENT_NODES, &acknowledged_writes);
+    let (near_count, leader_region) = (CLIENT_NODES.iter().filter(|&&i| NODE_REGIONS[i] == 0).count(), region_of(far_node));
+    tour.report_check(
+        true,
+        &format!("{} clients write, {near_count} of them in {}, but the leader is in {leader_region}", writers.len(), REGIONS[0]),
+    )?;
+    tokio::time::sleep(WINDOW).await;
+    tour.follow_advice().await?;
+
+    // The console shows the result for a moment.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let (lost_nodes, survivors): (Vec<usize>, Vec<usize>) = all_nodes.partition(|&i| NODE_REGIONS[i] == 0);
+    for &i in &lost_nodes {
+        nodes.borrow_mut().kill(i);
+    }
+    print_marked("✗", "33", &format!("kill -9 {}: all of {} is lost", tour.names_in(REGIONS[0]), REGIONS[0]))?;
+    tour.put_after_failure(&survivors, strategy).await?;
+    tokio::time::sleep(OUTAGE).await;
+    lost_nodes.iter().try_for_each(|&i| nodes.borrow_mut().spawn(i))?;
+    for &i in &lost_nodes {
+        tour.wait_for_leader(i).await?;
+    }
+    writers.iter().for_each(tokio::task::JoinHandle::abort);
+    tour.verify_no_write_is_lost(REGIONS[0], &acknowledged_writes).await?;
+    Ok(tour.all_checks_passed)
+}
+
+impl Tour<'_> {
+    fn names_in(&self, region: &str) -> String {
+        (0..NODE_REGIONS.len()).filter(|&i| region_of(i) == region).map(|i| self.node_name(i)).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Prints the advice, applies it, and reports its measured effect. A busy machine may spoil a window, so it tries further ones.
+    async fn follow_advice(&mut self) -> CliResult {
+        let (seconds, deadline) = (WINDOW.as_secs(), Instant::now() + STEP_TIMEOUT);
+        let outcome = loop {
+            let advice = self.run_concur(&format!("advise --window {seconds}s")).await?["namespaces"][0].take();
+            let summary = format!("concur advise          {}", advice["summary"].as_str().unwrap_or_default());
+            if advice["verdict"] == "change" {
+                self.report_check(true, &summary)?;
+                let mut result = self.run_concur(&format!("advise --window {seconds}s --apply --verify-time {seconds}s")).await?;
+                if result["applied"][0].is_object() {
+                    break result["applied"][0].take();
+                }
+            }
+            if Instant::now() > deadline {
+                return self.report_check(false, &summary);
+            }
+            tokio::time::sleep(WINDOW / 4).await;
+        };
+        let [Some(after_ms), Some(gain_ms), Some(predicted_ms)] =
+            ["measured_ms", "measured_gain_ms", "predicted_ms"].map(|key| outcome[key].as_f64())
+        else {
+            return self.report_check(false, "concur advise --apply  too few requests to measure the result");
+        };
+        let change = format!("{:.0} ms {}", gain_ms.abs(), if gain_ms > 0.0 { "faster" } else { "slower" });
+        self.report_check(
+            gain_ms > 0.0,
+            &format!("concur advise --apply  writes take {after_ms:.0} ms (predicted: {predicted_ms:.0} ms), {change}"),
+        )
+    }
+
+    /// Runs a command against the demo's cluster, as a user would, and returns its JSON output. It repeats a command that fails.
+    async fn run_concur(&self, arguments: &str) -> CliResult<Value> {
+        let failure = |reason: String| Failure::new(ExitStatus::Failure, format!("`concur {arguments}` failed: {}", reason.trim()));
+        let (endpoints, directory) = (self.nodes.borrow().endpoints(), self.nodes.borrow().directory.clone());
+        let (stdout, stderr, deadline) = (directory.join("command.out"), directory.join("command.err"), Instant::now() + STEP_TIMEOUT);
+        let attempt = async || -> std::io::Result<bool> {
+            let mut command = own_command()?;
+            command.args(arguments.split(' ')).args(["--output", "json", "--endpoints", &endpoints]).stdin(Stdio::null());
+            let mut child = ChildGuard(command.stdout(File::create(&stdout)?).stderr(File::create(&stderr)?).spawn()?);
+            loop {
+                match child.0.try_wait()? {
+                    Some(status) => return Ok(status.success()),
+                    None => tokio::time::sleep(Duration::from_millis(50)).await,
+                }
+            }
+        };
+        while !attempt().await.map_err(|error| failure(error.to_string()))? {
+            if Instant::now() > deadline {
+                return Err(failure(std::fs::read_to_string(&stderr).unwrap_or_default()));
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        serde_json::from_slice(&std::fs::read(&stdout).unwrap_or_default()).map_err(|error| failure(error.to_string()))
+    }
+}

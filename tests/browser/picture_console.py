@@ -1,0 +1,37 @@
+#!/usr/bin/env python3
+"""Takes the README's picture of the console, during the tour of `concur demo --global`.
+
+    picture_console.py CONCUR PICTURE.png
+"""
+
+import pathlib
+import subprocess
+import sys
+import tempfile
+
+from check_console import Tab
+from check_page import Browser
+
+
+def main(concur, picture):
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
+        browser, demo = Browser(profile), subprocess.Popen([concur, "demo", "--global", "--once"], stdout=subprocess.PIPE, text=True)
+        try:
+            tab = Tab(browser)
+            tab.resize(1100)
+            for line in demo.stdout:
+                print(line, end="", flush=True)
+                if "/#token=" in line:
+                    tab.open(line.split()[-1])
+                elif "faster" in line:
+                    tab.wait_for_text("5 of 5 nodes up")
+                    tab.save(pathlib.Path(picture), 1100)
+            return demo.wait()
+        finally:
+            for process in (demo, browser.process):
+                process.terminate()
+                process.wait()
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]) if len(sys.argv) == 3 else __doc__)
