@@ -22,6 +22,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/testkit"))
 from check_page import LAYOUT_SCRIPT, Browser, browser_problems
+
 from testkit import Checks, Member, free_port, wait_for
 
 VIEWS = ["cluster", "namespaces", "latency", "load", "residency", "advice"]
@@ -118,7 +119,8 @@ def run(concur, shots, directory, tab, checks):
     members = [Member(f"n{number}", f"{directory}/n{number}") for number in (1, 2, 3)]
     section = '[[members]]\nname = "{}"\npeer = "{}"\nclient = "{}"\nregion = "{}"\n'
     config = pathlib.Path(directory, "system.toml")
-    config.write_text("".join(section.format(it.name, it.peer_url.removeprefix("http://"), it.client, region) for it, region in zip(members, REGIONS)))
+    placed = zip(members, REGIONS, strict=True)
+    config.write_text("".join(section.format(it.name, it.peer_url.removeprefix("http://"), it.client, region) for it, region in placed))
     endpoints = ["--endpoints", ",".join(member.client for member in members)]
 
     def start(member):
