@@ -9,6 +9,7 @@ mod auth_commands;
 mod bench;
 mod bench_regions;
 mod client_commands;
+mod console;
 mod crashes;
 #[cfg(target_os = "linux")]
 mod demo;
