@@ -27,6 +27,9 @@ pub(crate) struct LabArgs {
     /// Output directory for report.html, results.csv and system.toml
     #[arg(long, env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
+    /// Also print the commands that apply the recommendation to a running cluster
+    #[arg(long, env = "CONCUR_LAB_COMMANDS")]
+    commands: bool,
     #[command(flatten)]
     search: SearchArgs,
     #[command(flatten)]
@@ -163,8 +166,12 @@ impl LabArgs {
             table.add_row(cells);
         }
         let dir = self.dir.display();
+        let commands = match self.commands {
+            true => format!("\n{}", result.commands),
+            false => "To apply it to a running cluster, use the commands in the report, or pass --commands.\n".into(),
+        };
         format!(
-            "{}\n\n{}{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n",
+            "{}\n\n{}{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n{commands}",
             result.verdict.join("\n"),
             namespaces_text(result),
             table.render()

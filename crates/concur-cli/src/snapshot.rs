@@ -5,6 +5,7 @@
 //! a stopped node.
 
 mod backup;
+mod destination;
 mod manifest;
 mod save;
 mod summary;
@@ -16,7 +17,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
-use concur::offline::{self, FileOptions, OfflineError, RestoredNamespace, SnapshotInfo};
+use concur::offline::{self, FileOptions, OfflineError, RestoredNamespace, RuleOverrides, SnapshotInfo};
 use concur::{Member, RunError, System};
 use save::SaveArgs;
 use serde_json::{Value, json};
@@ -61,6 +62,8 @@ pub(crate) struct RestoreArgs {
     skip_hash_check: bool,
     #[command(flatten)]
     bump_args: BumpRevisionArgs,
+    #[command(flatten)]
+    rule_args: RuleOverrideArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -107,6 +110,31 @@ pub(crate) struct BumpRevisionArgs {
     /// Mark all revisions before the bumped revision as compacted, which cancels old watches
     #[arg(long, env = "CONCUR_MARK_COMPACTED", requires = "bump_revision")]
     mark_compacted: bool,
+}
+
+// The flags that change the residency rules of the restored namespaces.
+#[derive(Debug, Args)]
+struct RuleOverrideArgs {
+    /// Replace a region's name in the residency rules; pass the same flags for every member
+    #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
+    rename_region: Vec<(String, String)>,
+    /// Remove the residency rule of these namespaces, so that they may be in any region
+    #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
+    lift_residency_rule: Vec<String>,
+}
+
+impl RuleOverrideArgs {
+    fn to_overrides(&self) -> RuleOverrides {
+        let mut overrides = RuleOverrides::default();
+        overrides.renamed_regions.extend(self.rename_region.iter().cloned());
+        overrides.lifted_namespaces.extend(self.lift_residency_rule.iter().cloned());
+        overrides
+    }
+}
+
+fn parse_renaming(text: &str) -> Result<(String, String), String> {
+    let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
+    names.map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or_else(|| "expected OLD=NEW, two names of regions".into())
 }
 
 /// Turn one node into a new cluster; the last resort after a permanent loss of quorum
@@ -159,7 +187,10 @@ impl SnapshotStatusArgs {
 impl RestoreArgs {
     fn run(self) -> CliResult {
         let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.bump_args.bump_revision };
-        let member = self.new_member.restore(&self.files, file_options)?;
+        let overrides = self.rule_args.to_overrides();
+        let member = self
+            .new_member
+            .restore_with(|system, name, data_dir| system.restore_with_overrides(name, data_dir, &self.files, file_options, &overrides))?;
         self.output.print(&member.to_json(), |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
 }
@@ -250,6 +281,9 @@ impl RecoverArgs {
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
         let recovered = offline::recover_as_sole_member(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
+        for warning in recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered)) {
+            print_message(MessageKind::Warning, &warning);
+        }
         let value = json!({
             "data_dir": self.data_dir.display().to_string(),
             "namespaces": recovered.iter().map(|recovered| recovery_json(&self.data_dir, recovered)).collect::<Vec<_>>(),

@@ -43,6 +43,7 @@ mod error;
 mod lease;
 mod lock;
 mod members;
+mod nearest;
 mod retry;
 mod session;
 mod store;

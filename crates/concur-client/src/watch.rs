@@ -124,6 +124,7 @@ impl Watcher {
         let client = self.client.clone();
         let deadline = Instant::now() + client.inner.options.timeout;
         let mut retry_state = RetryState::new(&client.inner, deadline, false);
+        retry_state.route = crate::nearest::Route::Member;
         loop {
             match self.create_watch(&mut retry_state).await? {
                 Ok(()) => return Ok(()),

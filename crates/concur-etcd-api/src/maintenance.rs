@@ -70,12 +70,17 @@ impl Maintenance for Etcd {
         let snapshot = async {
             let was_protected = self.store.serving_state().auth().is_enabled();
             self.authorize_request(Call::Snapshot, &request).await?;
+            let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
+            // No byte reaches the client before the response is returned.
             let response = self.handle_snapshot().await?;
             // The member may have learnt only while it caught up that auth is enabled.
             if !was_protected && self.store.serving_state().auth().is_enabled() {
                 self.authorize_request(Call::Snapshot, &request).await?;
             }
-            Ok(response)
+            if let Some(hosting) = &self.hosting {
+                hosting.access.admit_backup(&hosting.group, &destination).await?;
+            }
+            Ok(destination.confirm(response))
         };
         self.metrics.record_call(Call::Snapshot, snapshot).await
     }

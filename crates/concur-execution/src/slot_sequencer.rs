@@ -63,7 +63,7 @@ impl SlotSequencer {
             None => self.overflow_decisions.get(&number),
         };
         if let Some(earlier_decision) = earlier_decision {
-            return assert_eq!(earlier_decision.value, value, "slot {number} must not be decided twice, differently");
+            return assert!(earlier_decision.value == value, "slot {number} must not be decided twice, differently");
         }
         self.waiting_count += 1;
         match window_index {

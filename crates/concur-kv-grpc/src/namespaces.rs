@@ -18,6 +18,8 @@ pub struct Namespaces {
     /// The voters of each namespace in the node's configuration, which the directory supersedes.
     configured_voters: BTreeMap<String, String>,
     configured_primary: Option<String>,
+    /// The regions of each namespace that has a jurisdiction in the node's configuration.
+    configured_regions: BTreeMap<GroupId, Vec<String>>,
 }
 
 impl Namespaces {
@@ -25,7 +27,17 @@ impl Namespaces {
     pub fn new(config: &NodeConfig, groups: Groups, directory: DirectoryHandle) -> Self {
         let configured_primary = config.groups.iter().find(|group| group.id == config.primary_group).map(|group| group.name.clone());
         let primary = NamespaceCache::new(&groups, &directory);
-        Self { groups, directory, primary, configured_voters: config.voter_names(), configured_primary }
+        let regions_of = |jurisdiction: &str| {
+            let regions = config.jurisdictions.iter().filter(|(_, jurisdictions)| jurisdictions.contains(&jurisdiction.to_lowercase()));
+            regions.map(|(name, _)| name.clone()).collect()
+        };
+        let configured_regions = config.namespace_jurisdictions.iter().map(|(id, jurisdiction)| (*id, regions_of(jurisdiction))).collect();
+        Self { groups, directory, primary, configured_voters: config.voter_names(), configured_primary, configured_regions }
+    }
+
+    /// The regions that the node's configuration allows for a namespace; `None` if it allows any.
+    pub(crate) fn configured_regions(&self, group: GroupId) -> Option<&Vec<String>> {
+        self.configured_regions.get(&group)
     }
 
     /// The primary namespace, if it runs on this node.

@@ -70,7 +70,7 @@ impl Comparison<'_> {
             title: title.into(),
             verdict: headline.into(),
             summary,
-            run: vec!["concur serve --config system.toml".into()],
+            run: format!("concur serve --config system.toml\n\n{}", self.commands()).lines().map(String::from).collect(),
             sections: FIGURES.iter().map(build_figure).collect::<Result<_, SearchError>>()?,
             made: vec![
                 (

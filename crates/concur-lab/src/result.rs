@@ -2,6 +2,7 @@
 
 use crate::candidate::{Candidate, decode_quorums, serialize_quorums};
 use crate::candidate_result::{CandidateResult, mean_of};
+use crate::commands::ClusterCommands;
 use crate::comparison::Comparison;
 use crate::curve::Crossover;
 use crate::distribution::Distribution;
@@ -28,6 +29,8 @@ pub struct SearchResult {
     pub close: bool,
     /// The file that runs the recommended system.
     pub system_toml: String,
+    /// The commands that apply the recommendations to a running cluster.
+    pub commands: ClusterCommands,
 }
 
 /// The recommendation for one namespace.
@@ -153,6 +156,11 @@ impl Comparison<'_> {
             ..Recommendation::new(&assignment.space, &assignment.result, &etcd_namespace)
         });
         std::iter::once(Recommendation::new(&self.space, self.best(), &etcd_namespace)).chain(others).collect()
+    }
+
+    /// The commands that apply the recommendations to a running cluster.
+    pub fn commands(&self) -> ClusterCommands {
+        ClusterCommands::new(&self.system(), &self.recommendations())
     }
 
     /// One row for each simulated candidate of the default namespace.

@@ -24,6 +24,7 @@ impl Comparison<'_> {
             rows: self.rows(),
             candidates: self.seen,
             close: self.close,
+            commands: self.commands(),
             system_toml: self.system_toml(),
         }
     }

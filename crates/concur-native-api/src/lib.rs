@@ -31,6 +31,7 @@ mod probe;
 
 mod service;
 mod snapshot;
+mod summaries;
 mod watch;
 
 pub use service::NativeService;
@@ -263,7 +264,7 @@ impl Concur for NativeFrontend {
         let deadline = Instant::now() + timeout;
         let session = SessionId(request.session);
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
-        let summary = measurements::summarize_command(&group, &request.command);
+        let summary = summaries::summarize_command(&group, &request.command);
         let command = self.authenticated_command(&group, &credentials, request.command).await?;
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
@@ -313,7 +314,7 @@ impl Concur for NativeFrontend {
             return Err(overdue_status(meter));
         }
         let deadline = Instant::now() + timeout;
-        let summary = measurements::summarize_query(&group, &request.query);
+        let summary = summaries::summarize_query(&group, &request.query);
         let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
         let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
@@ -326,7 +327,7 @@ impl Concur for NativeFrontend {
                 return Err(paced(status, deadline).await);
             }
         };
-        meter.record_read(&summary, served_level, || measurements::answer_fingerprint(&reply.body));
+        meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
         record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
         let mut response = Response::new(pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {

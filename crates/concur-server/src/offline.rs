@@ -8,7 +8,7 @@
 
 mod etcd;
 mod force_new_cluster;
-
+mod residency;
 mod snapshot;
 mod staging;
 
@@ -19,9 +19,10 @@ pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMembe
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
 pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
+pub use residency::RuleOverrides;
 pub use snapshot::{
-    Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore,
-    restore_backup,
+    Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,
+    restore, restore_backup, restore_with_overrides,
 };
 
 use concur_core::GroupId;

@@ -110,7 +110,10 @@ impl ServerTls {
         let join_result = tokio::task::spawn_blocking(move || Arc::new(acceptor.configuration())).await;
         let configuration = join_result.map_err(|_| "the node is stopping".to_owned())?;
         let result = TlsAcceptor::from(configuration).accept(stream).await;
-        let stream = result.map_err(|error| describe_handshake_error(&error))?;
+        let stream = result.map_err(|error| {
+            let reason = describe_handshake_error(&error);
+            if self.authenticates_clients { without_subjects(&reason) } else { reason }
+        })?;
         let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).filter(|_| self.authenticates_clients);
         // A certificate without a common name yields an empty name, which has only anonymous permissions.
         let name =
@@ -151,6 +154,14 @@ impl ServerTls {
             *last_logged_at = Some(Instant::now());
             tracing::warn!(%from, "rejected a connection: {reason}");
         }
+    }
+}
+
+/// Removes the quoted subjects of certificates from a message, because a common name may be a user name.
+fn without_subjects(message: &str) -> String {
+    match message.split_once('`').zip(message.rsplit_once('`')) {
+        Some(((start, _), (_, end))) => format!("{start}(name withheld){end}"),
+        None => message.to_owned(),
     }
 }
 
@@ -204,4 +215,15 @@ pub(crate) fn load_key_pair(certificate_file: &Path, key_file: &Path, policy: &T
 
 fn key_mismatch(certificate: &Path, key: &Path, error: &rustls::Error) -> TlsError {
     TlsError::KeyMismatch { key: key.into(), certificate: certificate.into(), why: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subjects_are_withheld_even_if_they_contain_quotes() {
+        assert_eq!(without_subjects("its common name `al`ice` is not allowed"), "its common name (name withheld) is not allowed");
+        assert_eq!(without_subjects("the handshake timed out"), "the handshake timed out");
+    }
 }

@@ -32,6 +32,8 @@ pub struct ServeOptions {
     pub listen_client: Vec<String>,
     /// The client addresses to advertise in member lists; if empty, the member's client address.
     pub advertise_client: Vec<String>,
+    /// The node's region, if the system gives it none. The data directory records it, and it cannot change.
+    pub region: Option<String>,
     /// The name to show in member lists, if the system names the member by its address.
     pub display_name: Option<String>,
     /// Whether to remove all other members from the stored configuration first, as [`offline::force_new_cluster`] does. Acknowledged writes
@@ -119,6 +121,10 @@ impl System {
         options.notify_interval = serve_options.notify_interval.unwrap_or(options.notify_interval);
         options.log_dsync = serve_options.log_dsync;
         options.segment_bytes = serve_options.segment_bytes.unwrap_or(options.segment_bytes);
+        let own_member = &mut options.members[usize::from(options.me.0)];
+        if own_member.region.is_empty() {
+            own_member.region = serve_options.region.clone().unwrap_or_default();
+        }
         let own_member = &options.members[usize::from(options.me.0)];
         let listen_addresses = |requested_addresses: &[String], own_member: &String| {
             let own_member = Some(own_member.clone()).filter(|own_member| !own_member.is_empty() && requested_addresses.is_empty());
@@ -245,7 +251,8 @@ impl System {
     ///
     /// # Errors
     ///
-    /// Fails if the system is invalid or `name` is not a member, and with [`RunError::Offline`] if a snapshot or the directory is unusable.
+    /// Fails if the system is invalid or `name` is not a member, and with [`RunError::Offline`] if a snapshot or the directory is unusable,
+    /// or a voter is outside a snapshot's residency rule.
     ///
     /// # Examples
     ///
@@ -267,10 +274,26 @@ impl System {
         snapshots: &[PathBuf],
         file_options: FileOptions,
     ) -> Result<Vec<RestoredNamespace>, RunError> {
+        self.restore_with_overrides(name, data_dir, snapshots, file_options, &offline::RuleOverrides::default())
+    }
+
+    /// Like [`restore`](Self::restore), with changes to the residency rules that the snapshots carry.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`restore`](Self::restore).
+    pub fn restore_with_overrides(
+        &self,
+        name: &str,
+        data_dir: Option<PathBuf>,
+        snapshots: &[PathBuf],
+        file_options: FileOptions,
+        overrides: &offline::RuleOverrides,
+    ) -> Result<Vec<RestoredNamespace>, RunError> {
         self.validate()?;
         let mut options = self.node_options(name)?;
         options.data_dir = data_dir.unwrap_or(options.data_dir);
-        Ok(offline::restore(&options, snapshots, file_options)?)
+        Ok(offline::restore_with_overrides(&options, snapshots, file_options, overrides)?)
     }
 
     /// Like [`restore`](Self::restore), but also restores the namespaces that this system does not list; see

@@ -2,10 +2,15 @@
 //!
 //! `cargo xtask full namespaces` runs these tests with more namespaces, by setting `CONCUR_NAMESPACE_COUNT`.
 
+mod auditor;
+mod backup_residency;
 mod growth;
 #[cfg(target_os = "linux")]
 mod idle_cost;
+mod jurisdiction;
+mod lab_commands;
 mod life_cycle;
+mod log_privacy;
 mod machines;
 mod protection;
 mod recovery;

@@ -148,17 +148,17 @@ fn restore_keeps_regions_and_the_placements_that_the_new_cluster_can_satisfy() {
     old.run("namespace create spread --survive region");
     old.run("put key value --namespace european");
     let backup = old.cluster.dir().file("backup");
-    old.run(&format!("backup save {backup}"));
+    old.run(&format!("backup save {backup} --region paris"));
     (0..3).for_each(|i| old.cluster.kill(i));
 
     let mut new = Fleet::in_regions("placement-restored", &["virginia", "frankfurt", "frankfurt"], "");
     for i in 0..3 {
         let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(i));
-        let restore = format!("backup restore {backup} --name n{i} --config {config} --data-dir {}", data_dir.display());
+        let restore =
+            format!("backup restore {backup} --lift-residency-rule french --name n{i} --config {config} --data-dir {}", data_dir.display());
         let output = new.assert_success(&mut new.command(&restore));
         let (restored, warnings) = (text(&output.stdout), text(&output.stderr));
         assert_eq!(restored.contains("european"), i != 0, "{restored}");
-        assert!(warnings.contains("french may now be in any region"), "{warnings}");
         assert!(warnings.contains("spread is pinned instead of having 3 replicas that survive a region"), "{warnings}");
         assert!(!warnings.contains("european") && !warnings.contains("pinned is"), "{warnings}");
         new.cluster.start(i);

@@ -39,6 +39,9 @@ pub(crate) struct SetArgs {
     /// Quorum size for fast-path writes [default: the strategy's]
     #[arg(long, env = "CONCUR_QUORUMS_FAST", group = "rule", value_parser = clap::value_parser!(u64).range(1..=64), value_name = "COUNT")]
     fast: Option<u64>,
+    /// Succeed without a change if the namespace has this setting already
+    #[arg(long, env = "CONCUR_IF_DIFFERENT")]
+    if_different: bool,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -60,7 +63,7 @@ impl QuorumsCommand {
 
 impl SetArgs {
     fn run(self) -> CliResult {
-        let Self { by, prepare, accept, fast, common } = self;
+        let Self { by, prepare, accept, fast, if_different, common } = self;
         let build_change = |view: &GroupView| {
             if let Some(basis) = by {
                 return Ok(Change::Quorums { counts: None, by_region: basis == QuorumBasis::Region });
@@ -75,6 +78,12 @@ impl SetArgs {
             Some(QuorumBasis::Region) => "quorums are counted by region",
             None => "quorums have custom sizes",
         };
+        let has_quorums = |view: &GroupView| {
+            Ok(build_change(view)? == Change::Quorums { counts: view.configuration.counts, by_region: view.group.quorums_by_region })
+        };
+        if if_different && common.report_if_in_effect(summary, has_quorums)? {
+            return Ok(());
+        }
         common.apply_change(ChangeScope::DefaultOnly, build_change, summary.into(), None)
     }
 }

@@ -1,30 +1,35 @@
 //! `concur backup`: saves one snapshot per namespace and a manifest into a directory, and restores a member from them.
 
-use super::save::{save_snapshot, serving_namespaces, sync_parent};
-use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, io_failure, manifest};
+use super::destination::{Destination, SaveError};
+use super::save::{save_snapshot, serving_namespaces, sync_parent, write_durably};
+use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs, io_failure, manifest};
 use crate::connection::{ConnectArgs, block_on};
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use concur::offline::FileOptions;
-use concur_client::directory::{ClusterView, NamespaceView};
+use concur_client::directory::{ClusterView, NamespaceView, RegionRule};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+const AUDIT_FILE_NAME: &str = "audit.jsonl";
+
 /// Save and restore all namespaces of a cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Save a snapshot of every namespace, and a manifest
+    /// Save a snapshot of every namespace, the audit log and a manifest
     ///
     /// The snapshots are taken one after another, so they are not one point in time across namespaces.
     Save(BackupSaveArgs),
     /// Create a new cluster member's data directory from a backup
     ///
     /// Restore every member of the new cluster from the same backup, each with its own name and directory, then start them with `concur
-    /// serve` and the same member list. Regions and placements are kept where the new members can satisfy them.
+    /// serve` and the same member list. Regions and placements are kept where the new members can satisfy them. A namespace with a
+    /// residency rule is written only on members in its regions, and the other members do not need its file.
     Restore(BackupRestoreArgs),
 }
 
@@ -33,6 +38,9 @@ pub(crate) struct BackupSaveArgs {
     /// Output directory, which must be empty or absent
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
+    #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    region: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -49,11 +57,20 @@ pub(crate) struct BackupRestoreArgs {
     #[command(flatten)]
     bump_args: BumpRevisionArgs,
     #[command(flatten)]
+    rule_args: RuleOverrideArgs,
+    #[command(flatten)]
     output: OutputArgs,
 }
 
 /// A namespace to save, with the flags that reach its voters.
 type Source = (NamespaceView, ConnectArgs);
+
+/// The manifest's entries of the saved namespaces, and the reason for each skipped one.
+#[derive(Default)]
+struct Contents {
+    entries: Vec<Value>,
+    skipped: BTreeMap<String, String>,
+}
 
 impl BackupCommand {
     pub(crate) fn run(self) -> CliResult {
@@ -66,23 +83,39 @@ impl BackupCommand {
 
 impl BackupSaveArgs {
     async fn run(self) -> CliResult {
-        let cluster = DirectorySession::open(&self.connect_args).await?.list().await?;
+        let session = DirectorySession::open(&self.connect_args).await?;
+        let cluster = session.list().await?;
+        if let Some(region) = &self.region
+            && cluster.has_directory
+            && cluster.regions.iter().all(|known| known.name != *region)
+        {
+            let message = format!("there is no region `{region}`; add it with `concur region add {region}`");
+            return Err(Failure::new(ExitStatus::InvalidInput, message));
+        }
         let sources = self.list_namespaces(&cluster).await;
         create_empty_directory(&self.directory)?;
-        let entries = self.save_all(&cluster, &sources).await.inspect_err(|_| {
+        let Contents { entries, skipped } = self.save_all(&session, &cluster, &sources).await.inspect_err(|_| {
             // Leave the directory empty, so that the command can be repeated.
-            for (index, name) in sources.keys().enumerate() {
-                drop(std::fs::remove_file(self.directory.join(file_name(index, name))));
-            }
+            let snapshots = sources.keys().enumerate().map(|(index, name)| file_name(index, name));
+            snapshots.chain([AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
         })?;
-        self.output.print(&json!({ "directory": self.directory.display().to_string(), "namespaces": entries }), |_| {
+        let (directory, skipped_names) = (self.directory.display(), skipped.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
+        let value = json!({ "directory": directory.to_string(), "region": self.region, "namespaces": entries, "skipped": skipped });
+        self.output.print(&value, |_| {
             let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES"]);
             for entry in &entries {
                 let cell = |key: &str| entry[key].as_str().map_or_else(|| entry[key].to_string(), str::to_owned);
                 table.add_row(["name", "strategy", "order", "revision", "bytes"].map(cell));
             }
-            format!("{}{} is complete\n", table.render(), self.directory.display())
-        })
+            let reasons: String = skipped.iter().map(|(name, reason)| format!("skipped {name}: {reason}\n")).collect();
+            let exception = if skipped.is_empty() { String::new() } else { format!(", except for {skipped_names}") };
+            format!("{}{reasons}{directory} is complete{exception}\n", table.render())
+        })?;
+        if self.region.is_none() && !skipped.is_empty() {
+            let message = format!("the backup lacks the namespaces with a residency rule ({skipped_names}): pass --region to save them");
+            return Err(Failure::new(ExitStatus::Failure, message));
+        }
+        Ok(())
     }
 
     /// The namespaces of the whole cluster, by name.
@@ -111,30 +144,54 @@ impl BackupSaveArgs {
         sources
     }
 
-    /// Writes the snapshots and then the manifest. Returns the manifest's entries.
-    async fn save_all(&self, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> CliResult<Vec<Value>> {
-        let mut entries = Vec::new();
-        for (index, (name, (namespace, connect_args))) in sources.iter().enumerate() {
-            let file_name = file_name(index, name);
-            let save = async {
-                let connection = connect_args.connect_for_snapshot(name).await?;
-                let (summary, size_bytes) = save_snapshot(&connection, name, &self.directory.join(&file_name)).await?;
-                if summary.group != namespace.id {
-                    let reason = format!("{} serves another namespace of that name; repeat the command", connection.endpoint);
-                    return Err(Failure::new(ExitStatus::Failure, reason));
+    /// Writes the snapshots, the audit log that records them, and then the manifest.
+    async fn save_all(&self, session: &DirectorySession, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> CliResult<Contents> {
+        let mut contents = Contents::default();
+        for (index, (name, source)) in sources.iter().enumerate() {
+            match self.save_namespace(cluster, source, &file_name(index, name)).await {
+                Ok(entry) => contents.entries.push(entry),
+                Err(SaveError::Refused(reason)) => drop(contents.skipped.insert(name.clone(), reason)),
+                Err(SaveError::Failed(failure)) => {
+                    return Err(failure.with_context(&format!("no backup was made, because {name} was not saved")));
                 }
-                Ok(manifest::entry(cluster, namespace, &file_name, &summary, size_bytes))
-            };
-            entries.push(save.await.map_err(|failure| failure.with_context(&format!("no backup was made, because {name} was not saved")))?);
+            }
         }
-        manifest::write(&self.directory, cluster, &entries)?;
-        Ok(entries)
+        if let Some(reason) = contents.skipped.values().next().filter(|_| contents.entries.is_empty()) {
+            return Err(Failure::new(ExitStatus::Failure, format!("no backup was made, because every namespace was skipped: {reason}")));
+        }
+        if cluster.has_directory {
+            let context = "no backup was made, because the audit log was not saved";
+            let lines = session.audit_log().await.map_err(|failure| failure.with_context(context))?;
+            let text: String = lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect();
+            write_durably(&self.directory.join(AUDIT_FILE_NAME), text.as_bytes())?;
+        }
+        manifest::write(&self.directory, cluster, self.region.as_deref(), &contents.entries, &contents.skipped)?;
+        Ok(contents)
+    }
+
+    /// Writes one snapshot, and returns its entry in the manifest.
+    async fn save_namespace(&self, cluster: &ClusterView, (namespace, connect_args): &Source, file_name: &str) -> Result<Value, SaveError> {
+        let (name, rule) = (&namespace.name, &namespace.spec.regions);
+        // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
+        let region = cluster.regions.iter().find(|region| Some(&region.name) == self.region.as_ref());
+        if *rule != RegionRule::Anywhere && !region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions)) {
+            return Err(SaveError::Refused(format!("it must stay in {rule}")));
+        }
+        let connection = connect_args.connect_for_snapshot(name).await?;
+        let destination = self.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
+        let (summary, size_bytes) = save_snapshot(&connection, name, destination, &self.directory.join(file_name)).await?;
+        if summary.group != namespace.id {
+            let reason = format!("{} serves another namespace of that name; repeat the command", connection.endpoint);
+            return Err(Failure::new(ExitStatus::Failure, reason).into());
+        }
+        Ok(manifest::entry(cluster, namespace, file_name, &summary, size_bytes))
     }
 }
 
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
-        let backup = manifest::read(&self.directory)?;
+        let mut backup = manifest::read(&self.directory)?;
+        backup.rule_overrides = self.rule_args.to_overrides();
         let file_options = FileOptions { raise: self.bump_args.bump_revision, ..FileOptions::default() };
         let member = self.new_member.restore_with(|system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;

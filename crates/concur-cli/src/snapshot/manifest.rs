@@ -3,7 +3,7 @@
 use super::read_failure;
 use super::save::write_durably;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use concur::offline::{Backup, NamespaceBackup, SavedPlacement, Summary};
+use concur::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use concur_client::directory::{ClusterView, NamespaceSettings, NamespaceView, Placement, RegionRule, Survival};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ pub(super) fn entry(cluster: &ClusterView, namespace: &NamespaceView, file_name:
         "revision": summary.revision,
         "strategy": summary.configuration.strategy,
         "order": summary.order,
+        "cluster": format!("{:016x}", summary.cluster),
+        "allowed_regions": summary.configuration.allowed_regions,
         "placement": cluster.has_directory.then(|| placement_json(namespace)),
         "settings": {
             "quota_bytes": quota_bytes,
@@ -49,9 +51,15 @@ fn placement_json(namespace: &NamespaceView) -> Value {
     value
 }
 
-pub(super) fn write(directory: &Path, cluster: &ClusterView, entries: &[Value]) -> CliResult {
+pub(super) fn write(
+    directory: &Path,
+    cluster: &ClusterView,
+    region: Option<&str>,
+    entries: &[Value],
+    skipped: &BTreeMap<String, String>,
+) -> CliResult {
     let regions: BTreeMap<_, _> = cluster.regions.iter().map(|region| (&region.name, &region.jurisdictions)).collect();
-    let manifest = json!({ "version": VERSION, "regions": regions, "namespaces": entries });
+    let manifest = json!({ "version": VERSION, "region": region, "regions": regions, "namespaces": entries, "skipped": skipped });
     write_durably(&directory.join(FILE_NAME), format!("{manifest:#}\n").as_bytes())
 }
 
@@ -87,10 +95,19 @@ fn parse_entry(directory: &Path, entry: &Value) -> Option<NamespaceBackup> {
     backup.settings.reads = serde_json::from_value(setting("reads")).ok()?;
     backup.settings.etcd_port = serde_json::from_value(setting("etcd_port")).ok()?;
     backup.settings.move_interval_ms = serde_json::from_value(setting("move_interval_ms")).ok()?;
+    backup.outline = parse_outline(entry);
     if !entry["placement"].is_null() {
         backup.placement = Some(parse_placement(&entry["placement"])?);
     }
     Some(backup)
+}
+
+fn parse_outline(entry: &Value) -> Option<SnapshotOutline> {
+    let mut outline = SnapshotOutline::default();
+    outline.cluster = u64::from_str_radix(entry["cluster"].as_str()?, 16).ok()?;
+    (outline.strategy, outline.is_per_key) = (entry["strategy"].as_str()?.to_owned(), entry["order"] != "total");
+    outline.allowed_regions = serde_json::from_value(entry["allowed_regions"].clone()).ok()?;
+    Some(outline)
 }
 
 fn parse_placement(value: &Value) -> Option<SavedPlacement> {

@@ -1,15 +1,17 @@
 //! `concur snapshot save`: streams a member's state to a temporary file in Concur's or etcd's format, verifies it, and renames it into
 //! place.
 
+use super::destination::{Destination, SaveError};
 use super::io_failure;
 use super::summary::{self, concur_details, concur_headline, concur_json};
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use concur::offline::{self, EtcdSummary, FileOptions, SnapshotInfo, Summary};
-use concur_client::directory::{ClusterView, NamespaceState, NamespaceView};
+use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, RegionRule};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{self, maintenance_client::MaintenanceClient};
@@ -36,6 +38,9 @@ pub(crate) struct SaveArgs {
     /// Namespace to save [default: default]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
+    /// Region in which the file is stored; a namespace that may not be there is refused [default: undeclared]
+    #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    region: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -57,10 +62,14 @@ impl SaveArgs {
         }
     }
 
+    fn destination(&self) -> Destination<'_> {
+        self.region.as_deref().map_or(Destination::Undeclared, Destination::Region)
+    }
+
     fn run_concur(self) -> CliResult {
         block_on(async move {
             let connection = self.connect().await?;
-            let (summary, bytes) = save_snapshot(&connection, &self.namespace, &self.file).await?;
+            let (summary, bytes) = save_snapshot(&connection, &self.namespace, self.destination(), &self.file).await?;
             self.report_omissions().await;
             let namespace = if self.namespace.is_empty() { "default" } else { &self.namespace };
             let mut value = concur_json(&summary, &self.file, bytes);
@@ -77,7 +86,7 @@ impl SaveArgs {
         })
     }
 
-    /// Names the namespaces that the file lacks. A server that cannot list them does not fail the command.
+    /// Names the namespaces that the file lacks, and an unchecked residency rule. A server that cannot list them does not fail the command.
     async fn report_omissions(&self) {
         let list = async { DirectorySession::open(&self.connect_args).await?.list().await };
         let Ok(Ok(view)) = tokio::time::timeout(self.connect_args.timeout, list).await else { return };
@@ -90,6 +99,17 @@ impl SaveArgs {
         if !others.is_empty() {
             let message = format!("this snapshot leaves out {}: `concur backup save` saves every namespace", others.join(", "));
             print_message(MessageKind::Note, &message);
+        }
+        if let Some(NamespaceView { name, spec, .. }) = serving_namespaces(&view).find(is_saved)
+            && spec.regions != RegionRule::Anywhere
+        {
+            let rule = format!("{name} must stay in {}", spec.regions);
+            if self.region.is_none() {
+                print_message(MessageKind::Warning, &format!("{rule}, but this backup is in an undeclared region: pass --region"));
+            }
+            if self.file_format == SnapshotFormat::Etcd {
+                print_message(MessageKind::Warning, &format!("{rule}, but etcd's format cannot store that rule, so no restore checks it"));
+            }
         }
         if let Some(NamespaceView { name, id, .. }) = serving_namespaces(&view).find(is_saved)
             && *id != offline::group_id(name)
@@ -114,7 +134,10 @@ impl SaveArgs {
         block_on(async move {
             let connection = self.connect().await?;
             let mut client = client!(MaintenanceClient, connection);
-            let chunks = connection.call(RequestKind::Read, client.snapshot(etcdserverpb::SnapshotRequest {})).await?;
+            let chunks = self
+                .destination()
+                .request(&connection, etcdserverpb::SnapshotRequest {}, async |request| client.snapshot(request).await)
+                .await?;
             let temp_path = temporary_path(&self.file);
             let write_result = write_etcd_snapshot(&connection, chunks, &temp_path).await;
             if write_result.is_err() {
@@ -136,9 +159,15 @@ pub(super) fn serving_namespaces(view: &ClusterView) -> impl Iterator<Item = &Na
 }
 
 /// Saves a verified snapshot in Concur's format. Returns its summary and its size.
-pub(super) async fn save_snapshot(connection: &Connection, namespace: &str, file: &Path) -> CliResult<(Summary, u64)> {
+pub(super) async fn save_snapshot(
+    connection: &Connection,
+    namespace: &str,
+    destination: Destination<'_>,
+    file: &Path,
+) -> Result<(Summary, u64), SaveError> {
     let mut client = client!(ConcurClient, connection);
-    let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: namespace.into() })).await?;
+    let message = SnapshotRequest { namespace: namespace.into() };
+    let chunks = destination.request(connection, message, async |request| client.snapshot(request).await).await?;
     let temp_path = temporary_path(file);
     let write_result = write_concur_snapshot(connection, chunks, &temp_path).await;
     if write_result.is_err() {

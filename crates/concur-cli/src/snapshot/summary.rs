@@ -16,13 +16,19 @@ pub(super) fn format_members(configuration: &concur_peers::Configuration) -> Str
     configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect::<Vec<_>>().join(", ")
 }
 
+/// The residency rule as a suffix, or nothing.
+fn format_rule(configuration: &concur_peers::Configuration) -> String {
+    configuration.allowed_regions.as_ref().map(|regions| format!("; must stay in {}", regions.join(", "))).unwrap_or_default()
+}
+
 pub(super) fn concur_details(summary: &Summary) -> String {
     let Summary { cluster, node, group, configuration, order, hash, .. } = summary;
     format!(
-        "cluster {cluster:x}, saved by member {node:x}, group {:x}, order {order}, hash {hash:016x}\n{}: {}\n",
+        "cluster {cluster:x}, saved by member {node:x}, group {:x}, order {order}, hash {hash:016x}\n{}: {}{}\n",
         group.0,
         configuration.strategy,
-        format_members(configuration)
+        format_members(configuration),
+        format_rule(configuration)
     )
 }
 
@@ -41,6 +47,7 @@ pub(super) fn concur_json(summary: &Summary, file: &Path, size_bytes: u64) -> Va
         "strategy": summary.configuration.strategy,
         "order": summary.order,
         "logged_ms": summary.logged_ms,
+        "allowed_regions": summary.configuration.allowed_regions,
         "members": summary.configuration.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
     })
 }
@@ -52,6 +59,7 @@ pub(super) fn restored_json(restored: &RestoredNamespace) -> Value {
         "epoch_before": restored.from.as_ref().and_then(SnapshotInfo::epoch).map(|epoch| epoch.0),
         "epoch": restored.after.epoch.0,
         "strategy": restored.after.strategy,
+        "allowed_regions": restored.after.allowed_regions,
         "members": restored.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
     })
 }
@@ -67,7 +75,7 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
                     "{namespace}: revision {revision}, {origin} → {}{epoch}, {}: {}\n",
                     if snapshot.epoch().is_none() { "epoch " } else { "" },
                     after.strategy,
-                    format_members(after)
+                    format_members(after) + &format_rule(after)
                 )
             }
             None => format!("{namespace}: empty\n"),
@@ -85,9 +93,18 @@ pub(super) fn recovery_json(data_dir: &Path, recovered: &RecoveredGroup) -> Valu
         "revision_kept": recovered.kept_revision,
         "revision": recovered.revision,
         "strategy": recovered.after.strategy,
+        "allowed_regions": recovered.after.allowed_regions,
         "members_before": recovered.before.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
         "members": recovered.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
     })
+}
+
+/// A warning if the recovered node is outside a namespace's regions.
+pub(super) fn residency_warning(data_dir: &Path, RecoveredGroup { group, after, .. }: &RecoveredGroup) -> Option<String> {
+    let regions = after.allowed_regions.as_ref()?;
+    let member = after.members.iter().find(|member| !regions.contains(&member.region))?;
+    let (namespace, name) = (concur::offline::namespace_name(data_dir, *group), &member.name);
+    Some(format!("{namespace} must stay in {}, but {name} is outside: add a member there, then remove {name}", regions.join(", ")))
 }
 
 pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> String {

@@ -3,4 +3,5 @@
 mod auth;
 mod cache;
 mod cluster;
+mod nearest;
 mod read_levels;

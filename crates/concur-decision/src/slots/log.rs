@@ -172,7 +172,7 @@ impl Slots {
         }
         let entry = self.entries.entry(slot).or_default();
         if let Slot::Decided(previous) = entry {
-            assert_eq!(*previous, value, "slot {slot} must not be decided twice, differently");
+            assert!(*previous == value, "slot {slot} must not be decided twice, differently");
             return false;
         }
         self.bytes -= entry.size_bytes();

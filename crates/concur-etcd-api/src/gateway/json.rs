@@ -36,8 +36,13 @@ fn deserialize(
     DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| invalid_json_status(&error))
 }
 
+/// The parser's message about a field quotes its contents, which may be a key, a value or a password.
 fn invalid_json_status(error: &serde_json::Error) -> Status {
-    Status::invalid_argument(format!("the request is not valid JSON for this call: {error}"))
+    let cause = match error.is_data() {
+        true => format!("a field has the wrong type, or bytes are not in base64, at line {} column {}", error.line(), error.column()),
+        false => error.to_string(),
+    };
+    Status::invalid_argument(format!("the request is not valid JSON for this call: {cause}"))
 }
 
 /// Converts an encoded message to JSON.

@@ -74,12 +74,11 @@ impl RestorePlanner {
     }
 
     /// Keeps as much of a namespace's placement as the members can satisfy, and returns its voters. For a namespace of the configuration,
-    /// `group` has the first voters, and they stay if it is pinned.
+    /// `group` has the first voters, and they stay if it is pinned. The result is empty if no member is in its regions.
     pub fn place(&mut self, group: &GroupOptions, saved: &SavedPlacement) -> ReplicaSet {
         let (name, mut saved, is_configured) = (&group.name, saved.clone(), self.configured_groups.contains(&group.id));
         if self.allowed_members(&saved.regions).is_empty() {
-            let rule = std::mem::take(&mut saved.regions);
-            self.warnings.push(format!("{name} may now be in any region: no member is in its regions ({rule})"));
+            return ReplicaSet::EMPTY;
         }
         let voters = match self.create(group, &saved) {
             _ if is_configured && saved.placement == Placement::Pinned => group.quorums.voters,

@@ -1,5 +1,6 @@
 //! A *feed* streams one replica's applied entries to a member that does not get them from its own protocol.
 
+mod proximity;
 pub(crate) mod receiver;
 pub(crate) mod sender;
 mod window;

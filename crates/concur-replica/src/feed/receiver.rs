@@ -6,7 +6,9 @@
 //! source no longer retains, first installs a snapshot ([`crate::snapshot::receiver`]).
 //!
 //! After a lost chunk, the replica requests the feed again from its exact frontier. If the source does not respond, it chooses another.
+//! In a group that spans regions, a non-voter follows the [nearest](super::proximity) member.
 
+use super::proximity::{Proximity, is_distance_relevant, is_lagging, precedes};
 use super::window::{CHUNK_INSTANCES_MAX, CHUNKS_IN_FLIGHT_MAX};
 use crate::api::Output;
 use crate::context::Context;
@@ -46,6 +48,9 @@ pub(crate) struct FeedReceiver {
     /// Entries that a voter has received from the source but not yet applied.
     buffered_entries: Vec<FeedEntry>,
     buffered_bytes: usize,
+    proximity: Proximity,
+    /// Whether the source seemed stale at the last request.
+    seemed_stale: bool,
 }
 
 impl FeedReceiver {
@@ -57,7 +62,8 @@ impl FeedReceiver {
     /// entries after the reconfiguration entry again.
     pub(crate) fn reset_for_epoch(&mut self, sources: ReplicaSet, now: Time) {
         let source = self.source.filter(|&source| sources.contains(source));
-        *self = Self { source, request_at: now, source_change_count: self.source_change_count, progressed_at: now, ..Self::default() };
+        let (source_change_count, proximity) = (self.source_change_count, std::mem::take(&mut self.proximity));
+        *self = Self { source, request_at: now, source_change_count, progressed_at: now, proximity, ..Self::default() };
     }
 
     pub(crate) fn is_relayed(&self) -> bool {
@@ -102,16 +108,23 @@ impl FeedReceiver {
         if !self.is_following(cx) || self.request_at > cx.now {
             return;
         }
-        let retry_interval = cx.settings.config.heartbeat * 2;
-        let has_failed = self.unanswered_request_count >= REQUESTS_PER_SOURCE_MAX || self.is_source_stale(is_fetching, group);
-        if self.source.is_none() || (has_failed && !self.is_relayed) {
-            self.progressed_at = cx.now;
-            self.source = self.choose_source(group);
-            self.later_epoch_peer = None;
-            (self.unanswered_request_count, self.expected_position) = (0, None);
-            self.source_change_count += 1;
+        self.request_at = cx.now + cx.settings.config.heartbeat * 2;
+        let (prefers_nearest, is_stale) = (is_distance_relevant(cx), self.is_source_stale(is_fetching, group));
+        if prefers_nearest {
+            self.proximity.probe_if_due(cx, out);
+            if self.source.is_none() && self.proximity.awaits_first_echo(cx) {
+                return;
+            }
         }
-        self.request_at = cx.now + retry_interval;
+        // After an idle period, a far member's progress report may arrive just before a near source's entries.
+        let was_stale = std::mem::replace(&mut self.seemed_stale, is_stale);
+        let has_failed = self.unanswered_request_count >= REQUESTS_PER_SOURCE_MAX || (is_stale && (was_stale || !prefers_nearest));
+        if self.source.is_none() || (has_failed && !self.is_relayed) {
+            if let Some(source) = self.source.filter(|_| prefers_nearest) {
+                self.proximity.hold_down(source, cx);
+            }
+            self.change_source(self.choose_source(group), cx.now);
+        }
         // The next chunk may be waiting on a saturated link, and a new request would make the source send it again.
         let allowance = self.source.map_or(Duration::ZERO, |source| cx.link_delays.allowance_for(source));
         if self.expected_position.is_some() && cx.now < self.progressed_at + allowance {
@@ -123,6 +136,40 @@ impl FeedReceiver {
         let Some(source) = self.source else { return };
         let frontier = (!cx.lifecycle.is_empty()).then(|| self.received_frontier(group.sequencer, cx));
         cx.send_body(ReplicaSet::one(source), false, Body::FeedRequest { frontier, is_start: true }, out);
+    }
+
+    /// Measures a non-voter's distances, and moves it to a better source. A snapshot transfer is not interrupted.
+    pub(crate) fn follow_nearest(&mut self, is_fetching: bool, group: GroupView<'_>, out: &mut Output) {
+        let cx = group.cx;
+        if !self.is_following(cx) || !is_distance_relevant(cx) {
+            return;
+        }
+        self.proximity.probe_if_due(cx, out);
+        let Some(source) = self.source.filter(|_| !is_fetching && !cx.lifecycle.is_empty()) else { return };
+        let Some(better_source) = self.proximity.find_better_source(source, group) else { return };
+        if is_lagging(source, group) {
+            self.proximity.hold_down(source, cx);
+        }
+        out.trace_notes.push(("better feed source chosen", None));
+        self.change_source(Some(better_source), cx.now);
+        self.request_at = cx.now;
+        self.request_if_due(is_fetching, group, out);
+    }
+
+    pub(crate) fn handle_distance_probe(&self, from: ReplicaId, sent_at: u64, cx: &Context, out: &mut Output) {
+        let is_upstream = match cx.lifecycle {
+            Lifecycle::Voter(_) | Lifecycle::ChangingEpoch(_) => true,
+            Lifecycle::Learner => self.source.is_some_and(|source| precedes(source, cx)),
+            Lifecycle::Empty | Lifecycle::Removed | Lifecycle::Outdated(_) => false,
+        };
+        cx.send_body(ReplicaSet::one(from), true, Body::DistanceEcho { sent_at, is_upstream }, out);
+    }
+
+    pub(crate) fn handle_distance_echo(&mut self, from: ReplicaId, sent_at: u64, is_upstream: bool, cx: &Context) {
+        self.proximity.handle_echo(from, Time(sent_at), is_upstream, cx);
+        if self.source.is_none() {
+            self.request_at = cx.now;
+        }
     }
 
     /// Handles a source's report that it no longer retains the entries that this replica lacks. Returns whether to fetch its snapshot.
@@ -234,6 +281,13 @@ impl FeedReceiver {
         self.expected_position = None;
     }
 
+    fn change_source(&mut self, source: Option<ReplicaId>, now: Time) {
+        (self.source, self.progressed_at, self.later_epoch_peer) = (source, now, None);
+        (self.unanswered_request_count, self.expected_position, self.seemed_stale) = (0, None, false);
+        self.out_of_order_chunks.clear();
+        self.source_change_count += 1;
+    }
+
     /// Whether this replica consumes a feed.
     fn is_following(&self, cx: &Context) -> bool {
         match cx.lifecycle {
@@ -263,7 +317,7 @@ impl FeedReceiver {
         is_stale && (cx.lifecycle.is_voter() || self.later_epoch_peer.is_some() || cx.other_members().iter().any(is_other_member_ahead))
     }
 
-    /// Chooses a source, round robin among the best candidates: members that are ahead, otherwise a non-member from a later epoch,
+    /// Chooses a source, round robin among the nearest of the best candidates: members that are ahead, otherwise a non-member from a later epoch,
     /// otherwise members that seem to be up. A voter follows only a live replica in a later epoch. If none of its known members qualifies,
     /// it waits for a message from a later epoch, possibly from an unknown member.
     fn choose_source(&self, group: GroupView<'_>) -> Option<ReplicaId> {
@@ -286,6 +340,9 @@ impl FeedReceiver {
         }
         if candidates.is_empty() && !cx.lifecycle.is_voter() {
             candidates = other_members;
+        }
+        if is_distance_relevant(cx) {
+            self.proximity.retain_nearest(&mut candidates, cx);
         }
         let rotation = usize::from(cx.me().0) + self.source_change_count as usize;
         (!candidates.is_empty()).then(|| candidates[rotation % candidates.len()])

@@ -73,7 +73,7 @@ impl GroupView<'_> {
 
     /// The number of decisions by which a caught-up member may lag: the configured limit, or the number of recent decisions if that is
     /// higher. Under sustained load no follower gets any closer.
-    fn allowed_lag(&self) -> u64 {
+    pub(crate) fn allowed_lag(&self) -> u64 {
         self.cx.settings.caught_up_lag_max.max(self.highest_applied_count().saturating_sub(self.peers.recent_progress.previous_count))
     }
 

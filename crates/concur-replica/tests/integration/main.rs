@@ -5,6 +5,7 @@
 //! - [`epochs`]: membership changes, and switches between all strategies.
 //! - [`deferred_send`]: which messages may be deferred.
 //! - [`thrifty`]: the receivers of a thrifty proposal.
+//! - [`nearest_source`]: the member whose feed an observer follows.
 //! - [`overload`]: load shedding, and commands that overtake a backlog.
 //! - [`preferred_leader`]: leadership transfer to preferred voters.
 //! - [`read_levels`]: the freshness of each read level.
@@ -23,6 +24,7 @@ mod epochs;
 mod group_time;
 mod long_commands;
 mod malformed_input;
+mod nearest_source;
 mod overload;
 mod preferred_leader;
 mod read_levels;

@@ -126,6 +126,8 @@ pub(crate) struct TestCluster {
     pub(crate) duplicate_ppm: u32,
     /// Added to the latency of the messages that these nodes send.
     pub(crate) extra_delays: BTreeMap<usize, Duration>,
+    /// Each node's distance from a common origin on a line, as a one-way delay. Nodes that are not listed are at the origin.
+    pub(crate) positions: BTreeMap<usize, Duration>,
     /// Links deliver in order, like TCP connections.
     pub(crate) has_fifo_links: bool,
     pub(crate) replies: BTreeMap<RequestId, Result<Reply, Refused>>,
@@ -171,6 +173,7 @@ impl TestCluster {
             loss_ppm: 0,
             duplicate_ppm: 0,
             extra_delays: BTreeMap::new(),
+            positions: BTreeMap::new(),
             has_fifo_links: false,
             replies: BTreeMap::new(),
             confirmations: BTreeMap::new(),
@@ -481,7 +484,9 @@ impl TestCluster {
             let is_duplicated = self.rng.chance(self.duplicate_ppm);
             for _ in 0..=usize::from(is_duplicated) {
                 if !self.rng.chance(self.loss_ppm) {
+                    let position = |index: usize| self.positions.get(&index).copied().unwrap_or_default();
                     let delay = self.setup.one_way_delay
+                        + position(index).abs_diff(position(usize::from(outgoing.to.0)))
                         + self.extra_delays.get(&index).copied().unwrap_or_default()
                         + Duration::from_micros(self.rng.between(500, if self.loss_ppm > 0 { 20_000 } else { 1_500 }));
                     self.sent_count += 1;

@@ -5,7 +5,10 @@
 //!
 //! A *backup* names the namespace of each file, so it also restores namespaces that the configuration lacks. They get the ids of their
 //! names, and the file `hosted` makes the node start them. Their placements wait in another file for the new cluster's directory.
+//!
+//! A namespace keeps its [residency rule](super::residency). All rules are checked before anything is written.
 
+use super::residency::{RuleOverrides, check_voters, members_in, override_hint, regions_of};
 use super::staging::Staging;
 use super::{
     CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
@@ -17,8 +20,8 @@ use concur_kv::{Revision, RevisionBump, state_summary};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
-    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, PendingPlacements, RestorePlanner, SavedPlacement,
-    group_id, metadata_files,
+    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, PendingPlacements, RegionRule, RestorePlanner,
+    SavedPlacement, group_id, metadata_files,
 };
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
@@ -108,6 +111,14 @@ impl SnapshotInfo {
         }
     }
 
+    /// The regions that the snapshot's configuration allows; `None` if it allows any.
+    fn allowed_regions(&self) -> Option<&Vec<String>> {
+        match self {
+            Self::Concur(summary) => summary.configuration.allowed_regions.as_ref(),
+            Self::Etcd(_) => None,
+        }
+    }
+
     fn order(&self) -> &'static str {
         match self {
             Self::Concur(summary) => summary.order,
@@ -145,6 +156,22 @@ pub struct Backup {
     pub namespaces: Vec<NamespaceBackup>,
     /// The jurisdictions of each region, in lower case.
     pub regions: BTreeMap<String, BTreeSet<String>>,
+    /// The operator's changes to the residency rules.
+    pub rule_overrides: RuleOverrides,
+}
+
+/// The facts about a snapshot that a member needs even if it will not hold the namespace. They include no data of the namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotOutline {
+    /// The [cluster id](Summary::cluster).
+    pub cluster: u64,
+    /// The strategy's name.
+    pub strategy: String,
+    /// Whether the store is ordered per key.
+    pub is_per_key: bool,
+    /// The regions that the snapshot's configuration allows; `None` if it allows any.
+    pub allowed_regions: Option<Vec<String>>,
 }
 
 /// One namespace of a backup.
@@ -161,12 +188,51 @@ pub struct NamespaceBackup {
     pub settings: NamespaceSettings,
     /// Its placement, if its cluster had a directory.
     pub placement: Option<SavedPlacement>,
+    /// With an outline, a member that will not hold the namespace does not need its file.
+    pub outline: Option<SnapshotOutline>,
 }
 
 impl NamespaceBackup {
     /// A namespace without settings or a placement of its own.
     pub fn new(namespace: impl Into<String>, file: impl Into<PathBuf>, hash: u64) -> Self {
-        Self { namespace: namespace.into(), file: file.into(), hash, settings: NamespaceSettings::default(), placement: None }
+        Self {
+            namespace: namespace.into(),
+            file: file.into(),
+            hash,
+            settings: NamespaceSettings::default(),
+            placement: None,
+            outline: None,
+        }
+    }
+
+    /// Verifies and summarises the file. If it is absent, summarises the outline instead, and also returns why the file cannot be read.
+    fn inspect(&self, options: FileOptions) -> Result<(Summary, Option<OfflineError>), OfflineError> {
+        let expected_hash = |is_bumped| if is_bumped { hash_bytes(self.hash, &options.raise.to_le_bytes()) } else { self.hash };
+        match (inspect_file(&self.file, options), self.outline.clone()) {
+            (Ok(SnapshotInfo::Concur(summary)), _) if summary.hash == expected_hash(summary.is_bumped) => Ok((summary, None)),
+            (Ok(_), _) => {
+                Err(OfflineError::Snapshot { path: self.file.clone(), error: damaged_error("it is not the file that the backup lists") })
+            }
+            (Err(error), Some(SnapshotOutline { cluster, strategy, is_per_key, allowed_regions })) if !self.file.exists() => {
+                let is_bumped = options.raise > 0 && !is_per_key;
+                let summary = Summary {
+                    cluster,
+                    node: 0,
+                    group: group_id(&self.namespace),
+                    configuration: Configuration { strategy, allowed_regions, ..Configuration::default() },
+                    order: ordering_name(if is_per_key { concur_kv::Ordering::PerKey } else { concur_kv::Ordering::Total }),
+                    revision: 0,
+                    logged_ms: 0,
+                    entries: 0,
+                    bytes: 0,
+                    hash: expected_hash(is_bumped),
+                    replica_entries: Vec::new(),
+                    is_bumped,
+                };
+                Ok((summary, Some(error)))
+            }
+            (Err(error), _) => Err(error),
+        }
     }
 }
 
@@ -251,8 +317,22 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
 /// # Errors
 ///
 /// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
-/// ordering, if two snapshots belong to the same namespace, or on an I/O error.
+/// ordering, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, or on an I/O error.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
+    restore_with_overrides(options, snapshots, file_options, &RuleOverrides::default())
+}
+
+/// Like [`restore`], with changes to the snapshots' residency rules.
+///
+/// # Errors
+///
+/// The same as for [`restore`].
+pub fn restore_with_overrides(
+    options: &NodeOptions,
+    snapshots: &[PathBuf],
+    file_options: FileOptions,
+    overrides: &RuleOverrides,
+) -> Result<Vec<RestoredNamespace>, OfflineError> {
     let config = &options.node_config();
     check_available(&config.data_dir)?;
     let mut files = Vec::new();
@@ -263,14 +343,17 @@ pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileO
             SnapshotInfo::Concur(summary) => summary.group,
             SnapshotInfo::Etcd(_) => config.primary_group,
         };
-        add_file(&mut files, config, id, path, info)?;
+        let namespace = config.groups.iter().find(|group| group.id == id).map_or("", |group| &group.name);
+        let allowed_regions = overrides.allowed_regions(namespace, info.allowed_regions());
+        add_file(&mut files, config, InspectedFile { id, path, info, allowed_regions })?;
     }
     restore_files(config, files, file_options, HostedGroups::default(), &PendingPlacements::default())
 }
 
 /// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
 /// strategy. Any other keeps its strategy. Placements are kept where the members can satisfy them; a namespace without one is pinned to
-/// the first nine members in its regions.
+/// the first nine members in its regions. If no member is in its regions and the configuration does not list it, it is left out, with a
+/// warning.
 ///
 /// # Errors
 ///
@@ -279,24 +362,29 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
     let mut config = options.node_config();
     check_available(&config.data_dir)?;
     let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
-    let mut planner = RestorePlanner::new(&config, &backup.regions);
-    for NamespaceBackup { namespace, file, hash, settings, placement } in &backup.namespaces {
-        let (id, info) = (group_id(namespace), inspect_file(file, file_options)?);
-        let expected_hash =
-            |summary: &Summary| if summary.is_bumped { hash_bytes(*hash, &file_options.raise.to_le_bytes()) } else { *hash };
-        let summary = match &info {
-            SnapshotInfo::Concur(summary) if summary.hash == expected_hash(summary) => summary,
-            _ => {
-                return Err(OfflineError::Snapshot {
-                    path: file.clone(),
-                    error: damaged_error("it is not the file that the backup lists"),
-                });
-            }
-        };
+    let (overrides, mut omissions) = (&backup.rule_overrides, Vec::new());
+    let regions = overrides.rename(&backup.regions);
+    let mut planner = RestorePlanner::new(&config, &regions);
+    for saved @ NamespaceBackup { namespace, file, settings, placement, .. } in &backup.namespaces {
+        let (id, (summary, missing_file_error)) = (group_id(namespace), saved.inspect(file_options)?);
         let configured_group = config.groups.iter().find(|group| group.id == id).cloned();
         let is_configured = configured_group.is_some();
-        let mut group = configured_group.map_or_else(|| unconfigured_group(&config, namespace, summary), Ok)?;
-        let voters = placement.as_ref().map_or(group.quorums.voters, |placement| planner.place(&group, placement));
+        let mut group = configured_group.map_or_else(|| unconfigured_group(&config, namespace, &summary), Ok)?;
+        let listed_rule = placement.as_ref().map_or(RegionRule::Anywhere, |placement| placement.regions.clone());
+        let rule = overrides.rule(namespace, summary.configuration.allowed_regions.as_ref(), &listed_rule, &regions);
+        let allowed_regions = regions_of(&rule, &regions);
+        let voters = match placement.clone() {
+            Some(mut placement) => {
+                placement.regions = rule.clone();
+                planner.place(&group, &placement)
+            }
+            None => members_in(&config, allowed_regions.as_ref()).iter().take(VOTERS_MAX).collect(),
+        };
+        if voters.is_empty() && !is_configured {
+            omissions
+                .push(format!("{namespace} is not restored: it must stay in {rule}, where no member is. {}", override_hint(namespace)));
+            continue;
+        }
         if !is_configured {
             group.quorums = (group.strategy.quorums)(voters);
             if group.quorums.voters.contains(config.me) {
@@ -305,14 +393,17 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
             }
             config.groups.push(group);
         }
+        let is_held_here = config.groups.iter().any(|group| group.id == id && group.quorums.voters.contains(config.me));
         if *settings != NamespaceSettings::default() {
             let mut settings = settings.clone();
             planner.drop_unknown_leaders(namespace, &mut settings);
             hosted.settings.insert(id, (0, settings));
         }
-        add_file(&mut files, &config, id, file, info)?;
+        add_file(&mut files, &config, InspectedFile { id, path: file, info: SnapshotInfo::Concur(summary), allowed_regions })?;
+        missing_file_error.filter(|_| is_held_here).map_or(Ok(()), Err)?;
     }
-    let (placements, warnings) = planner.finish();
+    let (placements, mut warnings) = planner.finish();
+    warnings.append(&mut omissions);
     Ok(RestoredBackup { namespaces: restore_files(&config, files, file_options, hosted, &placements)?, warnings })
 }
 
@@ -342,29 +433,39 @@ fn check_available(root: &Path) -> Result<(), OfflineError> {
     if Staging::is_available(root)? { Ok(()) } else { Err(OfflineError::Used { path: root.to_owned() }) }
 }
 
-type InspectedFile<'a> = (GroupId, &'a Path, SnapshotInfo);
-
-/// Adds the file of the group `id`, if the configuration has that group and the file's ordering.
-fn add_file<'a>(
-    files: &mut Vec<InspectedFile<'a>>,
-    config: &NodeConfig,
+/// A verified snapshot of the group `id`.
+struct InspectedFile<'a> {
     id: GroupId,
     path: &'a Path,
     info: SnapshotInfo,
-) -> Result<(), OfflineError> {
+    /// The regions that the restored group may be in; `None` allows any.
+    allowed_regions: Option<Vec<String>>,
+}
+
+impl InspectedFile<'_> {
+    /// Differs between members whose files or rules differ.
+    fn fingerprint(&self) -> u64 {
+        self.allowed_regions.iter().flatten().fold(self.info.fingerprint(), |hash, region| hash_bytes(hash, region.as_bytes()))
+    }
+}
+
+/// Adds a file, if the configuration has its group with the file's ordering, and with voters in the allowed regions.
+fn add_file<'a>(files: &mut Vec<InspectedFile<'a>>, config: &NodeConfig, file: InspectedFile<'a>) -> Result<(), OfflineError> {
+    let (id, path, info) = (file.id, file.path, &file.info);
     let Some(group) = config.groups.iter().find(|group| group.id == id) else {
         let namespaces = config.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
         return Err(OfflineError::NoNamespace { path: path.to_owned(), group: id.0, namespaces });
     };
-    if let Some((_, first_path, _)) = files.iter().find(|(other, ..)| *other == id) {
-        return Err(OfflineError::Twice { first: first_path.to_path_buf(), second: path.to_owned() });
+    if let Some(first) = files.iter().find(|other| other.id == id) {
+        return Err(OfflineError::Twice { first: first.path.to_owned(), second: path.to_owned() });
     }
     let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
     if info.order() != configured_order {
         let (namespace, found) = (group.name.clone(), info.order());
         return Err(OfflineError::OtherOrder { path: path.to_owned(), namespace, found, wanted: configured_order });
     }
-    files.push((id, path, info));
+    check_voters(config, group, file.allowed_regions.as_ref(), path)?;
+    files.push(file);
     Ok(())
 }
 
@@ -375,12 +476,12 @@ fn restore_files(
     mut hosted: HostedGroups,
     placements: &PendingPlacements,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    files.sort_by_key(|(id, ..)| *id);
-    let has_total_order = files.iter().any(|(.., info)| info.order() == ordering_name(concur_kv::Ordering::Total));
-    if let Some((_, path, _)) = files.first().filter(|_| file_options.raise > 0 && !has_total_order) {
+    files.sort_by_key(|file| file.id);
+    let has_total_order = files.iter().any(|file| file.info.order() == ordering_name(concur_kv::Ordering::Total));
+    if let Some(InspectedFile { path, .. }) = files.first().filter(|_| file_options.raise > 0 && !has_total_order) {
         return Err(OfflineError::NotRaised { path: path.to_path_buf() });
     }
-    let fingerprint = files.iter().fold(config.link_cluster_id(), |id, (_, _, info)| id.rotate_left(7) ^ info.fingerprint());
+    let fingerprint = files.iter().fold(config.link_cluster_id(), |id, file| id.rotate_left(7) ^ file.fingerprint());
     let staging = Staging::begin(&config.data_dir)?;
     let restored_namespaces = build_directory(config, staging.path(), restored_cluster_id(fingerprint), &files)?;
     for restored in &restored_namespaces {
@@ -411,11 +512,11 @@ fn build_directory(
     let mut engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
     engine.pack()?;
     // Leases cannot have been renewed since the snapshots were taken.
-    let logged_ms = files.iter().filter_map(|(_, _, info)| info.logged_ms()).max().unwrap_or(0);
+    let logged_ms = files.iter().filter_map(|file| file.info.logged_ms()).max().unwrap_or(0);
     let mut restored_namespaces = Vec::new();
     for group in config.groups.iter().filter(|group| group.quorums.voters.contains(config.me)) {
         let initial_configuration = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
-        let Some((_, path, info)) = files.iter().find(|(id, ..)| *id == group.id) else {
+        let Some(InspectedFile { path, info, allowed_regions, .. }) = files.iter().find(|file| file.id == group.id) else {
             restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: initial_configuration });
             continue;
         };
@@ -428,6 +529,7 @@ fn build_directory(
                         asked: epoch,
                         history: epoch,
                         term_base: old_configuration.term_base + FORCED_EPOCH_GAP,
+                        allowed_regions: allowed_regions.clone().or(initial_configuration.allowed_regions.clone()),
                         ..initial_configuration
                     }
                 };

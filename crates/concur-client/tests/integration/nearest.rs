@@ -1,0 +1,73 @@
+//! The client prefers the nearest member. Proxies emulate the distances.
+
+use concur::{Member, System, Timeouts};
+use concur_client::{Level, Options, Store};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+
+/// Forwards connections to a member, and delays the requests. Aborting the task closes them.
+async fn start_proxy(member: SocketAddr, delay: Duration) -> (String, JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let task = tokio::spawn(async move {
+        let mut tasks = JoinSet::new();
+        while let Ok((client, _)) = listener.accept().await {
+            let server = TcpStream::connect(member).await.unwrap();
+            [&client, &server].into_iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+            let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.into_split(), server.into_split());
+            tasks.spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await.map(drop) });
+            tasks.spawn(async move {
+                let mut buffer = vec![0; 1 << 16];
+                while let count @ 1.. = from_client.read(&mut buffer).await? {
+                    tokio::time::sleep(delay).await;
+                    to_server.write_all(&buffer[..count]).await?;
+                }
+                Ok(())
+            });
+        }
+    });
+    (address, task)
+}
+
+async fn reader_of(store: &Store) -> String {
+    store.get("key", Level::Eventual).await.unwrap().stamp.name
+}
+
+#[tokio::test]
+async fn weak_reads_move_to_the_nearest_member_and_fall_back_when_it_fails() {
+    let heartbeat = Duration::from_millis(50);
+    let member = |(name, region): (&str, &str)| Member { region: region.into(), ..Member::new(name, "", "") };
+    let system = System {
+        quorum_size: 3,
+        members: [("n1", "virginia"), ("n2", "ireland"), ("n3", "frankfurt")].map(member).into(),
+        timeouts: Timeouts { heartbeat, election: 20 * heartbeat, ..Timeouts::default() },
+        ..System::default()
+    };
+    let cluster = system.concur().await.unwrap();
+    let (mut endpoints, mut proxies) = (Vec::new(), Vec::new());
+    for (member, delay_ms) in cluster.members().iter().zip([120, 120, 15]) {
+        let (endpoint, proxy) = start_proxy(member.client_addresses()[0], Duration::from_millis(delay_ms)).await;
+        endpoints.push(endpoint);
+        proxies.push(proxy);
+    }
+    let options = Options { timeout: Duration::from_secs(60), attempt_time_max: Duration::from_secs(20), ..Options::new(endpoints) };
+    let ordered = Store::open(Options { prefer_nearest: false, ..options.clone() }).unwrap();
+    let store = Store::open(options).unwrap();
+    assert_eq!(reader_of(&store).await, "n1");
+
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while reader_of(&store).await != "n3" {
+        assert!(Instant::now() < deadline, "the client stays at a far member");
+        assert_eq!(reader_of(&ordered).await, "n1");
+    }
+    assert_eq!(store.put("key", "value").await.unwrap().stamp.name, "n1", "the nearest member is not local");
+
+    let nearest_proxy = proxies.remove(2);
+    nearest_proxy.abort();
+    nearest_proxy.await.unwrap_err();
+    assert_eq!(reader_of(&store).await, "n1");
+    cluster.stop().await.unwrap();
+}

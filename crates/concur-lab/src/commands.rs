@@ -1,0 +1,176 @@
+//! The shell commands that apply recommendations to a running cluster.
+
+use crate::result::Recommendation;
+use crate::search_space::DEFAULT_NAMESPACE;
+use concur::System;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The commands that apply recommendations to a running cluster, quoted for a POSIX shell. Its text form is a commented list.
+///
+/// The cluster needs nodes in the recommended regions. No command sets a namespace's volume or execution, or changes its order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterCommands {
+    /// The commands that declare the regions. They come first.
+    pub regions: Vec<String>,
+    /// The commands of each namespace.
+    pub namespaces: Vec<NamespaceCommands>,
+}
+
+/// The two ways to apply the recommendation for one namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct NamespaceCommands {
+    /// The namespace.
+    pub namespace: String,
+    /// The commands that create it. Empty for `default`, which always exists.
+    pub create: Vec<String>,
+    /// The commands that change it, if it exists with the recommended order.
+    pub change: Vec<String>,
+    /// The parts of the recommendation that the commands do not apply.
+    pub limits: Vec<String>,
+}
+
+impl ClusterCommands {
+    /// The commands for these recommendations. `system` supplies the regions' jurisdictions and the namespaces' read levels.
+    ///
+    /// A namespace with a jurisdiction gets that as its rule. Any other is restricted to its recommended regions.
+    pub fn new(system: &System, recommendations: &[Recommendation]) -> Self {
+        let regions: BTreeSet<&String> = recommendations.iter().flat_map(|recommendation| &recommendation.regions).collect();
+        let add_region = |name: &String| {
+            let declared = system.regions.get(name).filter(|region| !region.jurisdiction.is_empty());
+            let flags = declared.map(|region| flag("jurisdiction", &region.jurisdiction)).unwrap_or_default();
+            command("region add", name, &flags)
+        };
+        Self {
+            regions: regions.into_iter().map(add_region).collect(),
+            namespaces: recommendations.iter().map(|recommendation| NamespaceCommands::new(system, recommendation)).collect(),
+        }
+    }
+}
+
+impl NamespaceCommands {
+    fn new(system: &System, recommendation: &Recommendation) -> Self {
+        let Recommendation { namespace: name, strategy, order, .. } = recommendation;
+        let (specification, selector) = (specification_flags(system, recommendation), flag("namespace", name) + " --if-different");
+        let set_quorums = quorum_flags(recommendation).map(|flags| format!("concur quorums set{flags}{selector}"));
+        let mut create = Vec::new();
+        if name != DEFAULT_NAMESPACE {
+            create.push(command("namespace create", name, &(flag("strategy", strategy) + &flag("order", order) + &specification)));
+            create.extend(set_quorums.clone());
+        }
+        // Custom quorums may suit neither the new strategy nor the new voters.
+        let mut change = vec![
+            format!("concur quorums set --by majority{selector}"),
+            command("strategy switch", strategy, &selector),
+            command("namespace set", name, &specification),
+        ];
+        change.extend(set_quorums);
+        Self { namespace: name.clone(), create, change, limits: limits(recommendation) }
+    }
+}
+
+impl fmt::Display for ClusterCommands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut write_block = |comment: String, lines: &[String]| {
+            writeln!(f, "# {}", comment.replace(char::is_control, " "))?;
+            lines.iter().try_for_each(|line| writeln!(f, "{line}"))
+        };
+        write_block("On a running cluster, declare the regions, and add nodes in them with `concur node add`:".into(), &self.regions)?;
+        for NamespaceCommands { namespace, create, change, limits } in &self.namespaces {
+            if !create.is_empty() {
+                write_block(format!("Create {namespace}:"), create)?;
+            }
+            write_block(
+                if create.is_empty() { format!("Change {namespace}:") } else { format!("Or change {namespace}, if it exists:") },
+                change,
+            )?;
+            limits.iter().try_for_each(|limit| write_block(format!("Note: {limit}."), &[]))?;
+        }
+        Ok(())
+    }
+}
+
+/// The flags that `namespace create` and `namespace set` share.
+fn specification_flags(system: &System, recommendation: &Recommendation) -> String {
+    let Recommendation { namespace, regions, jurisdiction, leader, critical_regions, .. } = recommendation;
+    let counts = replica_counts(recommendation);
+    // The planner judges survival by the strategy's own quorums.
+    let survives_region = critical_regions.is_empty() && counts.iter().all(|(_, count)| count * 2 < regions.len());
+    let rule = match jurisdiction {
+        Some(jurisdiction) => flag("jurisdiction", jurisdiction),
+        None => flag("regions", &counts.iter().map(|(region, _)| *region).collect::<Vec<_>>().join(",")),
+    };
+    let configured = system.namespaces.iter().find(|configured| configured.name == *namespace);
+    let reads = configured.map(|configured| flag("reads", &configured.read_level().to_string()));
+    [
+        flag("replicas", &regions.len().to_string()),
+        flag("survive", if survives_region { "region" } else { "node" }),
+        rule,
+        flag("lead", leader.as_deref().unwrap_or_default()),
+        reads.unwrap_or_default(),
+    ]
+    .concat()
+}
+
+/// The flags of `quorums set`, unless the quorums are the strategy's own.
+fn quorum_flags(recommendation: &Recommendation) -> Option<String> {
+    if recommendation.quorums_by_region {
+        return Some(flag("by", "region"));
+    }
+    let (prepare, accept, fast) = recommendation.quorums?;
+    Some([("prepare", prepare), ("accept", accept), ("fast", fast)].map(|(name, size)| flag(name, &size.to_string())).concat())
+}
+
+fn limits(recommendation: &Recommendation) -> Vec<String> {
+    let Recommendation { namespace, regions, jurisdiction, order, volume, execution, .. } = recommendation;
+    let counts: BTreeSet<usize> = replica_counts(recommendation).into_iter().map(|(_, count)| count).collect();
+    let mut limits = Vec::new();
+    if jurisdiction.is_some() || counts.len() > 1 {
+        limits.push(format!("the planner chooses the nodes of {namespace}; to get exactly {}, pass --members", regions.join(", ")));
+    }
+    if *order != "total" {
+        limits.push(format!("{namespace} is ordered {order}, and an existing namespace cannot change its order"));
+    }
+    if (*volume, *execution) != ("broadcast", "on-commit") {
+        limits.push(format!("the volume ({volume}) and the execution ({execution}) of {namespace} come from the nodes' system file"));
+    }
+    limits
+}
+
+/// The recommended regions, each with its number of replicas.
+fn replica_counts(recommendation: &Recommendation) -> Vec<(&str, usize)> {
+    let regions: BTreeSet<&str> = recommendation.regions.iter().map(String::as_str).collect();
+    regions.into_iter().map(|region| (region, recommendation.regions.iter().filter(|other| *other == region).count())).collect()
+}
+
+fn command(subcommand: &str, argument: &str, flags: &str) -> String {
+    match argument.starts_with('-') {
+        true => format!("concur {subcommand}{flags} -- {}", quote(argument)),
+        false => format!("concur {subcommand} {}{flags}", quote(argument)),
+    }
+}
+
+/// A flag and its value, with a space in front.
+fn flag(name: &str, value: &str) -> String {
+    format!(" --{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(value))
+}
+
+fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,/".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_quoted_for_a_shell_and_never_read_as_flags() {
+        assert_eq!(command("region add", "eu-west-1", &flag("lead", "")), "concur region add eu-west-1 --lead ''");
+        assert_eq!(command("region add", "it's $HOME; *", ""), r"concur region add 'it'\''s $HOME; *'");
+        assert_eq!(command("region add", "-x", &flag("jurisdiction", "-y")), "concur region add --jurisdiction=-y -- -x");
+    }
+}

@@ -1,0 +1,35 @@
+//! A *probe* is a `Locate` call with which a client measures its round trip to a member. It succeeds only at a member that is fit to
+//! serve the namespace, and contacts no other node. Like `Locate`, it needs no user.
+
+use crate::NativeFrontend;
+use concur_node::handle::MemberState;
+use concur_proto::concur::v1 as pb;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Response, Status};
+
+/// The header that marks a probe.
+const PROBE_HEADER: &str = "concur-probe";
+/// The response's header with the member's region.
+const REGION_HEADER: &str = "concur-probe-bin";
+/// The most decisions that a member may know of without having applied them.
+const LAG_MAX: u64 = 1024;
+
+pub(crate) fn is_probe(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(PROBE_HEADER)
+}
+
+impl NativeFrontend {
+    /// Responds with this member's region, and with the members if the cluster has a directory.
+    pub(crate) async fn respond_to_probe(&self, namespace: &str) -> Result<Response<pb::LocateReply>, Status> {
+        let status = self.find_group(namespace)?.any_handle().status().await.map_err(crate::rejection_status)?;
+        let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
+        if !is_member || status.leader == 0 || status.behind > LAG_MAX {
+            return Err(Status::unavailable("this member has no quorum, or is not caught up"));
+        }
+        let directory = self.shared.directory.local_copy();
+        let members = directory.map(|directory| crate::directory::locations(&directory, &status.configuration)).unwrap_or_default();
+        let mut response = Response::new(pb::LocateReply { members });
+        response.metadata_mut().insert_bin(REGION_HEADER, MetadataValue::from_bytes(self.shared.region.as_bytes()));
+        Ok(response)
+    }
+}
