@@ -9,6 +9,8 @@ mod model;
 mod profile;
 mod report;
 mod steps;
+#[cfg(test)]
+mod tests;
 mod topology;
 
 pub(crate) use advisor::{Advice, NamespaceAdvice, Scope, Verdict, advise};

@@ -12,8 +12,12 @@ use tokio::sync::oneshot;
 
 const REGIONS: [&str; 3] = ["virginia", "ireland", "tokyo"];
 const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 100, 240], [100, 0, 200], [240, 200, 0]];
-/// How long each setup is measured.
-const MEASURING_TIME: Duration = Duration::from_secs(6);
+/// How long the clients run after a change before they are measured.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// How long the first setup is measured, and how long each later one.
+const WINDOW: Duration = Duration::from_secs(30);
+const MEASURING_TIME: Duration = Duration::from_secs(10);
+const PER_KEY_EPAXOS: &str = "decision_making = \"epaxos\"\norder = \"per-key\"\n";
 /// Setups whose measured latencies differ by less are equally good.
 const TIE_SHARE: f64 = 0.05;
 
@@ -48,16 +52,16 @@ impl Clients {
         Self { acknowledgements, stop }
     }
 
-    /// The number of writes and their mean latency in ms at each member, over the next [`MEASURING_TIME`].
-    async fn measure(&self, member_count: usize) -> Vec<(f64, f64)> {
-        let start = Instant::now() + Duration::from_secs(1);
-        tokio::time::sleep_until((start + MEASURING_TIME).into()).await;
+    /// The number of writes and their mean latency in ms at each member, for `duration` after [`SETTLING_TIME`].
+    async fn measure(&self, member_count: usize, duration: Duration) -> Vec<(f64, f64)> {
+        let start = Instant::now() + SETTLING_TIME;
+        tokio::time::sleep_until((start + duration).into()).await;
         let acknowledgements = self.acknowledgements.lock().unwrap();
         let at_member = |member: usize| {
             let own = acknowledgements.iter().filter(|(at, _, started_at, _)| *at == member && *started_at >= start);
             let (count, total_ms) =
                 own.fold((0.0, 0.0), |(count, total), (.., latency)| (count + 1.0, total + latency.as_secs_f64() * 1e3));
-            (count, if count > 0.0 { total_ms / count } else { MEASURING_TIME.as_secs_f64() * 1e3 })
+            (count, if count > 0.0 { total_ms / count } else { duration.as_secs_f64() * 1e3 })
         };
         (0..member_count).map(at_member).collect()
     }
@@ -122,57 +126,73 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
     clients.assert_nothing_lost(&cluster).await;
 }
 
-/// Applies the advice, compares its gain with the prediction, and then measures every other leader and strategy. Returns the advice.
-async fn check_advice(cluster: &Cluster, clients: Clients) -> Value {
-    clients.measure(cluster.size()).await;
-    let before = clients.measure(cluster.size()).await;
+/// Starts a cluster at twice the distances. Its members share a few processors, whose delays then matter half as much.
+fn start_distant_cluster<const N: usize>(regions: [&str; N], round_trips_ms: [[u64; N]; N], namespace_keys: &str) -> Cluster {
+    let sections = format!("[timeouts]\nheartbeat = \"200 ms\"\nelection = \"4 s\"\n[[namespace]]\nname = \"orders\"\n{namespace_keys}");
+    start_cluster(regions, round_trips_ms.map(|row| row.map(|ms| 2 * ms)), &sections)
+}
+
+/// Applies the advice, and measures it and every other leader and strategy. Then checks, in this order, that no write is lost, that the gain
+/// is within a fifth of the prediction, and that the advice measures best. Returns the advice.
+async fn check_advice(cluster: &Cluster, situation: &str, clients: Clients) -> Value {
+    let before = clients.measure(cluster.size(), WINDOW).await;
+    // Like the advisor, this weights each member by its writes before the change.
     let mean_ms = |latencies: &[(f64, f64)]| {
         before.iter().zip(latencies).map(|((count, _), (_, ms))| count * ms).sum::<f64>()
             / before.iter().map(|(count, _)| count).sum::<f64>()
     };
-    let report = cluster.dir().file("report.html");
-    let result = command(cluster, &format!("advise --window 15s --apply --verify-time 6s --report {report}")).json_output();
+    let (report, window_s, verify_s) = (cluster.dir().file("report.html"), WINDOW.as_secs(), MEASURING_TIME.as_secs());
+    let result =
+        command(cluster, &format!("advise --window {window_s}s --apply --verify-time {verify_s}s --report {report}")).json_output();
     let (advice, applied) = (&result["namespaces"][0], &result["applied"][0]);
-    println!("{}\n{applied}", advice["summary"]);
-    assert_eq!(advice["verdict"], "change", "{advice:#}");
-    assert!(std::fs::read_to_string(&report).unwrap().contains("measured after"));
-    let advised_ms = mean_ms(&clients.measure(cluster.size()).await);
-    for gain_ms in [mean_ms(&before) - advised_ms, applied["measured_gain_ms"].as_f64().unwrap()] {
-        assert!((gain_ms / applied["predicted_gain_ms"].as_f64().unwrap() - 1.0).abs() <= 0.2, "a gain of {gain_ms:.0} ms: {result:#}");
-    }
+    let advised_ms = mean_ms(&clients.measure(cluster.size(), MEASURING_TIME).await);
+    println!("{situation}: {}; the clients measure {:.0} ms, then {advised_ms:.0} ms; {applied}", advice["summary"], mean_ms(&before));
     let leaders: Vec<String> = (0..cluster.size()).map(|i| format!("n{i}")).collect();
     let leaderless =
         concur::strategies().iter().filter(|strategy| !strategy.traits.has_leader).map(|strategy| (strategy.traits.name, None));
+    let mut rivals = Vec::new();
     for (strategy, leader) in leaders.iter().map(|leader| ("raft", Some(leader.as_str()))).chain(leaderless) {
+        let is_this =
+            |alternative: &&Value| alternative["setup"]["strategy"] == strategy && alternative["setup"]["leader"].as_str() == leader;
+        let predicted_ms = advice["alternatives"].as_array().unwrap().iter().find(is_this).and_then(|it| it["predicted_ms"].as_f64());
+        if applied.is_object() && is_this(&&advice["alternatives"][0]) {
+            continue;
+        }
         set_up(cluster, strategy, leader);
-        let ms = mean_ms(&clients.measure(cluster.size()).await);
-        println!(
-            "{}: {strategy} {leader:?} measures {ms:.0} ms, and the advice {advised_ms:.0} ms",
-            advice["alternatives"][0]["description"]
-        );
-        assert!(advised_ms <= ms * (1.0 + TIE_SHARE), "{strategy} with the leader {leader:?} is better: {advice:#}");
+        let ms = mean_ms(&clients.measure(cluster.size(), MEASURING_TIME).await);
+        println!("{situation}: {strategy} {leader:?} measures {ms:.0} ms; predicted: {predicted_ms:.0?}");
+        rivals.push((strategy, leader, ms));
     }
     set_up(cluster, "raft", None);
     clients.assert_nothing_lost(cluster).await;
+    println!("{situation}: no acknowledged write is lost");
+
+    assert_eq!(advice["verdict"], "change", "{advice:#}");
+    assert!(std::fs::read_to_string(&report).unwrap().contains("measured after"));
+    for gain_ms in [mean_ms(&before) - advised_ms, applied["measured_gain_ms"].as_f64().unwrap()] {
+        assert!((gain_ms / applied["predicted_gain_ms"].as_f64().unwrap() - 1.0).abs() <= 0.2, "a gain of {gain_ms:.0} ms: {result:#}");
+    }
+    for (strategy, leader, ms) in rivals {
+        assert!(advised_ms <= ms * (1.0 + TIE_SHARE), "{strategy} with the leader {leader:?} is better: {advice:#}");
+    }
     advice.clone()
 }
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full advice"]
 async fn misplaced_leader_gets_the_best_advice() {
-    let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\n");
+    let cluster = start_distant_cluster(REGIONS, ROUND_TRIPS_MS, "");
     set_up(&cluster, "raft", Some("n2"));
-    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 0, 0, 0, 1], false)).await;
+    let advice = check_advice(&cluster, "misplaced leader", Clients::start(&cluster, &[0, 0, 0, 0, 1], false)).await;
     assert_eq!(advice["alternatives"][0]["description"], "move the leader to n0");
 }
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full advice"]
 async fn writers_on_their_own_keys_get_the_best_advice() {
-    let cluster =
-        start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\ndecision_making = \"epaxos\"\norder = \"per-key\"\n");
+    let cluster = start_distant_cluster(REGIONS, ROUND_TRIPS_MS, PER_KEY_EPAXOS);
     set_up(&cluster, "raft", Some("n1"));
-    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 1, 2], false)).await;
+    let advice = check_advice(&cluster, "own keys", Clients::start(&cluster, &[0, 1, 2], false)).await;
     assert_eq!(advice["alternatives"][0]["description"], "switch to epaxos");
 }
 
@@ -181,10 +201,9 @@ async fn writers_on_their_own_keys_get_the_best_advice() {
 async fn hot_key_gets_the_best_advice() {
     let round_trips_ms =
         [[0, 80, 80, 140, 140], [80, 0, 150, 200, 210], [80, 150, 0, 210, 200], [140, 200, 210, 0, 260], [140, 210, 200, 260, 0]];
-    let sections = "[[namespace]]\nname = \"orders\"\ndecision_making = \"epaxos\"\norder = \"per-key\"\n";
-    let cluster = start_cluster(["virginia", "oregon", "ireland", "tokyo", "sao-paulo"], round_trips_ms, sections);
+    let cluster = start_distant_cluster(["virginia", "oregon", "ireland", "tokyo", "sao-paulo"], round_trips_ms, PER_KEY_EPAXOS);
     set_up(&cluster, "epaxos", None);
-    let advice = check_advice(&cluster, Clients::start(&cluster, &[0, 1, 2, 3, 4], true)).await;
+    let advice = check_advice(&cluster, "hot key", Clients::start(&cluster, &[0, 1, 2, 3, 4], true)).await;
     assert_eq!(
         (&advice["alternatives"][0]["description"], &advice["findings"][0]["kind"]),
         (&"switch to raft, led by n0".into(), &"hot-key".into())
@@ -205,6 +224,6 @@ async fn autopilot_moves_a_misplaced_leader_once_and_then_changes_nothing() {
     cluster.wait_for("steady windows", || (watch.log().matches("nothing to gain").count() >= 8).then_some(()));
     let log = watch.log();
     println!("{log}");
-    assert_eq!(["moved the leader", "moved the leader to n0", "kept the move"].map(|action| log.matches(action).count()), [1; 3]);
     clients.assert_nothing_lost(&cluster).await;
+    assert_eq!(["moved the leader", "moved the leader to n0", "kept the move"].map(|action| log.matches(action).count()), [1; 3]);
 }

@@ -1,7 +1,8 @@
 //! [`advise`] turns measurements into [`Advice`]. It is a pure function.
 //!
 //! Latencies are the means of writes and strong reads, as clients see them. Closed forms model strategies with a leader. A leaderless one
-//! depends on conflicts, so it is simulated, together with the setups that it is compared with.
+//! depends on conflicts, so it is simulated, together with the setups that it is compared with. The latency that the model does not explain
+//! today, such as that of busy processors, is added to every alternative: none gains by being modelled in another way.
 
 use super::alternatives::ChangeKind;
 use super::findings::{Finding, saturation, unsuitable_uses};
@@ -230,15 +231,19 @@ fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &Clust
     let margin_ms = |measured_ms: f64| (GAIN_MIN.0 * measured_ms).max(GAIN_MIN.1);
     let noise_ms = 2.0 * profile.means(|_, demand| demand.error_ms)[0];
     for (kind, setup) in setups {
-        let Some(mut latencies_ms) = model.closed_form_ms(&setup) else { continue };
-        let mut spread_ms = 0.0;
-        if kind != ChangeKind::Strategy {
-            // What the closed forms leave out today stays while the strategy does.
-            let unexplained_ms = profile.demands.iter().zip(&closed_form_ms).map(|(demand, ms)| demand.measured_ms() - ms);
-            latencies_ms.iter_mut().zip(unexplained_ms).for_each(|(ms, unexplained_ms)| *ms = (*ms + unexplained_ms).max(0.0));
-        } else if setup.leader.is_some() || profile.means(|index, _| latencies_ms[index])[0] < measured_ms[0] {
-            let Some(result) = simulate(&setup) else { continue };
-            (latencies_ms, spread_ms) = result;
+        // No closed form bounds a leaderless strategy: under contention, Fast Paxos falls back to a leader, which may be faster.
+        let (result, baseline_ms) = match kind {
+            ChangeKind::Strategy => (simulate(&setup), &modelled_ms),
+            _ => (model.closed_form_ms(&setup).map(|latencies_ms| (latencies_ms, 0.0)), &closed_form_ms),
+        };
+        let Some((mut latencies_ms, spread_ms)) = result else {
+            advice.notes.push(format!("not compared, because the lab has no result for it: {}", setup.describe_change(present)));
+            continue;
+        };
+        // A simulation that overrates today's conflicts does not make another strategy faster than its round trips.
+        let unexplained_min_ms = if kind == ChangeKind::Strategy && present.leader.is_none() { 0.0 } else { f64::NEG_INFINITY };
+        for ((ms, demand), baseline_ms) in latencies_ms.iter_mut().zip(&profile.demands).zip(baseline_ms) {
+            *ms = (*ms + (demand.measured_ms() - baseline_ms).max(unexplained_min_ms)).max(0.0);
         }
         let predicted_ms = profile.means(|index, _| latencies_ms[index]);
         let lead = rules.filter(|_| measurements.has_directory).map(|rules| &rules.lead[..]);
@@ -272,7 +277,7 @@ fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &Clust
         alternative.gain_ms >= margin_ms(measured_ms[0]).max(alternative.uncertainty_ms)
             && alternative.gain_by_clients_ms >= margin_ms(measured_ms[1])
     };
-    // A more disruptive change must gain a twentieth more.
+    // Each further degree of disruption must save another twentieth of the latency.
     let merit = |alternative: &Alternative| alternative.gain_ms - f64::from(alternative.kind as u8) * 0.05 * measured_ms[0];
     let worthwhile = advice.alternatives.iter().enumerate().filter(|(_, alternative)| is_worthwhile(alternative));
     let Some((index, _)) = worthwhile.max_by(|a, b| merit(a.1).total_cmp(&merit(b.1))) else {
@@ -280,6 +285,15 @@ fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &Clust
             .conclude(Verdict::NothingToGain, format!("nothing to gain: no change reliably saves a tenth of its {:.0} ms", measured_ms[0]));
         return Ok(());
     };
+    let (fastest, chosen) = (&advice.alternatives[0], &advice.alternatives[index]);
+    if fastest.gain_ms - chosen.gain_ms >= 1.0 {
+        let drawback = if is_worthwhile(fastest) { "is more disruptive" } else { "its gain is less certain" };
+        advice.notes.push(format!(
+            "\"{}\" would save {:.0} ms more, but {drawback}",
+            fastest.description,
+            fastest.gain_ms - chosen.gain_ms
+        ));
+    }
     advice.alternatives[..=index].rotate_right(1);
     let Alternative { description, predicted_ms, gain_ms, uncertainty_ms, latencies_ms, .. } = &advice.alternatives[0];
     let summary =

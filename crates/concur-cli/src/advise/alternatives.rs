@@ -1,5 +1,6 @@
 //! The setups that are compared with the present one. All keep the order and the number of voters, and survive as many failures.
 
+use super::findings::saturation;
 use super::model::Model;
 use super::steps::Setup;
 use crate::measurements::{ClusterMeasurements, NamespaceRules};
@@ -52,13 +53,14 @@ impl Model<'_> {
         setups
     }
 
-    /// The best placement that replacing one voter after the other reaches, on active nodes in the allowed regions.
+    /// The best placement that replacing one voter after the other reaches, on active, unsaturated nodes in the allowed regions.
     pub(super) fn other_placement(&self, measurements: &ClusterMeasurements, rules: &NamespaceRules) -> Option<Setup> {
         let present = &self.profile.setup;
         let mut spares: Vec<_> = measurements.nodes.iter().filter(|node| measurements.active_nodes.contains(&node.name)).collect();
         spares.retain(|node| {
             let is_allowed = rules.allowed_regions.as_ref().is_none_or(|regions| regions.contains(&node.region));
-            is_allowed && node.errors.is_empty() && self.profile.view.members.iter().all(|member| member.name != node.name)
+            let is_healthy = node.errors.is_empty() && saturation(node).is_none();
+            is_allowed && is_healthy && self.profile.view.members.iter().all(|member| member.name != node.name)
         });
         spares.sort_by_key(|node| (self.topology.site_of(&node.name), node.namespaces.len()));
         spares.dedup_by_key(|node| self.topology.site_of(&node.name));

@@ -71,6 +71,12 @@ impl<'a> Model<'a> {
         let (candidate, closed_form_ms) = (self.candidate(setup)?, self.closed_form_ms(setup)?);
         let mut load = build_load(self.space, &candidate, &Conditions { conflicts: hot_key_share, ..Conditions::of(self.space) }, seed);
         (load.thrifty, load.heartbeat) = (self.profile.view.is_thrifty, self.profile.heartbeat.min(load.election / 3));
+        if setup.leader.is_none() {
+            // The order of the ids decides the turns of Mencius, and the first voter coordinates Fast Paxos.
+            let mut voters: Vec<_> = self.profile.view.members.iter().filter(|member| setup.voters.contains(&member.name)).collect();
+            voters.sort_by_key(|voter| voter.id);
+            load.replicas = voters.iter().map(|voter| Some(self.places[self.topology.site_of(&voter.name)?])).collect::<Option<_>>()?;
+        }
         if self.profile.sync_ms > 0.0 {
             load.cost.sync = (self.profile.sync_ms * 1e6) as u64;
         }

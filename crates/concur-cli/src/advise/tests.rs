@@ -1,0 +1,270 @@
+//! The advisor on synthetic measurements.
+
+use super::alternatives::ChangeKind;
+use super::{NamespaceAdvice, Scope, Verdict, advice_text, advise};
+use crate::measurements::{ClusterMeasurements, NamespaceRules};
+use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, Signs, Traffic};
+use std::time::Duration;
+
+/// The regions lie on a line. A round trip in ms is the difference between two positions.
+const POSITIONS: [(&str, u64); 6] = [("tokyo", 0), ("virginia", 150), ("ohio", 160), ("montreal", 210), ("ireland", 230), ("paris", 250)];
+const WINDOW_MS: u64 = 60_000;
+
+/// One node in each of `regions`. The first `voter_count` run the idle, pinned namespace `orders` with Raft.
+fn cluster(regions: &[&str], voter_count: usize, leader: &str) -> ClusterMeasurements {
+    let name = |index: usize| format!("n{index}");
+    let position = |index: usize| POSITIONS.iter().find(|(region, _)| *region == regions[index]).unwrap().1;
+    let member = |index: usize| MemberView { name: name(index), id: index as u8, role: "voter".into(), weight: 1, is_connected: true };
+    let view = NamespaceMeasurements {
+        name: "orders".into(),
+        role: "voter".into(),
+        leader: leader.into(),
+        strategy: "raft".into(),
+        members: (0..voter_count).map(member).collect(),
+        window_ms: WINDOW_MS,
+        ..NamespaceMeasurements::default()
+    };
+    let node = |index: usize| {
+        let round_trip = |other: usize| {
+            let time_us = (position(index).abs_diff(position(other)) * 1_000).max(500);
+            (name(other), RoundTrip { min_us: time_us, median_us: time_us })
+        };
+        NodeMeasurements {
+            name: name(index),
+            region: regions[index].into(),
+            window_ms: WINDOW_MS,
+            heartbeat_ms: 100,
+            round_trips: (0..regions.len()).filter(|other| *other != index).map(round_trip).collect(),
+            namespaces: (index < voter_count).then(|| view.clone()).into_iter().collect(),
+            ..NodeMeasurements::default()
+        }
+    };
+    ClusterMeasurements {
+        nodes: (0..regions.len()).map(node).collect(),
+        has_directory: true,
+        active_nodes: (0..regions.len()).map(name).collect(),
+        rules: [("orders".into(), NamespaceRules::default())].into(),
+        ..ClusterMeasurements::default()
+    }
+}
+
+/// Adds writes by clients in a node's own region.
+fn add_writes(measurements: &mut ClusterMeasurements, node_index: usize, count: u64, latency_ms: u64) {
+    let node = &mut measurements.nodes[node_index];
+    let row = node.namespaces[0].traffic.row(node.region.as_bytes());
+    (0..count).for_each(|_| row.writes.record(Duration::from_millis(latency_ms)));
+    node.requests += count;
+}
+
+/// A cluster with 600 writes at `n0`.
+fn busy_cluster(regions: &[&str], voter_count: usize, leader: &str, latency_ms: u64) -> ClusterMeasurements {
+    let mut measurements = cluster(regions, voter_count, leader);
+    add_writes(&mut measurements, 0, 600, latency_ms);
+    measurements
+}
+
+/// Voters in Virginia, Ireland and Tokyo, and a spare node. The clients and the leader are in Virginia, so a write takes 80 ms.
+fn cluster_with_spare(region: &str) -> ClusterMeasurements {
+    busy_cluster(&["virginia", "ireland", "tokyo", region], 3, "n0", 80)
+}
+
+fn traffic(measurements: &mut ClusterMeasurements) -> &mut Traffic {
+    &mut measurements.nodes[0].namespaces[0].traffic
+}
+
+fn rules(measurements: &mut ClusterMeasurements) -> &mut NamespaceRules {
+    measurements.rules.get_mut("orders").unwrap()
+}
+
+fn advice_for(measurements: &ClusterMeasurements) -> NamespaceAdvice {
+    advise(measurements, Scope::default()).namespaces.remove(0)
+}
+
+/// The kind of the recommended change, and its gain in ms.
+fn recommended(advice: &NamespaceAdvice) -> Option<(ChangeKind, f64)> {
+    advice.recommendation().map(|alternative| (alternative.kind, alternative.gain_ms.round()))
+}
+
+fn finding_kinds(advice: &NamespaceAdvice) -> Vec<&'static str> {
+    advice.findings.iter().map(|finding| finding.kind).collect()
+}
+
+#[test]
+fn nearby_spare_replaces_a_distant_voter() {
+    let mut measurements = cluster_with_spare("ohio");
+    let advice = advice_for(&measurements);
+    assert_eq!(recommended(&advice), Some((ChangeKind::Placement, 70.0)));
+    assert_eq!(
+        advice.alternatives[0].commands,
+        ["concur namespace set orders --members n0,n2,n3", "concur namespace set orders --lead n0"]
+    );
+    assert_eq!(advice.alternatives[0].manual_reason, None);
+    rules(&mut measurements).is_planned = true;
+    assert!(advice_for(&measurements).alternatives[0].manual_reason.as_ref().unwrap().contains("planner"));
+}
+
+#[test]
+fn placement_uses_only_active_healthy_nodes_in_the_allowed_regions() {
+    let restrictions: [fn(&mut ClusterMeasurements); 4] = [
+        |measurements| rules(measurements).allowed_regions = Some(["virginia", "ireland", "tokyo"].map(String::from).into()),
+        |measurements| measurements.rules.clear(),
+        |measurements| measurements.active_nodes.truncate(3),
+        |measurements| measurements.nodes[3].errors.push("the disk is full".into()),
+    ];
+    for restrict in restrictions {
+        let mut measurements = cluster_with_spare("ohio");
+        restrict(&mut measurements);
+        let advice = advice_for(&measurements);
+        assert_eq!(advice.verdict, Verdict::NothingToGain);
+        assert!(advice.alternatives.iter().all(|alternative| alternative.setup.voters == ["n0", "n1", "n2"]));
+    }
+}
+
+#[test]
+fn placement_never_puts_a_majority_into_one_region() {
+    let advice = advice_for(&cluster_with_spare("virginia"));
+    assert_eq!(advice.verdict, Verdict::NothingToGain);
+    assert!(advice.alternatives.iter().all(|alternative| alternative.kind != ChangeKind::Placement));
+}
+
+#[test]
+fn smaller_write_quorum_is_advised_only_if_it_survives_as_many_failures() {
+    let advice = advice_for(&busy_cluster(&["virginia", "ohio", "ireland", "tokyo"], 4, "n0", 80));
+    assert_eq!(recommended(&advice), Some((ChangeKind::Quorums, 70.0)));
+    assert_eq!(advice.alternatives[0].commands[0], "concur quorums set --prepare 3 --accept 2 --fast 4 --namespace orders");
+    // With five voters, elections would need four.
+    let advice = advice_for(&busy_cluster(&["virginia", "ohio", "ireland", "tokyo", "paris"], 5, "n0", 80));
+    assert_eq!(advice.verdict, Verdict::NothingToGain);
+    assert!(advice.alternatives.iter().all(|alternative| alternative.kind != ChangeKind::Quorums));
+}
+
+#[test]
+fn cheaper_change_is_preferred_and_the_faster_one_is_named() {
+    let advice = advice_for(&busy_cluster(&["virginia", "ireland", "tokyo", "montreal"], 3, "n2", 300));
+    assert_eq!(recommended(&advice), Some((ChangeKind::Leader, 220.0)));
+    assert!(
+        advice.notes.contains(&"\"move to n0, n2, n3, led by n0\" would save 20 ms more, but is more disruptive".into()),
+        "{advice:#?}"
+    );
+}
+
+#[test]
+fn unexplained_latency_is_no_gain_of_another_strategy() {
+    let predictions_ms = |overhead_ms: u64| {
+        let mut measurements = cluster(&["virginia", "ireland", "tokyo"], 3, "n2");
+        // One client is always waiting, whatever the latency.
+        add_writes(&mut measurements, 0, WINDOW_MS / (300 + overhead_ms), 300 + overhead_ms);
+        traffic(&mut measurements).signs.sampled_writes = 100;
+        let mut advice = advice_for(&measurements);
+        assert_eq!(recommended(&advice), Some((ChangeKind::Leader, 220.0)));
+        advice.alternatives.sort_by(|a, b| a.description.cmp(&b.description));
+        advice.alternatives.iter().map(|alternative| alternative.predicted_ms - overhead_ms as f64).collect::<Vec<_>>()
+    };
+    let (idle_ms, busy_ms) = (predictions_ms(0), predictions_ms(60));
+    assert_eq!((idle_ms.len(), busy_ms.len()), (6, 6), "two other leaders and four leaderless strategies");
+    assert!(idle_ms.iter().zip(&busy_ms).all(|(idle, busy)| (idle - busy).abs() < 1.0), "{idle_ms:?} and {busy_ms:?}");
+}
+
+#[test]
+fn advice_is_declined_if_the_model_misses_by_over_a_fifth() {
+    // The model gives 300 ms.
+    for (measured_ms, verdict) in [(245, Verdict::Declined), (255, Verdict::Change), (370, Verdict::Change), (380, Verdict::Declined)] {
+        let advice = advice_for(&busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n2", measured_ms));
+        assert_eq!((advice.verdict, advice.alternatives.is_empty()), (verdict, verdict == Verdict::Declined), "{}", advice.summary);
+    }
+}
+
+#[test]
+fn advice_is_declined_unless_the_namespace_is_healthy_and_at_rest() {
+    let disturbances: [(fn(&mut ClusterMeasurements), &str); 4] = [
+        (|measurements| drop(measurements.nodes.remove(1)), "n1 is absent"),
+        (|measurements| measurements.nodes[1].namespaces[0].epoch += 1, "epoch is changing"),
+        (|measurements| rules(measurements).is_moving = true, "members are changing"),
+        (|measurements| measurements.nodes.iter_mut().for_each(|node| node.round_trips.clear()), "not been measured"),
+    ];
+    for (disturb, reason) in disturbances {
+        let mut measurements = cluster_with_spare("ohio");
+        disturb(&mut measurements);
+        let advice = advice_for(&measurements);
+        assert!(advice.verdict == Verdict::Declined && advice.summary.contains(reason), "{}", advice.summary);
+    }
+}
+
+#[test]
+fn saturated_member_gets_advice_on_capacity_instead() {
+    // Each case has the busiest thread, the refused requests, the requests of other namespaces, and the command.
+    let (shard, grow) = (Some("concur namespace create NAME"), Some("concur node add NAME PEER-URL"));
+    for (busy_percent, refused, other_requests, command) in
+        [(84, 9, 0, None), (85, 0, 0, shard), (85, 0, 600, grow), (10, 12, 600, grow), (10, 11, 600, None)]
+    {
+        let mut measurements = cluster_with_spare("ohio");
+        let node = &mut measurements.nodes[0];
+        (node.thread_busy_percent, node.refused, node.requests) = (vec![5, busy_percent], refused, node.requests + other_requests);
+        let advice = advise(&measurements, Scope::default());
+        assert_eq!(advice.capacity.first().and_then(|finding| finding.command.as_deref()), command, "{busy_percent}%, {refused} refused");
+        assert_eq!(advice.namespaces[0].verdict, if command.is_some() { Verdict::Saturated } else { Verdict::Change });
+    }
+}
+
+#[test]
+fn saturated_spare_is_given_no_namespace() {
+    let mut measurements = cluster_with_spare("ohio");
+    measurements.nodes[3].thread_busy_percent = vec![95];
+    assert_eq!(advice_for(&measurements).verdict, Verdict::NothingToGain);
+}
+
+#[test]
+fn unsuitable_uses_are_named_from_their_thresholds_on() {
+    let none = Signs::default;
+    // Of 600 writes.
+    let cases = [
+        (Signs { sampled_writes: 16, contended_writes: 4, ..none() }, Some("hot-key")),
+        (Signs { sampled_writes: 16, contended_writes: 3, ..none() }, None),
+        (Signs { deletions: 150, head_reads: 150, ..none() }, Some("queue")),
+        (Signs { deletions: 149, head_reads: 150, ..none() }, None),
+        (Signs { deletions: 300, ..none() }, None),
+        (Signs { large_values: 6, ..none() }, Some("large-values")),
+        (Signs { large_values: 5, ..none() }, None),
+        (Signs { sampled_reads: 40, repeated_reads: 20, ..none() }, Some("polling")),
+        (Signs { sampled_reads: 40, repeated_reads: 19, ..none() }, None),
+        (Signs { sampled_reads: 3, repeated_reads: 3, ..none() }, None),
+    ];
+    for (signs, kind) in cases {
+        let mut measurements = cluster_with_spare("paris");
+        traffic(&mut measurements).signs = signs.clone();
+        assert_eq!(finding_kinds(&advice_for(&measurements)), kind.as_slice(), "{signs:?}");
+    }
+}
+
+#[test]
+fn weaker_read_level_is_named_if_strong_reads_cause_a_fifth_of_the_waiting() {
+    for (strong_count, weak_count, kind) in [(160, 0, Some("read-level")), (140, 0, None), (0, 5_000, None)] {
+        let mut measurements = cluster_with_spare("paris");
+        let row = traffic(&mut measurements).row(b"virginia");
+        (0..strong_count).for_each(|_| row.reads.record(Duration::from_millis(80)));
+        (0..weak_count).for_each(|_| row.reads.record(Duration::from_millis(1)));
+        (row.reads_by_level, row.strong_read_total_us) = (vec![strong_count, weak_count], strong_count * 80_000);
+        let advice = advice_for(&measurements);
+        assert_eq!((finding_kinds(&advice), advice.verdict), (Vec::from_iter(kind), Verdict::NothingToGain));
+        assert!(advice.findings.iter().all(|finding| finding.text.starts_with("strong reads wait 80 ms")));
+    }
+}
+
+#[test]
+fn each_of_a_thousand_namespaces_gets_advice_and_the_busiest_get_the_full_search() {
+    let mut measurements = cluster(&["virginia", "ireland", "tokyo", "ohio"], 3, "n2");
+    for node in &mut measurements.nodes[..3] {
+        let view = node.namespaces.remove(0);
+        node.namespaces.extend((0..1_000).map(|index| NamespaceMeasurements { name: format!("s{index}"), ..view.clone() }));
+    }
+    measurements.rules = (0..1_000).map(|index| (format!("s{index}"), NamespaceRules::default())).collect();
+    // The first hundred are idle, and the last is the busiest.
+    for (index, view) in measurements.nodes[0].namespaces.iter_mut().enumerate().skip(100) {
+        (0..index).for_each(|_| view.traffic.row(b"virginia").writes.record(Duration::from_millis(300)));
+    }
+    let advice = advise(&measurements, Scope::default());
+    let expected = [vec![Some((ChangeKind::Placement, 290.0)); 8], vec![Some((ChangeKind::Leader, 220.0)); 892], vec![None; 100]];
+    assert_eq!(advice.namespaces.iter().map(recommended).collect::<Vec<_>>(), expected.concat());
+    assert_eq!(advice.namespaces[0].namespace, "s999");
+    assert!(advice_text(&advice, false).ends_with("\n100 namespaces have too few requests\n"));
+}
