@@ -109,7 +109,7 @@ try:
     for name, program in [("n4", new), ("n4", old), ("n1", old), *((name, new) for name in members)]:
         restart(name, program)
 
-    wait_for("the directory to be founded", lambda: '"directory_voter": true' in concur("node", "list", "-o", "json").stdout)
+    wait_for("the directory to be founded", lambda: concur("region", "add", "basement").returncode == 0)
     expect_report("by `concur members`", succeed("members"))
     expect_report("by `concur status`", concur("status").stdout)
     expect_refusal("at feature level 4")

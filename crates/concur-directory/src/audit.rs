@@ -60,6 +60,8 @@ pub enum AuditEvent {
     RuleSet { rule: RegionRule },
     /// A node may have a copy from now on.
     HolderAdded { node: String, region: String, cause: HolderCause },
+    /// A holder has reported the region in its data directory, which the others had not known.
+    HolderLocated { node: String, region: String },
     /// A node is no longer a member, but still has its copy.
     HolderLeft { node: String },
     /// A node has deleted its copy. Its files may still contain the data.
@@ -143,6 +145,7 @@ wire_enum!(AuditEvent {
     12 => ScrubOrdered { erasure, node },
     13 => ScrubConfirmed { erasure, node },
     14 => ErasureCompleted { erasure },
+    15 => HolderLocated { node, region },
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
 wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

@@ -61,9 +61,8 @@ pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
-pub use scrub::{Erasure, Remnant};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
-pub use state::{Directory, Holder, Lifecycle, Namespace, Node, NodeState, Region};
+pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, Remnant};
 pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.

@@ -8,36 +8,12 @@
 //! that is renewed during a scrub therefore stays.
 
 use crate::audit::{AuditEvent, Author, HolderCause};
-use crate::{Command, Directory, DirectoryError, LocalNode, Node, NodeState, Operation, RegionRule};
-use concur_core::{Epoch, GroupId, wire_struct};
+use crate::{Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, Remnant};
+use concur_core::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
 /// The maximum number of erasures that wait for nodes.
 pub(crate) const ERASURES_MAX: usize = 1024;
-
-/// A copy that a node has deleted, and that its files may still contain.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Remnant {
-    /// The name of the namespace.
-    pub namespace: String,
-    /// The directory's version at the deletion.
-    pub version: u64,
-}
-
-/// An erasure of keys that waits for nodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Erasure {
-    /// The id of the namespace.
-    pub group: GroupId,
-    /// Its name.
-    pub namespace: String,
-    /// The epoch in which the keys left its state. Its log has them until a later epoch begins.
-    pub epoch: Epoch,
-    /// The nodes that must scrub, each with the directory's version at the order.
-    pub awaited: BTreeMap<String, u64>,
-}
 
 impl Directory {
     /// Whether a node has an order to scrub, now or once its replicas have caught up.
@@ -173,6 +149,3 @@ impl Directory {
         }
     }
 }
-
-wire_struct!(Remnant { namespace, version });
-wire_struct!(Erasure { group, namespace, epoch, awaited });

@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, Erasure, NamespaceSpec, RegionRule, Remnant};
+use crate::{AuditLog, NamespaceSpec, RegionRule};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -125,6 +125,30 @@ pub enum Holder {
     Leaver(Epoch),
     /// A forced recovery dropped it, so its copy may have writes that the namespace lacks. It is erased only with the namespace.
     Diverged,
+}
+
+/// A copy that a node has deleted, and that its files may still contain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Remnant {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The directory's version at the deletion.
+    pub version: u64,
+}
+
+/// An erasure of keys that waits for nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Erasure {
+    /// The id of the namespace.
+    pub group: GroupId,
+    /// Its name.
+    pub namespace: String,
+    /// The epoch in which the keys left its state. Its log has them until a later epoch begins.
+    pub epoch: Epoch,
+    /// The nodes that must scrub, each with the directory's version at the order.
+    pub awaited: BTreeMap<String, u64>,
 }
 
 impl Directory {
@@ -268,3 +292,5 @@ wire_struct!(Namespace {
 });
 wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });
+wire_struct!(Remnant { namespace, version });
+wire_struct!(Erasure { group, namespace, epoch, awaited });

@@ -6,31 +6,16 @@
 //!
 //! The replica then replaces the session replies that have an erased key, and the store deletes its stored index and writes it again.
 
-use crate::budget::{Budget, Oversized};
+use crate::budget::Budget;
 use crate::command::{Command, DeleteRange, Op};
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::job::{Job, Step};
-use crate::reply::{Answer, OpReply, Reply, TxnReply};
+use crate::last_erasure::ErasedRange;
+use crate::reply::Reply;
 use crate::store::RevisionRecords;
 use crate::stored_index::IndexWriter;
-use crate::{KeyValue, Kv, Ordering, Record, Revision};
+use crate::{Kv, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::{ReplyRedactor, Wire};
-
-/// The traces of the last erasure, which exist only in memory.
-#[derive(Debug, Default)]
-pub(crate) struct LastErasure {
-    /// The erased range, until the session replies are redacted.
-    range: Option<ErasedRange>,
-    /// The deletes, unless there were too many to keep.
-    tombstones: Vec<Record>,
-}
-
-#[derive(Debug)]
-struct ErasedRange {
-    key: Bytes,
-    range_end: Bytes,
-}
 
 impl Job {
     pub(crate) fn for_erasure(key: &Bytes, range_end: &Bytes) -> Self {
@@ -81,67 +66,5 @@ impl Kv {
         self.store.log.push_back(RevisionRecords::new(&[]));
         self.store.compact(self.store.revision);
         Step::FinishCompaction
-    }
-}
-
-impl LastErasure {
-    /// Returns the function that replaces a reply that has an erased key with the short reply.
-    pub(crate) fn take_redactor(&mut self, revision: Revision) -> Option<ReplyRedactor> {
-        let range = self.range.take()?;
-        Some(Box::new(move |encoded_reply| {
-            let reply = Reply::from_bytes(encoded_reply).ok().filter(|reply| range.is_in_reply(reply))?;
-            let succeeded = if let Reply::Txn(txn) = &reply { Some(txn.succeeded) } else { None };
-            Some(Oversized { is_applied: !matches!(reply, Reply::Read(_)), succeeded, revision }.to_bytes())
-        }))
-    }
-}
-
-impl ErasedRange {
-    fn contains(&self, key: &[u8]) -> bool {
-        match &self.range_end[..] {
-            [] => key == self.key,
-            [0] => key >= &self.key[..],
-            range_end => (&self.key[..]..range_end).contains(&key),
-        }
-    }
-
-    fn contains_any(&self, key_values: &[KeyValue]) -> bool {
-        key_values.iter().any(|key_value| self.contains(&key_value.key))
-    }
-
-    /// The matches are exhaustive, so a new kind of reply forces a decision.
-    fn is_in_reply(&self, reply: &Reply) -> bool {
-        match reply {
-            Reply::Put(put) => self.contains_any(put.prev_kv.as_slice()),
-            Reply::DeleteRange(delete) => self.contains_any(&delete.prev_kvs),
-            Reply::Txn(txn) | Reply::Read(Answer::Txn(txn)) => self.is_in_txn(txn),
-            Reply::Read(Answer::Range(range)) => self.contains_any(&range.kvs),
-            Reply::Read(Answer::Lease(lease)) => lease.keys.iter().any(|key| self.contains(key)),
-            Reply::Read(
-                Answer::Refused(_)
-                | Answer::Leases { .. }
-                | Answer::Alarms { .. }
-                | Answer::Status(_)
-                | Answer::Hash(_)
-                | Answer::Names { .. }
-                | Answer::Role { .. }
-                | Answer::Auth(_),
-            )
-            | Reply::Refused(_)
-            | Reply::Done { .. }
-            | Reply::LeaseGranted { .. }
-            | Reply::LeasesRenewed { .. }
-            | Reply::LeasesExpired { .. }
-            | Reply::Alarms { .. } => false,
-        }
-    }
-
-    fn is_in_txn(&self, txn: &TxnReply) -> bool {
-        txn.replies.iter().any(|reply| match reply {
-            OpReply::Range(range) => self.contains_any(&range.kvs),
-            OpReply::Put(put) => self.contains_any(put.prev_kv.as_slice()),
-            OpReply::DeleteRange(delete) => self.contains_any(&delete.prev_kvs),
-            OpReply::Txn(txn) => self.is_in_txn(txn),
-        })
     }
 }

@@ -3,8 +3,8 @@
 use crate::auth::{Account, Auth, AuthStatus};
 use crate::budget::{Budget, Oversized};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
-use crate::erasure::LastErasure;
 use crate::job::Job;
+use crate::last_erasure::LastErasure;
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};

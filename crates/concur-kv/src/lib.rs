@@ -46,6 +46,7 @@ mod incremental_apply;
 mod index;
 mod job;
 mod kv;
+mod last_erasure;
 mod lease;
 pub mod lock;
 mod outline;

@@ -82,7 +82,7 @@ impl Traffic {
     #[cold]
     fn add_row(&mut self, region: &[u8]) -> &mut RegionTraffic {
         let has_room = self.regions.iter().filter(|row| !row.region.is_empty()).count() < REGIONS_MAX - 1;
-        if !region.is_empty() && !(has_room && is_region_label(region)) {
+        if !(region.is_empty() || has_room && is_region_label(region)) {
             return self.row(b"");
         }
         let index = self.regions.len();

@@ -31,8 +31,7 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     let mut fleet = Fleet::in_regions("jurisdiction", &["fra", "fra", "nyc"], SECTIONS);
     (0..3).for_each(|i| fleet.cluster.start(i));
     fleet.retry(&format!("put name {MARK} -n patients"));
-    let has_directory = || fleet.retry("node list -o json").contains(r#""directory_voter": true"#);
-    fleet.cluster.wait_for("the cluster to found its directory", || has_directory().then_some(()));
+    fleet.retry("region add fra");
     let newcomer = format!("n2 {} -n patients", fleet.cluster.peer_address(2));
     fleet.command(&format!("member add {newcomer} --region nyc")).assert_fails_with(3, &["jurisdiction", "n2", "nyc", "fra"]);
     fleet.command(&format!("member replace n1 {newcomer}")).assert_fails_with(3, &["jurisdiction", "n2, which has no region"]);

@@ -14,6 +14,7 @@ pub mod http;
 mod network;
 mod ports;
 mod process;
+mod tap;
 mod temp_dir;
 mod wait;
 
@@ -23,6 +24,7 @@ pub use network::Network;
 pub use ports::free_address;
 pub use process::Process;
 pub use rustix::process::Signal;
+pub use tap::{Tap, TappedConnection};
 pub use temp_dir::TempDir;
 pub use wait::{POLL_INTERVAL, TIMEOUT, wait_for};
 

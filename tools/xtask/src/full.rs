@@ -14,7 +14,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 20] = [
+const PARTS: [Part; 21] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
@@ -22,6 +22,7 @@ const PARTS: [Part; 20] = [
     Part { name: "advice", count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
+    Part { name: "residency", count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "locks", count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
@@ -177,6 +178,13 @@ fn run_namespace_tests(options: &Options) -> Result<()> {
     let mut tests = system_tests("directory::life_cycle directory::growth --test-threads 1");
     tests.env("CONCUR_NAMESPACE_COUNT", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()?;
     if options.is_quick { Ok(()) } else { system_tests("directory::idle_cost --ignored --nocapture").run() }
+}
+
+fn run_auditor_search(options: &Options) -> Result<()> {
+    for strategy in tools::strategies()?.iter().take(options.count.try_into()?) {
+        system_tests("directory::auditor --ignored").env("CONCUR_TEST_STRATEGY", strategy).run()?;
+    }
+    Ok(())
 }
 
 /// `--quick` measures the debug build.

@@ -89,7 +89,7 @@ fn summary(namespace: &NamespaceHistory) -> String {
     let places: Vec<String> = nodes_by_region.iter().map(|(region, &nodes)| format!("{} in {region}", count(nodes, "node"))).collect();
     match namespace.removed_ms {
         Some(time_ms) => format!("It was allowed in {}, and was removed on {}.", rule_text(namespace.rule()), date(time_ms)),
-        None => format!("It may be stored in {}. It is now on {}.", rule_text(namespace.rule()), join(&places)),
+        None => format!("It may be stored in {}. It is now served by {}.", rule_text(namespace.rule()), join(&places)),
     }
 }
 

@@ -179,6 +179,10 @@ impl NamespaceHistory {
                 let breaks_rule = is_outside && cause == HolderCause::Placed;
                 self.stays.push(Stay { node, region, added_ms: time_ms, state: CopyState::Member, changed_ms: time_ms, breaks_rule });
             }
+            AuditEvent::HolderLocated { node, region } => {
+                let current_stays = self.stays.iter_mut().filter(|stay| stay.node == node && stay.state <= CopyState::Deleted);
+                current_stays.for_each(|stay| stay.region.clone_from(&region));
+            }
             AuditEvent::HolderLeft { node } => self.advance(&node, CopyState::Member..=CopyState::Member, CopyState::Left, time_ms),
             AuditEvent::CopyDeleted { node } => self.advance(&node, CopyState::Member..=CopyState::Left, CopyState::Deleted, time_ms),
             AuditEvent::CopyScrubbed { node } => self.advance(&node, CopyState::Deleted..=CopyState::Deleted, CopyState::Scrubbed, time_ms),

@@ -11,6 +11,7 @@ pub(crate) struct Facts {
     /// The only namespace that the command can change, if there is one.
     scope: Option<GroupId>,
     regions: BTreeMap<String, Region>,
+    node_regions: BTreeMap<String, String>,
     namespaces: BTreeMap<GroupId, NamespaceFacts>,
 }
 
@@ -33,7 +34,8 @@ impl Directory {
             holders: namespace.holders.clone(),
         };
         let namespaces = self.ids_in(scope).into_iter().map(|id| (id, facts(&self.namespaces[&id]))).collect();
-        Facts { scope, regions: self.regions.clone(), namespaces }
+        let node_regions = self.nodes.iter().map(|(name, node)| (name.clone(), node.region.clone())).collect();
+        Facts { scope, regions: self.regions.clone(), node_regions, namespaces }
     }
 
     /// Records how the directory differs from `before`.
@@ -41,6 +43,14 @@ impl Directory {
         for (name, region) in self.regions.iter().filter(|(name, region)| before.regions.get(*name) != Some(region)) {
             let event = AuditEvent::RegionSet { region: name.clone(), jurisdictions: region.jurisdictions.iter().cloned().collect() };
             self.audit.push(new_entry(author, GroupId(0), "", event));
+        }
+        for (name, node) in self.nodes.iter().filter(|(name, node)| before.node_regions.get(*name).is_some_and(|old| *old != node.region)) {
+            let has_data =
+                |(id, namespace): &(&GroupId, &Namespace)| namespace.holders.contains_key(name) || node.remnants.contains_key(id);
+            for (&id, namespace) in self.namespaces.iter().filter(has_data).filter(|(id, _)| before.namespaces.contains_key(id)) {
+                let event = AuditEvent::HolderLocated { node: name.clone(), region: node.region.clone() };
+                self.audit.push(new_entry(author, id, &namespace.name, event));
+            }
         }
         for id in self.ids_in(before.scope) {
             let (namespace, facts) = (&self.namespaces[&id], before.namespaces.remove(&id));

@@ -130,6 +130,17 @@ fn member_that_comes_and_goes_between_two_reports_is_recorded() {
 }
 
 #[test]
+fn holder_gets_the_region_that_it_reports_later() {
+    let mut model = Model::default();
+    model.send(DirectoryRequest::add_node(concur_directory::NewNode::new("n0", "n0:2380"))).unwrap();
+    model.register("n0", 1);
+    let id = model.create("orders", |new| new.members = names(&["n0"])).unwrap();
+    let node = Newcomer { name: "n0".into(), region: "paris".into(), ..Newcomer::default() };
+    model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: BTreeMap::new() }).unwrap();
+    assert_eq!(history(&model).namespaces[&id.0].stays[0].region, "paris");
+}
+
+#[test]
 fn holder_that_is_placed_outside_breaks_the_rule() {
     let (mut model, id) = restricted_model();
     let mut configuration = model.namespace("orders").configuration.clone();

@@ -1,13 +1,12 @@
 //! Adoption gives the directory the placements of the namespaces that existed before it.
 //!
-//! They come from the `jurisdiction` in the configuration, and from the file `placements`, which the restore of a backup writes. A node
-//! that has either founds the directory without an operator's request, unless its membership is static. The directory adopts each
+//! They come from the `jurisdiction` in the configuration, and from the file `placements`, which the restore of a backup writes. While that
+//! file exists, the leader of the primary namespace founds the directory without an operator's request. The directory adopts each
 //! namespace's placement once, so a restart cannot undo an operator's change.
 
 use super::{AdminError, DirectoryContext, DirectoryHandle};
 use crate::config::NodeConfig;
 use crate::error::{NodeError, io};
-use crate::handle::MemberStatus;
 use bytes::Bytes;
 use concur_core::{GroupId, Wire, wire_struct};
 use concur_directory::{Command, Directory, Placement, RegionRule};
@@ -21,10 +20,6 @@ use std::time::Duration;
 const FILE_NAME: &str = "placements";
 const VERSION: u8 = 1;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that does not lead the primary namespace proposes the directory at every this many retries, because the leader may lack the file.
-const RETRIES_PER_FOLLOWER_PROPOSAL: u64 = 8;
-/// On an in-process network only the directory's founders can run it.
-const IN_PROCESS_MEMBERS_MAX: usize = 5;
 
 /// The regions and placements that await their adoption.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -104,18 +99,14 @@ impl DirectoryHandle {
         if pending.namespaces.is_empty() {
             return;
         }
-        let NodeConfig { dynamic_membership, members, .. } = &context.node.config;
-        let can_reach_all = members.len() <= IN_PROCESS_MEMBERS_MAX || !context.node.local_identity.peer_address.is_empty();
-        let founds_directory = *dynamic_membership && can_reach_all;
-        for attempt in 1.. {
+        let founds_directory = path.exists() && context.node.config.dynamic_membership;
+        loop {
             let copy = local_copy.borrow_and_update().clone();
             let needs_retry = match copy {
                 Some(directory) if !pending.namespaces.keys().any(|id| is_awaited(&directory, *id)) => break,
                 Some(directory) => pending.adopt(context, &directory).await.is_err(),
                 None if founds_directory => {
-                    if path.exists() || have_namespaces_started(context, &pending).await {
-                        propose_founding(context, attempt % RETRIES_PER_FOLLOWER_PROPOSAL == 0).await;
-                    }
+                    propose_founding(context).await;
                     true
                 }
                 None => false,
@@ -131,24 +122,10 @@ impl DirectoryHandle {
     }
 }
 
-/// Whether this node runs one of the pending namespaces, and all voters of its namespaces have started them. The file creates no namespace
-/// once there is a directory, so a rolling restart that adds one must have reached all its voters.
-async fn have_namespaces_started(context: &DirectoryContext, pending: &PendingPlacements) -> bool {
-    let Ok(snapshot) = context.control.snapshot().await else { return false };
-    let has_started = |status: &MemberStatus| !status.member.role.votes() || status.member.incarnation != 0 || status.lag.is_some();
-    for group in snapshot.groups.values() {
-        if !group.entry.any_handle().status().await.is_ok_and(|status| status.members.iter().all(has_started)) {
-            return false;
-        }
-    }
-    pending.namespaces.keys().any(|id| snapshot.groups.contains_key(id))
-}
-
-/// Proposes the directory if this node leads the primary namespace, or `even_as_follower`. The group refuses until all its voters have
-/// started, and it has reached feature level 4.
-async fn propose_founding(context: &DirectoryContext, even_as_follower: bool) {
+/// Proposes the directory if this node leads the primary namespace. The group refuses until all its voters have started.
+async fn propose_founding(context: &DirectoryContext) {
     let Ok(snapshot) = context.control.snapshot().await else { return };
-    if let Some(primary) = snapshot.groups.get(&context.node.config.primary_group).filter(|primary| primary.is_leader || even_as_follower) {
+    if let Some(primary) = snapshot.groups.get(&context.node.config.primary_group).filter(|primary| primary.is_leader) {
         let _ = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await;
     }
 }

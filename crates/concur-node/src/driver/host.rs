@@ -19,6 +19,7 @@ mod log;
 mod membership;
 mod resource_load;
 mod scrub;
+mod scrub_state;
 mod shutdown;
 mod state;
 
@@ -78,7 +79,7 @@ impl Host {
             awaited_checkpoint: None,
             membership,
             engine_requests: PendingEngineRequests::default(),
-            scrubs: scrub::Scrubs::default(),
+            scrubs: scrub_state::Scrubs::default(),
             next_sync_at: next_sync_at(now),
             sync_history: SyncHistory::default(),
             disk_space: DiskSpace::new(now),

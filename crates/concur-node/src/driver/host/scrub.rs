@@ -6,61 +6,17 @@
 //!
 //! A scrub must not fill the disk. It starts only with enough headroom, and gives up if the free space shrinks too far.
 
+use super::scrub_state::{Phase, Scrub};
 use super::state::Host;
-use crate::control::{GroupError, StopReply};
+use crate::control::GroupError;
 use crate::driver::group::GroupNotice;
 use crate::error::NodeError;
 use crate::sync_observer::SyncTarget;
-use concur_core::GroupId;
 use concur_store::engine::{EngineCommand, EngineError};
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 /// A scrub gives up unless this much space is free in addition to one segment.
 const FREE_BYTES_MIN: u64 = 16 << 20;
-
-/// The running scrub, and the requests for the next.
-#[derive(Default)]
-pub(in crate::driver) struct Scrubs {
-    running: Option<Scrub>,
-    requests: Vec<StopReply>,
-    /// The groups that have not responded to their last `Flush` notice.
-    unflushed_groups: BTreeSet<GroupId>,
-    /// Whether the engine has yet to report on its last scrub.
-    is_engine_busy: bool,
-}
-
-struct Scrub {
-    replies: Vec<StopReply>,
-    phase: Phase,
-    started_at: Instant,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    FlushingGroups,
-    RewritingEngine,
-    ReplacingSegments { copied_bytes: u64 },
-}
-
-impl Scrubs {
-    pub(super) fn request(&mut self, reply: StopReply) {
-        self.requests.retain(|reply| !reply.is_closed());
-        self.requests.push(reply);
-    }
-
-    pub(super) fn handle_group_flushed(&mut self, id: GroupId) {
-        self.unflushed_groups.remove(&id);
-    }
-
-    fn phase(&self) -> Option<Phase> {
-        self.running.as_ref().map(|scrub| scrub.phase)
-    }
-
-    fn set_phase(&mut self, phase: Phase) {
-        self.running.iter_mut().for_each(|scrub| scrub.phase = phase);
-    }
-}
 
 impl Host {
     /// Starts a requested scrub, and advances the running one.

@@ -93,7 +93,7 @@ pub(crate) struct Host {
     pub(super) awaited_checkpoint: Option<GroupId>,
     pub(super) membership: NodeMembership,
     pub(super) engine_requests: PendingEngineRequests,
-    pub(super) scrubs: super::scrub::Scrubs,
+    pub(super) scrubs: super::scrub_state::Scrubs,
     pub(super) next_sync_at: Instant,
     pub(super) sync_history: super::resource_load::SyncHistory,
     pub(super) disk_space: DiskSpace,

@@ -1,0 +1,84 @@
+//! What the store remembers of an erasure, for the watchers and for the replies that sessions keep.
+
+use crate::budget::Oversized;
+use crate::reply::{Answer, OpReply, Reply, TxnReply};
+use crate::{KeyValue, Record, Revision};
+use bytes::Bytes;
+use concur_core::{ReplyRedactor, Wire};
+
+/// The traces of the last erasure, which exist only in memory.
+#[derive(Debug, Default)]
+pub(crate) struct LastErasure {
+    /// The erased range, until the session replies are redacted.
+    pub(crate) range: Option<ErasedRange>,
+    /// The deletes, unless there were too many to keep.
+    pub(crate) tombstones: Vec<Record>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ErasedRange {
+    pub(crate) key: Bytes,
+    pub(crate) range_end: Bytes,
+}
+
+impl LastErasure {
+    /// Returns the function that replaces a reply that has an erased key with the short reply.
+    pub(crate) fn take_redactor(&mut self, revision: Revision) -> Option<ReplyRedactor> {
+        let range = self.range.take()?;
+        Some(Box::new(move |encoded_reply| {
+            let reply = Reply::from_bytes(encoded_reply).ok().filter(|reply| range.is_in_reply(reply))?;
+            let succeeded = if let Reply::Txn(txn) = &reply { Some(txn.succeeded) } else { None };
+            Some(Oversized { is_applied: !matches!(reply, Reply::Read(_)), succeeded, revision }.to_bytes())
+        }))
+    }
+}
+
+impl ErasedRange {
+    fn contains(&self, key: &[u8]) -> bool {
+        match &self.range_end[..] {
+            [] => key == self.key,
+            [0] => key >= &self.key[..],
+            range_end => (&self.key[..]..range_end).contains(&key),
+        }
+    }
+
+    fn contains_any(&self, key_values: &[KeyValue]) -> bool {
+        key_values.iter().any(|key_value| self.contains(&key_value.key))
+    }
+
+    /// The matches are exhaustive, so a new kind of reply forces a decision.
+    fn is_in_reply(&self, reply: &Reply) -> bool {
+        match reply {
+            Reply::Put(put) => self.contains_any(put.prev_kv.as_slice()),
+            Reply::DeleteRange(delete) => self.contains_any(&delete.prev_kvs),
+            Reply::Txn(txn) | Reply::Read(Answer::Txn(txn)) => self.is_in_txn(txn),
+            Reply::Read(Answer::Range(range)) => self.contains_any(&range.kvs),
+            Reply::Read(Answer::Lease(lease)) => lease.keys.iter().any(|key| self.contains(key)),
+            Reply::Read(
+                Answer::Refused(_)
+                | Answer::Leases { .. }
+                | Answer::Alarms { .. }
+                | Answer::Status(_)
+                | Answer::Hash(_)
+                | Answer::Names { .. }
+                | Answer::Role { .. }
+                | Answer::Auth(_),
+            )
+            | Reply::Refused(_)
+            | Reply::Done { .. }
+            | Reply::LeaseGranted { .. }
+            | Reply::LeasesRenewed { .. }
+            | Reply::LeasesExpired { .. }
+            | Reply::Alarms { .. } => false,
+        }
+    }
+
+    fn is_in_txn(&self, txn: &TxnReply) -> bool {
+        txn.replies.iter().any(|reply| match reply {
+            OpReply::Range(range) => self.contains_any(&range.kvs),
+            OpReply::Put(put) => self.contains_any(put.prev_kv.as_slice()),
+            OpReply::DeleteRange(delete) => self.contains_any(&delete.prev_kvs),
+            OpReply::Txn(txn) => self.is_in_txn(txn),
+        })
+    }
+}
