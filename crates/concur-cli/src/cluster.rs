@@ -293,7 +293,8 @@ async fn fetch_node_report(mut connect_args: ConnectArgs, node: NodeView, primar
     MemberReport { member, endpoint: node.client, etcd_status, native_status, namespace_errors, primary_namespace }
 }
 
-/// Fails if the directory or one of its namespaces has no quorum, or a namespace needs a move and has nowhere to go.
+/// Fails if the directory or one of its namespaces has no quorum, a namespace has nowhere to go or has data outside its rule, or a
+/// node cannot scrub.
 fn check_namespaces(cluster: &ClusterView, reports: &[MemberReport]) -> CliResult {
     let groups = || reports.iter().flat_map(|report| &report.native_status).flat_map(|native| &native.groups);
     let mut problems = Vec::from_iter(cluster.is_stale.then(|| "the directory has no quorum".to_owned()));
@@ -303,7 +304,10 @@ fn check_namespaces(cluster: &ClusterView, reports: &[MemberReport]) -> CliResul
         let leaderless = (leaders.max() == Some(0)).then(|| format!("namespace {} has no quorum", namespace.name));
         problems.extend(namespace.outage.as_ref().map(|outage| outage.message.clone()).or(leaderless));
         problems.extend(namespace.blocked.iter().map(|reason| format!("namespace {} cannot move: {reason}", namespace.name)));
+        let outside = Some(namespace.outside.join(", ")).filter(|nodes| !nodes.is_empty());
+        problems.extend(outside.map(|nodes| format!("namespace {} has data outside its rule, on {nodes}", namespace.name)));
     }
+    problems.extend(cluster.nodes.iter().filter_map(|node| Some(format!("{} cannot scrub: {}", node.name, node.scrub_error.as_ref()?))));
     if problems.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Unhealthy, problems.join("\n"))) }
 }
 

@@ -3,7 +3,7 @@
 mod syntax;
 
 use crate::connection::{ConnectArgs, RequestKind, block_on, client};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, escape_bytes};
 use crate::store::{Stamp, StampedResponse, StoreClient, key_value_json, stamp_etcd_response};
 use clap::Args;
@@ -28,6 +28,10 @@ pub(crate) struct TxnArgs {
     /// Operation to apply otherwise
     #[arg(long = "else", env = "CONCUR_ELSE", value_parser = parse_operation, value_name = "OPERATION")]
     failure: Vec<pb::RequestOp>,
+    // Released scripts may set `CONCUR_NAMESPACE` and expect a transaction in the primary namespace.
+    /// Namespace; CONCUR_NAMESPACE does not apply [default: the etcd API's namespace]
+    #[arg(long, short = 'n', env = "CONCUR_TXN_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -44,8 +48,17 @@ impl TxnArgs {
         if self.success.is_empty() && self.failure.is_empty() {
             return Err(Failure::new(ExitStatus::UsageError, "the transaction has no operations: add --then or --else"));
         }
+        if self.namespace.is_none() && std::env::var_os("CONCUR_NAMESPACE").is_some_and(|name| !name.is_empty()) {
+            print_message(
+                MessageKind::Warning,
+                "CONCUR_NAMESPACE does not apply to `concur txn`, which uses the primary namespace; pass --namespace",
+            );
+        }
         block_on(async {
-            let connection = self.connect_args.connect_to_primary().await?;
+            let connection = match self.namespace.as_deref() {
+                None => self.connect_args.connect_to_primary().await?,
+                namespace => self.connect_args.connect_to_namespace(namespace).await?,
+            };
             let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
             let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
             let StampedResponse { response: txn_response, stamp } =

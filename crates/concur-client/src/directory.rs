@@ -11,7 +11,8 @@ use std::time::Instant;
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, Backup, ClusterView, CopyState, DirectoryError, DirectoryRequest, ErasureReceipt,
     ErasureView, History, HolderCause, NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionRule, RegionView, Stay, Survival,
+    NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule, RegionView, Stay,
+    Survival,
 };
 
 /// A client of the cluster's directory. If the primary namespace has auth enabled, [`Options::token`] must belong to its `root`.

@@ -242,15 +242,23 @@ impl Directory {
         if current.is_some_and(|current| jurisdictions.is_empty() || *current == jurisdictions) {
             return Ok(None);
         }
-        let loses_region = |namespace: &&Namespace| match &namespace.spec.regions {
-            RegionRule::Jurisdiction(jurisdiction) => {
-                let jurisdiction = jurisdiction.to_lowercase();
-                current.is_some_and(|current| current.contains(&jurisdiction)) && !jurisdictions.contains(&jurisdiction)
-            }
-            RegionRule::Anywhere | RegionRule::Regions(_) => false,
+        // A region's first jurisdictions may widen a rule. A later change must neither widen one nor strand a holder.
+        let is_affected = |namespace: &&Namespace| {
+            let rule = &namespace.spec.regions;
+            let has_holder_there = || namespace.holders.keys().any(|node| self.nodes.get(node).is_some_and(|node| node.region == name));
+            current.filter(|current| !current.is_empty()).is_some_and(|current| {
+                match (rule.allows(&name, current), rule.allows(&name, &jurisdictions)) {
+                    (false, true) => true,
+                    (true, false) => has_holder_there(),
+                    _ => false,
+                }
+            })
         };
-        if let Some(namespace) = self.live_namespaces().map(|(_, namespace)| namespace).find(loses_region) {
-            return Err(NotReady(format!("the namespace `{}` relies on the present jurisdiction of {name}", namespace.name)));
+        if let Some(namespace) = self.live_namespaces().map(|(_, namespace)| namespace).find(is_affected) {
+            return Err(NotReady(format!(
+                "the namespace `{}` relies on the present jurisdictions of {name}; move it first, or give it a rule with --regions",
+                namespace.name
+            )));
         }
         Ok(Some(Command::SetRegion { name, jurisdictions }))
     }

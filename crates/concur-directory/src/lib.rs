@@ -50,7 +50,7 @@ pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 pub use audit::{AuditChain, AuditFileError};
 pub use audit::{
     AuditEntry, AuditEvent, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause, NamespaceHistory, Origin,
-    Stay,
+    RegionChange, Stay,
 };
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;

@@ -199,12 +199,12 @@ impl Waiter {
 
 /// Opens a stream with one watch.
 pub(super) async fn open_watch(etcd: &Etcd, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
-        let (store, stream) = (&etcd.store, StreamId::next());
-        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
-            store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
-        }
-        Ok(receiver)
+    let (store, stream) = (&etcd.store, StreamId::next());
+    let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+    for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
+        store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
+    }
+    Ok(receiver)
 }
 
 /// The keys of one lock or election name.

@@ -212,6 +212,35 @@ async fn hot_key_gets_the_best_advice() {
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full advice"]
+async fn advice_on_quorums_and_placement_is_applied() {
+    let round_trips_ms = [[0, 100, 240, 20], [100, 0, 200, 110], [240, 200, 0, 230], [20, 110, 230, 0]];
+    let cases = [(None, "use quorums of 2 to write and 3 to elect, led by n0"), (Some("n0,n1,n2"), "move to n0, n2, n3, led by n0")];
+    for (members, description) in cases {
+        let cluster = start_distant_cluster(["virginia", "ireland", "tokyo", "ohio"], round_trips_ms, "");
+        let voter_count = || {
+            let output = command(&cluster, "advise -o json").output().ok()?;
+            Some(serde_json::from_slice::<Value>(&output.stdout).ok()?["namespaces"][0]["present"]["voters"].as_array()?.len())
+        };
+        cluster.wait_for("four voters", voter_count);
+        if let Some(members) = members {
+            concur().args(["namespace", "set", "orders", "--members", members, "--endpoints", cluster.client_address(0)]).json_output();
+            cluster.wait_for("three voters", || voter_count().filter(|count| *count == 3));
+        }
+        set_up(&cluster, "raft", Some("n0"));
+        let clients = Clients::start(&cluster, &[0], false);
+        clients.measure(1, MEASURING_TIME).await;
+        let result = command(&cluster, "advise --window 10s --apply --verify-time 10s").json_output();
+        let (advice, applied) = (&result["namespaces"][0], &result["applied"][0]);
+        println!("{}; {applied}", advice["summary"]);
+        clients.assert_nothing_lost(&cluster).await;
+        assert_eq!(advice["alternatives"][0]["description"], description, "{result:#}");
+        let [measured_ms, predicted_ms] = ["measured_gain_ms", "predicted_gain_ms"].map(|key| applied[key].as_f64().unwrap_or(f64::NAN));
+        assert!((measured_ms / predicted_ms - 1.0).abs() <= 0.2, "{result:#}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full advice"]
 async fn autopilot_moves_a_misplaced_leader_once_and_then_changes_nothing() {
     let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[system]\nlead = [\"tokyo\"]\n[[namespace]]\nname = \"orders\"\n");
     cluster.wait_for("the preferred leader", || {

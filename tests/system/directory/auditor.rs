@@ -196,6 +196,10 @@ fn back_up_and_restore(nodes: &TappedFleet) {
 
 fn erase_while_a_holder_is_down(nodes: &mut TappedFleet) {
     nodes.fleet.cluster.kill(5);
+    nodes
+        .fleet
+        .command(&format!("erase MARK-erased -n patients {ROOT} --cluster-user root:wrong"))
+        .assert_fails_with(3, &["primary namespace"]);
     let output = nodes.fleet.command(&format!("erase MARK-erased --prefix -n patients {ROOT}")).output().unwrap();
     let receipt = text(&output.stdout);
     assert_eq!(output.status.code(), Some(5), "{output:?}");
@@ -279,7 +283,7 @@ fn erasure_survives_crashes_while_other_namespaces_write() {
 fn observer_is_listed_serves_local_reads_and_leaves() {
     let fleet = Fleet::start("auditor-observer", 3, US);
     fleet.run("namespace create orders --members n0,n1");
-    fleet.run("put key MARK-kept-value -n orders");
+    fleet.assert_success(fleet.command("txn -n orders").args(["--then", "put key MARK-kept-value"]));
     assert_eq!(names(&fleet.json("namespace set orders --observers n2")["learners"]), ["n2"]);
     let read = format!("get key --level eventual -n orders --endpoints {} -o wide", fleet.cluster.client_address(2));
     fleet.cluster.wait_for(&read, || fleet.retry(&read).contains("served by n2").then_some(()));

@@ -107,7 +107,7 @@ fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
         events.push((stay.added_ms, format!("Node {} became a holder.", holder_text(stay))));
         events.extend(ending(stay).map(|text| (stay.changed_ms, text)));
     }
-    events.extend(namespace.erasures.iter().map(|erasure| (erasure.time_ms, erasure_text(erasure))));
+    events.extend(namespace.erasures.iter().flat_map(erasure_events));
     events.sort_by_key(|(time_ms, _)| *time_ms);
     let mut rows: Vec<(String, String)> = Vec::new();
     for (time_ms, text) in events {
@@ -131,19 +131,19 @@ fn ending(stay: &Stay) -> Option<String> {
     })
 }
 
-fn erasure_text(erasure: &ErasureReceipt) -> String {
-    let mut text =
-        format!("Receipt {:x}: {} erased {}, with all earlier versions.", erasure.id, erasure.operator, count(erasure.key_count, "record"));
-    let parts = [
-        ("Scrubbed on", join(erasure.scrubbed.keys())),
-        ("Not yet scrubbed on", join(&erasure.awaited)),
-        ("Not reached: disks of", join(&erasure.lost)),
-    ];
-    text.extend(parts.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(label, nodes)| format!(" {label} {nodes}.")));
-    if erasure.earlier_backup_count > 0 {
-        text += &format!(" Not reached: {}.", count(erasure.earlier_backup_count as u64, "earlier backup"));
+/// The order of an erasure, and each node's scrub at its own time.
+fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String)> {
+    let ErasureReceipt { id, operator, key_count, awaited, lost, earlier_backup_count, .. } = erasure;
+    let mut order =
+        format!("Receipt {id:x}: {operator} ordered the erasure of {}, with all earlier versions.", count(*key_count, "record"));
+    let gaps = [("Not yet scrubbed on", join(awaited)), ("Not reached: disks of", join(lost))];
+    order.extend(gaps.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(label, nodes)| format!(" {label} {nodes}.")));
+    if *earlier_backup_count > 0 {
+        order += &format!(" Not reached: {}.", count(*earlier_backup_count as u64, "earlier backup"));
     }
-    text
+    let scrubs =
+        erasure.scrubbed.iter().map(move |(node, time_ms)| (*time_ms, format!("Node {node} scrubbed its files for receipt {id:x}.")));
+    std::iter::once((erasure.time_ms, order)).chain(scrubs)
 }
 
 /// Makes a sentence of a finding. One that begins with a node's name keeps its case.

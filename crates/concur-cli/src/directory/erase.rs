@@ -21,6 +21,9 @@ pub(crate) struct EraseArgs {
     keys: KeyRangeArgs,
     #[command(flatten)]
     namespace_args: NamespaceArgs,
+    /// `root` of the primary namespace, if its password differs from this namespace's [default: --user]
+    #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
+    cluster_user: Option<String>,
     #[command(flatten)]
     progress: ProgressArgs,
 }
@@ -28,15 +31,22 @@ pub(crate) struct EraseArgs {
 impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (request, id) = (&self.progress.request, RandomState::new().hash_one(std::time::SystemTime::now()));
-            let session = request.open().await?;
+            // With the highest bit set, every id has 16 digits.
+            let (request, id) = (&self.progress.request, RandomState::new().hash_one(std::time::SystemTime::now()) | 1 << 63);
+            let mut cluster_args = request.connect_args.clone();
+            cluster_args.user = self.cluster_user.clone().or(cluster_args.user);
+            let session = DirectorySession::open(&cluster_args).await;
+            let session = session
+                .map_err(|failure| failure.with_context("cannot log in to the primary namespace (--cluster-user, or else --user)"))?;
             let name = match &self.namespace_args.namespace {
                 Some(name) => name.clone(),
                 None => session.list().await?.namespaces.into_iter().find(|ns| ns.is_primary).map_or("default".into(), |ns| ns.name),
             };
             // Nothing is deleted unless the directory exists, and would accept the erasure.
             let preview = session.send(DirectoryRequest::scrub_erased_keys(id, &name, 0, 0, 0).dry_run()).await?;
-            let ((key, range_end), store) = (self.keys.to_etcd_range(), NativeStore::open(&request.connect_args, &name).await?);
+            let store = NativeStore::open(&request.connect_args, &name).await;
+            let store = store.map_err(|failure| failure.with_context(&format!("cannot log in to the namespace {name} (--user)")))?;
+            let (key, range_end) = self.keys.to_etcd_range();
             if request.dry_run {
                 let (key_count, nodes) = (store.count(key, range_end).await?, awaited_nodes(&preview, id));
                 let text =
@@ -92,13 +102,12 @@ fn progress_of(view: &ClusterView, id: u64) -> Progress {
 }
 
 fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: &AuditChain) -> String {
+    // A namespace that is ordered per key has no revision.
+    let extent = if receipt.revision == 0 { String::new() } else { format!(" up to revision {}", receipt.revision) };
     let mut table = Table::default();
     let mut add_row = |label: &str, text: String| table.add_row([label.to_owned(), text]);
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
-    add_row(
-        "erased",
-        format!("{} of {}, and all history up to revision {}", count(receipt.key_count, "key"), namespace.name, receipt.revision),
-    );
+    add_row("erased", format!("{} of {}, and all history{extent}", count(receipt.key_count, "key"), namespace.name));
     add_row("scrubbed", super::or_dash(&join(receipt.scrubbed.keys())));
     for node in &receipt.awaited {
         let reason = scrub_obstacle(view, node).unwrap_or_else(|| format!("{node} has not finished"));

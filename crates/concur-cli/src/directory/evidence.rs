@@ -50,6 +50,11 @@ pub(crate) fn findings(history: &History, namespace: &NamespaceHistory) -> Vec<F
             add(false, format!("{} in {region} may still exist, outside the present rule", count(backups.len() as u64, "backup")));
         }
     }
+    let has_been_in = |region: &String| namespace.stays.iter().any(|stay| stay.region == *region);
+    for change in history.region_changes.iter().filter(|change| is_restricted && has_been_in(&change.region)) {
+        let [from, to] = [&change.from, &change.to].map(join);
+        add(false, format!("the jurisdictions of {} were changed from {from} to {to} on {}", change.region, date(change.time_ms)));
+    }
     for erasure in namespace.erasures.iter().filter(|erasure| !erasure.awaited.is_empty()) {
         add(false, format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)));
     }

@@ -12,8 +12,24 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct History {
     /// The present jurisdictions of each region.
     pub regions: BTreeMap<String, Vec<String>>,
+    /// The changes of jurisdictions that had been declared, oldest first.
+    pub region_changes: Vec<RegionChange>,
     /// The namespaces by id, including the removed ones.
     pub namespaces: BTreeMap<u64, NamespaceHistory>,
+}
+
+/// A change of a region's declared jurisdictions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RegionChange {
+    /// When it happened.
+    pub time_ms: u64,
+    /// The region.
+    pub region: String,
+    /// Its jurisdictions before.
+    pub from: Vec<String>,
+    /// Its jurisdictions afterwards.
+    pub to: Vec<String>,
 }
 
 /// Where a namespace has been.
@@ -134,7 +150,10 @@ impl History {
 
     fn apply(&mut self, AuditEntry { time_ms, operator, namespace: name, namespace_id, event }: AuditEntry) {
         match event {
-            AuditEvent::RegionSet { region, jurisdictions } => drop(self.regions.insert(region, jurisdictions)),
+            AuditEvent::RegionSet { region, jurisdictions } => {
+                let previous = self.regions.insert(region.clone(), jurisdictions.clone()).filter(|previous| !previous.is_empty());
+                self.region_changes.extend(previous.map(|from| RegionChange { time_ms, region, from, to: jurisdictions }));
+            }
             AuditEvent::NamespaceAdded { origin } => {
                 self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, origin, time_ms));
             }

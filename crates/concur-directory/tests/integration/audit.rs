@@ -50,6 +50,7 @@ fn erase(model: &mut Model, id: u64) {
 fn move_ends_when_the_former_holders_have_scrubbed() {
     let (mut model, id) = restricted_model();
     update(&mut model, |update| update.regions = Some(RegionRule::Jurisdiction("us".into())));
+    assert_eq!(view(&model).state, NamespaceState::Moving);
     while model.place().is_some() {
         model.reconfigure(id);
     }
@@ -138,6 +139,18 @@ fn holder_gets_the_region_that_it_reports_later() {
     let node = Newcomer { name: "n0".into(), region: "paris".into(), ..Newcomer::default() };
     model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: BTreeMap::new() }).unwrap();
     assert_eq!(history(&model).namespaces[&id.0].stays[0].region, "paris");
+}
+
+#[test]
+fn relabelling_a_region_neither_widens_a_rule_nor_goes_unrecorded() {
+    let (mut model, _) = restricted_model();
+    let mut relabel = |region: &str, jurisdictions: &[&str]| model.send(DirectoryRequest::add_region(region, names(jurisdictions)));
+    assert!(relabel("us", &["us", "eu"]).is_err() && relabel("eu", &["us"]).is_err());
+    // A mistake can be corrected while no holder is there.
+    relabel("london", &["eu"]).unwrap();
+    relabel("london", &["uk"]).unwrap();
+    let changes = history(&model).region_changes;
+    assert_eq!(changes.iter().map(|change| (&*change.region, &change.to)).collect::<Vec<_>>(), [("london", &names(&["uk"]))]);
 }
 
 #[test]
