@@ -117,6 +117,9 @@ fn snapshot_carries_its_rule_through_restore_and_recovery() {
 
     let mut renamed = new_cluster("paris");
     assert_eq!(rule_of(restore(&renamed, "--rename-region frankfurt=paris").json_output()), json!(["paris"]));
+    renamed.cluster.start(0);
+    renamed.retry(&format!("get {MARK} --namespace orders"));
+    renamed.cluster.kill(0);
     let recover = format!("recover --force-new-cluster --yes --data-dir {}", renamed.cluster.data_dir(0).display());
     assert_eq!(rule_of(renamed.json(&recover)), json!(["paris"]));
     renamed.cluster.start(0);
