@@ -190,7 +190,8 @@ async fn misplaced_leader_gets_the_best_advice() {
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full advice"]
 async fn writers_on_their_own_keys_get_the_best_advice() {
-    let cluster = start_distant_cluster(REGIONS, ROUND_TRIPS_MS, PER_KEY_EPAXOS);
+    // No two members are close, so the gain far exceeds the variation in the processors' delays.
+    let cluster = start_distant_cluster(REGIONS, [[0, 200, 240], [200, 0, 200], [240, 200, 0]], PER_KEY_EPAXOS);
     set_up(&cluster, "raft", Some("n1"));
     let advice = check_advice(&cluster, "own keys", Clients::start(&cluster, &[0, 1, 2], false)).await;
     assert_eq!(advice["alternatives"][0]["description"], "switch to epaxos");

@@ -240,10 +240,14 @@ fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &Clust
             advice.notes.push(format!("not compared, because the lab has no result for it: {}", setup.describe_change(present)));
             continue;
         };
-        // A simulation that overrates today's conflicts does not make another strategy faster than its round trips.
-        let unexplained_min_ms = if kind == ChangeKind::Strategy && present.leader.is_none() { 0.0 } else { f64::NEG_INFINITY };
         for ((ms, demand), baseline_ms) in latencies_ms.iter_mut().zip(&profile.demands).zip(baseline_ms) {
-            *ms = (*ms + (demand.measured_ms() - baseline_ms).max(unexplained_min_ms)).max(0.0);
+            let mut unexplained_ms = demand.measured_ms() - baseline_ms;
+            if kind == ChangeKind::Strategy && present.leader.is_none() {
+                // Conflicts lengthen the chain of messages, and each message adds its delays, so a shorter chain keeps only its share.
+                // A simulation that overrates the conflicts does not make another strategy faster than its round trips.
+                unexplained_ms = unexplained_ms.max(0.0) * (*ms / baseline_ms).min(1.0);
+            }
+            *ms = (*ms + unexplained_ms).max(0.0);
         }
         let predicted_ms = profile.means(|index, _| latencies_ms[index]);
         let lead = rules.filter(|_| measurements.has_directory).map(|rules| &rules.lead[..]);

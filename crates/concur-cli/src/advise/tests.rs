@@ -10,6 +10,8 @@ use std::time::Duration;
 const POSITIONS: [(&str, u64); 6] = [("tokyo", 0), ("virginia", 150), ("ohio", 160), ("montreal", 210), ("ireland", 230), ("paris", 250)];
 const WINDOW_MS: u64 = 60_000;
 
+type Edit = fn(&mut ClusterMeasurements);
+
 /// One node in each of `regions`. The first `voter_count` run the idle, pinned namespace `orders` with Raft.
 fn cluster(regions: &[&str], voter_count: usize, leader: &str) -> ClusterMeasurements {
     let name = |index: usize| format!("n{index}");
@@ -105,7 +107,7 @@ fn nearby_spare_replaces_a_distant_voter() {
 
 #[test]
 fn placement_uses_only_active_healthy_nodes_in_the_allowed_regions() {
-    let restrictions: [fn(&mut ClusterMeasurements); 4] = [
+    let restrictions: [Edit; 4] = [
         |measurements| rules(measurements).allowed_regions = Some(["virginia", "ireland", "tokyo"].map(String::from).into()),
         |measurements| measurements.rules.clear(),
         |measurements| measurements.active_nodes.truncate(3),
@@ -166,6 +168,20 @@ fn unexplained_latency_is_no_gain_of_another_strategy() {
 }
 
 #[test]
+fn leaving_a_leaderless_strategy_keeps_a_share_of_the_unexplained_latency() {
+    // Classic Paxos takes two round trips of 80 ms, and Raft one.
+    for (measured_ms, expected_ms) in [(140, 80.0), (190, 95.0)] {
+        let mut measurements = cluster(&["virginia", "ireland", "tokyo"], 3, "n0");
+        measurements.nodes.iter_mut().for_each(|node| node.namespaces[0].strategy = "paxos".into());
+        add_writes(&mut measurements, 0, WINDOW_MS / measured_ms, measured_ms);
+        let advice = advice_for(&measurements);
+        let alternative = advice.recommendation().expect(&advice.summary);
+        assert_eq!(alternative.description, "switch to raft, led by n0");
+        assert!((alternative.predicted_ms - expected_ms).abs() < 5.0, "{}", advice.summary);
+    }
+}
+
+#[test]
 fn advice_is_declined_if_the_model_misses_by_over_a_fifth() {
     // The model gives 300 ms.
     for (measured_ms, verdict) in [(245, Verdict::Declined), (255, Verdict::Change), (370, Verdict::Change), (380, Verdict::Declined)] {
@@ -176,7 +192,7 @@ fn advice_is_declined_if_the_model_misses_by_over_a_fifth() {
 
 #[test]
 fn advice_is_declined_unless_the_namespace_is_healthy_and_at_rest() {
-    let disturbances: [(fn(&mut ClusterMeasurements), &str); 4] = [
+    let disturbances: [(Edit, &str); 4] = [
         (|measurements| drop(measurements.nodes.remove(1)), "n1 is absent"),
         (|measurements| measurements.nodes[1].namespaces[0].epoch += 1, "epoch is changing"),
         (|measurements| rules(measurements).is_moving = true, "members are changing"),
