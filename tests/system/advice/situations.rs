@@ -224,7 +224,9 @@ async fn advice_on_quorums_and_placement_is_applied() {
         };
         cluster.wait_for("four voters", voter_count);
         if let Some(members) = members {
-            concur().args(["namespace", "set", "orders", "--members", members, "--endpoints", cluster.client_address(0)]).json_output();
+            // This founds the directory, which may take longer than the command waits.
+            let arguments = ["namespace", "set", "orders", "--members", members, "--endpoints", cluster.client_address(0)];
+            cluster.wait_for("the placement", || concur().args(arguments).output().ok().filter(|output| output.status.success()));
             cluster.wait_for("three voters", || voter_count().filter(|count| *count == 3));
         }
         set_up(&cluster, "raft", Some("n0"));
