@@ -11,12 +11,19 @@ fn assert_valid(strategy: &str, seed: u64) {
 #[test]
 fn namespaces_come_and_go_under_faults_with_every_strategy() {
     for &strategy in concur_decision::registry() {
-        let report = namespaces::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), 0, 6) }, |_| {});
-        assert_eq!(report.exit_code, 0, "{}", report.text);
-        assert!(report.sweep.completed > 0, "no write was acknowledged\n{}", report.text);
-        for transition in ["namespace created", "member replaced", "copy erased", "namespace removed", "name used again"] {
-            assert!(report.sweep.coverage.met.contains_key(transition), "no seed covers `{transition}`\n{}", report.text);
+        let mut uncovered =
+            vec!["namespace created", "member replaced", "copy erased", "files scrubbed", "namespace removed", "name used again"];
+        // Three seeds at a time, until they have covered every transition.
+        for first in (0..30).step_by(3) {
+            let report = namespaces::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), first, 3) }, |_| {});
+            assert_eq!(report.exit_code, 0, "{}", report.text);
+            assert!(report.sweep.completed > 0, "no write was acknowledged\n{}", report.text);
+            uncovered.retain(|transition| !report.sweep.coverage.met.contains_key(transition));
+            if uncovered.is_empty() {
+                break;
+            }
         }
+        assert!(uncovered.is_empty(), "no seed of {} covers {uncovered:?}", strategy.traits.name);
     }
 }
 

@@ -7,6 +7,7 @@ use concur::directory::NewNode;
 use concur_core::{ReplicaId, Wire};
 use concur_kv::{AuthCommand, Command, Put, Query, RangeQuery};
 use concur_peers::Change;
+use concur_proto::concur::lock::v1 as locks;
 use concur_proto::concur::v1 as native;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::request_op::Request as Op;
@@ -287,6 +288,12 @@ fn valid_request(method: &str, service: &prost_reflect::ServiceDescriptor, names
         ("Lock", "Unlock") => lock::UnlockRequest { key }.encode_to_vec(),
         ("Election", "Campaign" | "Leader" | "Observe") => election::LeaderRequest { name: key }.encode_to_vec(),
         ("Election", "Proclaim" | "Resign") => election::ResignRequest { leader }.encode_to_vec(),
+        ("Locks", "OpenSession") => locks::OpenSessionRequest { ttl_s: 60, lock_delay_s: 0 }.encode_to_vec(),
+        ("Locks", "KeepAlive" | "CloseSession") => locks::SessionRequest { lease: LEASE_ID }.encode_to_vec(),
+        ("Locks", "Acquire" | "Campaign" | "Release" | "Resign" | "Leader" | "Observe") => {
+            locks::ReleaseRequest { name: "k".into(), lease: LEASE_ID, ..Default::default() }.encode_to_vec()
+        }
+        ("Locks", "Check" | "Proclaim") => locks::CheckRequest { sequencer: format!("exclusive:0.2:{LEASE_ID}:k") }.encode_to_vec(),
         ("Concur", "OpenSession") => native::OpenSessionRequest { namespace, session: 1, ..Default::default() }.encode_to_vec(),
         ("Concur", "Execute") => {
             let command = Command::Put(Put { key, ..Put::default() }).to_bytes();
