@@ -143,16 +143,25 @@ async fn observe_key(group: &GroupEntry, key: Bytes, latency: Duration) -> Optio
         Some((version, group.requests().lock().local_writes(), Instant::now()))
     };
     let (first_version, first_local_writes, started_at) = observe().await?;
-    tokio::time::sleep(latency.min(OBSERVATION_TIME_MAX)).await;
-    let (last_version, last_local_writes, ended_at) = observe().await?;
-    let writes = match (first_version, last_version) {
-        (Some((first_creation, first)), Some((last_creation, last))) if first_creation == last_creation => last.saturating_sub(first),
-        // The key was deleted or created meanwhile.
-        (first, last) => i64::from(first.is_some()) + last.map_or(0, |(_, version)| version),
+    let sample_after = async |delay: Duration| {
+        tokio::time::sleep(delay.min(OBSERVATION_TIME_MAX)).await;
+        let (last_version, last_local_writes, ended_at) = observe().await?;
+        let writes = match (first_version, last_version) {
+            (Some((first_creation, first)), Some((last_creation, last))) if first_creation == last_creation => last.saturating_sub(first),
+            // The key was deleted or created meanwhile.
+            (first, last) => i64::from(first.is_some()) + last.map_or(0, |(_, version)| version),
+        };
+        Some(WriteSample {
+            writes: writes.try_into().unwrap_or(0),
+            local_writes: last_local_writes.saturating_sub(first_local_writes),
+            latencies: (ended_at - started_at).as_secs_f64() / latency.as_secs_f64().max(1e-6),
+        })
     };
-    Some(WriteSample {
-        writes: writes.try_into().unwrap_or(0),
-        local_writes: last_local_writes.saturating_sub(first_local_writes),
-        latencies: (ended_at - started_at).as_secs_f64() / latency.as_secs_f64().max(1e-6),
-    })
+    let sample = sample_after(latency).await?;
+    if sample.writes <= sample.local_writes {
+        return Some(sample);
+    }
+    // A local write is counted only at its reply, after it is applied. An excess that vanishes was such a write.
+    let later_sample = sample_after(latency / 2).await?;
+    Some(if later_sample.writes <= later_sample.local_writes { later_sample } else { sample })
 }
