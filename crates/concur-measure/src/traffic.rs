@@ -12,7 +12,7 @@ pub const REGION_HEADER: &str = "concur-region";
 pub const REGIONS_MAX: usize = 8;
 const REGION_BYTES_MAX: usize = 64;
 
-/// Whether a client may name its region so: with 1 to 64 letters, digits, `-`, `_`, `.` and `:`.
+/// Whether a client's region label is valid: 1 to 64 letters, digits, `-`, `_`, `.` and `:`.
 pub fn is_region_label(label: &[u8]) -> bool {
     (1..=REGION_BYTES_MAX).contains(&label.len()) && label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(byte))
 }

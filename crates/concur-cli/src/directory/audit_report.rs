@@ -146,7 +146,7 @@ fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String
     std::iter::once((erasure.time_ms, order)).chain(scrubs)
 }
 
-/// Makes a sentence of a finding. One that begins with a node's name keeps its case.
+/// Capitalises a finding, unless it begins with a node's name, and appends a full stop.
 fn sentence(text: &str) -> String {
     match text.split_once(' ') {
         Some((first @ ("a" | "it" | "the"), rest)) => format!("{}{} {rest}.", first[..1].to_uppercase(), &first[1..]),
