@@ -1,0 +1,195 @@
+//! Access control lists, and the identities that they name.
+
+use crate::TreeError;
+use base64::Engine;
+use sha1::{Digest, Sha1};
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+
+/// The maximum size of an ACL after its `auth` entries are expanded.
+const ACL_BYTES_MAX: usize = 1 << 20;
+
+/// An authenticated identity, or in an ACL a pattern of identities.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Identity {
+    /// `world`, `auth`, `digest`, `ip`, `x509`, `sasl` or `super`.
+    pub scheme: String,
+    /// The identity within the scheme.
+    pub id: String,
+}
+
+/// A set of permissions, in ZooKeeper's bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Permissions(pub u32);
+
+impl Permissions {
+    /// Read a node's data and list its children.
+    pub const READ: Self = Self(1);
+    /// Set a node's data.
+    pub const WRITE: Self = Self(2);
+    /// Create children.
+    pub const CREATE: Self = Self(4);
+    /// Delete children.
+    pub const DELETE: Self = Self(8);
+    /// Set the ACL.
+    pub const ADMIN: Self = Self(16);
+    /// All five permissions.
+    pub const ALL: Self = Self(31);
+}
+
+/// One entry of an access control list.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Acl {
+    /// The granted permissions.
+    pub permissions: Permissions,
+    /// The identities that have them.
+    pub identity: Identity,
+}
+
+impl Identity {
+    /// Creates an identity.
+    pub fn new(scheme: impl Into<String>, id: impl Into<String>) -> Self {
+        Self { scheme: scheme.into(), id: id.into() }
+    }
+
+    /// The `digest` identity of `user:password`: the user, a colon, and the base64 SHA-1 hash of both.
+    pub fn digest(credentials: &str) -> Self {
+        let user = credentials.split_once(':').map_or(credentials, |(user, _)| user);
+        let hash = base64::engine::general_purpose::STANDARD.encode(Sha1::digest(credentials));
+        Self::new("digest", format!("{user}:{hash}"))
+    }
+
+    /// The identity that passes every ACL.
+    pub fn superuser() -> Self {
+        Self::new("super", "")
+    }
+
+    /// `world:anyone`, the pattern that matches every client.
+    pub fn anyone() -> Self {
+        Self::new("world", "anyone")
+    }
+
+    fn is_anyone(&self) -> bool {
+        self.scheme == "world" && self.id == "anyone"
+    }
+
+    /// Whether it proves who the client is, so that an `auth` entry stands for it. An address does not.
+    fn is_authenticated(&self) -> bool {
+        matches!(self.scheme.as_str(), "digest" | "sasl" | "x509")
+    }
+
+    fn is_valid_pattern(&self) -> bool {
+        match self.scheme.as_str() {
+            "world" => self.is_anyone(),
+            "digest" => self.id.trim_end_matches(':').split(':').count() == 2,
+            "ip" => Network::parse(&self.id).is_some(),
+            "sasl" => self.id.split_once('@').is_none_or(|(name, realm)| name.matches('/').count() <= 1 && !realm.contains(['/', '@'])),
+            "x509" => self.id.is_empty() || self.id.find('=').is_some_and(|position| position > 0),
+            _ => false,
+        }
+    }
+
+    fn matches(&self, pattern: &Self) -> bool {
+        self.scheme == pattern.scheme
+            && match self.scheme.as_str() {
+                "digest" | "x509" => self.id == pattern.id,
+                "sasl" => self.id == pattern.id || self.id == "super",
+                "ip" => Network::parse(&pattern.id).is_some_and(|network| network.contains(&self.id)),
+                _ => false,
+            }
+    }
+}
+
+impl Acl {
+    /// The ACL that permits everything to everybody.
+    pub fn open() -> Vec<Acl> {
+        vec![Acl { permissions: Permissions::ALL, identity: Identity::anyone() }]
+    }
+
+    /// The approximate size of the entry.
+    fn bytes(&self) -> usize {
+        8 + self.identity.scheme.len() + self.identity.id.len()
+    }
+}
+
+pub(crate) fn is_open(acl: &[Acl]) -> bool {
+    matches!(acl, [entry] if entry.permissions == Permissions::ALL && entry.identity.is_anyone())
+}
+
+/// The size of an ACL, as limits count it. The open ACL is not stored, so it is free.
+pub(crate) fn acl_bytes(acl: &[Acl]) -> usize {
+    if is_open(acl) { 0 } else { acl.iter().map(Acl::bytes).sum() }
+}
+
+/// Whether the ACL grants one of the `needed` permissions to one of the identities.
+pub(crate) fn grants(acl: &[Acl], needed: Permissions, identities: &[Identity]) -> bool {
+    let is_match = |pattern: &Identity| pattern.is_anyone() || identities.iter().any(|identity| identity.matches(pattern));
+    acl.is_empty()
+        || acl.iter().any(|entry| entry.permissions.0 & needed.0 != 0 && is_match(&entry.identity))
+        || identities.iter().any(|identity| identity.scheme == "super")
+}
+
+/// Validates a requested ACL, removes repeated entries, and replaces each `auth` entry with the client's authenticated identities. As in
+/// ZooKeeper, duplicates that the replacement creates remain.
+pub(crate) fn resolve(requested: Vec<Acl>, identities: &[Identity]) -> Result<Vec<Acl>, TreeError> {
+    if is_open(&requested) {
+        return Ok(requested);
+    }
+    let (mut seen, mut resolved, mut bytes) = (BTreeSet::new(), Vec::new(), 0);
+    for entry in requested.iter().filter(|entry| seen.insert(*entry)) {
+        let start = resolved.len();
+        if entry.identity.scheme == "auth" {
+            let authenticated = identities.iter().filter(|identity| identity.is_authenticated());
+            resolved.extend(authenticated.map(|identity| Acl { permissions: entry.permissions, identity: identity.clone() }));
+        } else if entry.identity.is_valid_pattern() {
+            resolved.push(entry.clone());
+        }
+        bytes += resolved[start..].iter().map(Acl::bytes).sum::<usize>();
+        if resolved.len() == start || bytes > ACL_BYTES_MAX {
+            return Err(TreeError::InvalidAcl);
+        }
+    }
+    if resolved.is_empty() { Err(TreeError::InvalidAcl) } else { Ok(resolved) }
+}
+
+/// The ACL without password hashes, for clients that lack ADMIN.
+pub(crate) fn mask_digests(acl: &[Acl]) -> Vec<Acl> {
+    let mask = |entry: &Acl| match entry.identity.id.split_once(':') {
+        Some((user, _)) if entry.identity.scheme == "digest" => Acl { identity: Identity::new("digest", format!("{user}:x")), ..*entry },
+        _ => entry.clone(),
+    };
+    acl.iter().map(mask).collect()
+}
+
+/// An IP address with a prefix length.
+struct Network {
+    address: u128,
+    address_bits: u32,
+    prefix_bits: u32,
+}
+
+impl Network {
+    fn parse(text: &str) -> Option<Self> {
+        let (address, prefix) = text.split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
+        let (address, address_bits) = parse_address(address)?;
+        let prefix_bits = prefix.map_or(Some(address_bits), |prefix| prefix.parse().ok())?;
+        (prefix_bits <= address_bits).then_some(Self { address, address_bits, prefix_bits })
+    }
+
+    fn contains(&self, address: &str) -> bool {
+        parse_address(address).is_some_and(|(address, bits)| {
+            bits == self.address_bits && (address ^ self.address).checked_shr(bits - self.prefix_bits).unwrap_or(0) == 0
+        })
+    }
+}
+
+/// An address and its width in bits. Like ZooKeeper, it accepts leading zeros in IPv4, and no dotted part in IPv6.
+fn parse_address(text: &str) -> Option<(u128, u32)> {
+    if text.contains(':') {
+        return text.parse::<Ipv6Addr>().ok().filter(|_| !text.contains('.')).map(|address| (address.to_bits(), 128));
+    }
+    if text.split('.').count() != 4 {
+        return None;
+    }
+    text.split('.').try_fold(0, |address, part| Some(address << 8 | u128::from(part.parse::<u8>().ok()?))).map(|address| (address, 32))
+}

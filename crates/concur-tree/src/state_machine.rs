@@ -1,0 +1,110 @@
+//! The `StateMachine` implementation of the tree: encoded commands in, encoded replies out.
+
+use crate::loader::TreeLoader;
+use crate::{Command, Operation, Outcome, Query, Reply, Tree, TreeError};
+use bytes::Bytes;
+use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, Rng, StateMachine, Wire};
+
+impl Tree {
+    /// A [loader](StateMachine::loader) that can be sent to another thread.
+    pub fn sendable_loader(&self) -> Box<dyn Loader<Self> + Send> {
+        Box::new(TreeLoader::new())
+    }
+
+    fn encode_reply(&self, outcome: Outcome) -> Bytes {
+        Reply { zxid: self.zxid(), outcome }.to_bytes()
+    }
+}
+
+impl StateMachine for Tree {
+    fn footprint(&self, _command: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+
+    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
+        match Command::from_bytes(command) {
+            Ok(command) => self.execute(command, context.time_ms).to_bytes(),
+            Err(_) => self.encode_reply(Outcome::Failed(TreeError::Marshalling)),
+        }
+    }
+
+    fn apply_unanswered(&mut self, command: &Bytes, context: &ApplyContext) {
+        if let Ok(command) = Command::from_bytes(command) {
+            let _ = self.dispatch(command, context.time_ms, false);
+        }
+    }
+
+    /// In place of a large reply, a replica's session keeps `ReplyTooLarge` for a read, and `Done` for writes that were applied.
+    fn begin_apply(&mut self, command: &Bytes, context: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
+        if !needs.is_client_waiting && needs.session_bytes_max.is_none() {
+            self.apply_unanswered(command, context);
+            return ApplyStep::done(Bytes::new());
+        }
+        let client_reply = self.apply(command, context);
+        // Errors are shorter than this, so they are never replaced.
+        const SHORT_REPLY_BYTES: usize = 32;
+        if needs.session_bytes_max.is_none_or(|bytes_max| client_reply.len() <= bytes_max.max(SHORT_REPLY_BYTES)) {
+            return ApplyStep::done(client_reply);
+        }
+        let outcome = match Command::from_bytes(command) {
+            Ok(Command::Native { operation: Operation::Read(_), .. } | Command::InSession { operation: Operation::Read(_), .. }) => {
+                Outcome::Failed(TreeError::ReplyTooLarge)
+            }
+            _ => Outcome::Done,
+        };
+        ApplyStep::Done { client_reply, session_reply: self.encode_reply(outcome) }
+    }
+
+    fn elapse(&mut self, elapsed_ms: u64) {
+        self.advance_clock(elapsed_ms);
+    }
+
+    fn awaits_time(&self) -> bool {
+        !self.sessions.by_id.is_empty() || self.sweep_index.awaits_time()
+    }
+
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
+        Some(self.header.tolerance_ms)
+    }
+
+    fn set_deadline_tolerance_ms(&mut self, tolerance_ms: u64) {
+        self.header.tolerance_ms = tolerance_ms;
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.encode_reply(match Query::from_bytes(&Bytes::copy_from_slice(query)) {
+            Ok(Query { identities, read }) => self.read(&read, &identities, None),
+            Err(_) => Outcome::Failed(TreeError::Marshalling),
+        })
+    }
+
+    fn changes(&mut self) -> Vec<Change> {
+        self.take_changes()
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(self.stored_entries())
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        let mut loader = Box::new(TreeLoader::new());
+        for (key, value) in entries {
+            loader.add_entry(key, value)?;
+        }
+        loader.finish(self)
+    }
+
+    fn loader(&self) -> Box<dyn Loader<Self>> {
+        self.sendable_loader()
+    }
+
+    /// It reads the whole state.
+    fn digest(&self) -> u64 {
+        let mix = |hash: u64, word: u64| Rng::new(hash ^ word).next_u64();
+        self.stored_entries().flat_map(|(key, value)| [key, value]).fold(0, |hash, bytes| {
+            let (words, rest) = bytes.as_chunks::<8>();
+            let words = words.iter().map(|word| u64::from_le_bytes(*word)).chain(rest.iter().map(|&byte| byte.into()));
+            words.fold(mix(hash, bytes.len() as u64), mix)
+        })
+    }
+}
