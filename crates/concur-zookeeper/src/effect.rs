@@ -1,0 +1,87 @@
+//! The effects that a [`Server`](crate::Server) returns to its driver, and the ids that both use.
+
+use crate::Reconfiguration;
+use bytes::Bytes;
+use std::net::SocketAddr;
+
+/// Identifies a connection. The driver chooses it, and never reuses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// Identifies a proposed command or reconfiguration. The server chooses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ProposalId(pub u64);
+
+/// The client's end of a new connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Its address.
+    pub address: SocketAddr,
+    /// The subject of its verified certificate, in the form of RFC 2253.
+    pub certificate_subject: Option<String>,
+    /// Unpredictable bytes, for the session's password and the SASL nonce.
+    pub random: [u8; 32],
+}
+
+/// An action that the driver must perform. Effects are performed in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants describe the fields")]
+pub enum Effect {
+    /// Writes a frame, which has its length prefix. If the connection's queue is full, the driver closes it; it never drops a frame.
+    Send { connection: ConnectionId, frame: Bytes },
+    /// Closes the connection after the frames sent so far. The server has already forgotten it.
+    Close { connection: ConnectionId, reason: CloseReason },
+    /// Proposes a command. The driver answers with `handle_reply` or `handle_refusal`. The server's own commands have no connection.
+    Propose { id: ProposalId, command: Bytes, connection: Option<ConnectionId> },
+    /// Stops reading from the connection. Frames that were already read are still accepted.
+    PauseReading(ConnectionId),
+    /// Continues reading.
+    ResumeReading(ConnectionId),
+    /// Changes the membership for an authorised client. The driver answers with `handle_reconfigured`.
+    Reconfigure { id: ProposalId, request: Reconfiguration },
+}
+
+/// The reason why the server closed a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CloseReason {
+    #[error("the client closed its session")]
+    SessionClosed,
+    #[error("the session has expired, or its password is wrong")]
+    SessionExpired,
+    #[error("the session has moved to another connection")]
+    SessionMoved,
+    #[error("this member is not serving clients; try another member")]
+    NotServing,
+    #[error("this member has {limit} connections, which is the limit; raise maxCnxns")]
+    TooManyConnections { limit: usize },
+    #[error("the client's address has {limit} connections, which is the limit; raise maxClientCnxns")]
+    TooManyConnectionsFromAddress { limit: usize },
+    #[error("the connection exceeds its limit of {limit} watched paths or {limit_bytes} bytes of paths; use a recursive watch")]
+    TooManyWatches { limit: usize, limit_bytes: usize },
+    #[error("no session was established within {limit_ms} ms")]
+    HandshakeTimeout { limit_ms: u32 },
+    #[error("the client was silent for its session timeout of {limit_ms} ms")]
+    Idle { limit_ms: u32 },
+    #[error("the client has seen zxid {seen:#x}, but the tree is at {current:#x}; check that it connects to the right ensemble")]
+    ClientAhead { seen: u64, current: u64 },
+    #[error("the session could not be renewed in time; this member may be cut off from the quorum")]
+    RenewalTimeout,
+    #[error("the replica refused a command of the connection; the client should reconnect and retry")]
+    Refused,
+    #[error("this member installed a snapshot or fell behind its journal, so watches may have missed events")]
+    EventsLost,
+    #[error("the client sent a malformed frame")]
+    Malformed,
+    #[error("the client sent the unsupported operation {opcode}")]
+    Unimplemented { opcode: i32 },
+    #[error("authentication failed")]
+    AuthFailed,
+    #[error("the client tried SASL with Kerberos (GSSAPI), which is not supported; use DIGEST-MD5 or a client certificate")]
+    KerberosUnsupported,
+    #[error("the client sent a request before it authenticated with a required scheme")]
+    AuthRequired,
+    #[error("this member is stopping")]
+    Shutdown,
+}

@@ -1,0 +1,8 @@
+//! Tests that drive a server and a tree directly.
+
+mod auth;
+mod connections;
+mod fuzz;
+mod harness;
+mod hazards;
+mod watches;
