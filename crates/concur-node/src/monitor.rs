@@ -1,4 +1,4 @@
-//! `Monitor` serves `/metrics`, `/health`, `/livez` and `/readyz` for groups of any kind.
+//! `Monitor` serves `/metrics`, `/health`, `/livez` and `/readyz` for groups of any kind, and a page at `/` that names them.
 //!
 //! A group is *live* if its driver responds. It is *healthy* if it also has no alarm or storage error, knows a leader and serves a
 //! linearizable read, and *ready* if this node is also one of its voters. The node passes a check if all its groups do, and
@@ -74,6 +74,7 @@ impl Monitor {
         Box::pin(async move {
             let probe = match head.uri.path() {
                 "/metrics" => return Ok(monitor.metrics_response(String::new(), &head.headers).await),
+                "/" if head.method == Method::GET => return Ok(probe::index()),
                 "/livez" => Probe::Liveness,
                 "/health" => Probe::Health,
                 "/readyz" => Probe::Readiness,

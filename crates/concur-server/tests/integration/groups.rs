@@ -343,6 +343,7 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
         ("/metrics", r#"concur_has_leader{namespace="keys",strategy="epaxos",region=""} 1"#),
         ("/metrics", "etcd_disk_wal_fsync_duration_seconds_count"),
         ("/metrics", "concur_inflight_bytes 0"),
+        ("/", "concur console"),
         ("/version", " 404 "),
     ] {
         assert!(get(path).contains(text), "{path}: {}", get(path));
