@@ -4,7 +4,7 @@
     check_console.py CONCUR --shots DIRECTORY
 
 Checks the layout of every view, that a refresh keeps the reader's state, that a page of another origin reads nothing, and that the page
-notices a killed node, a lost cluster and a lost server.
+notices a full quota, a killed node, a lost cluster and a lost server.
 """
 
 import argparse
@@ -138,6 +138,11 @@ def run(concur, shots, directory, tab, checks):
     check_other_origin(tab, checks, url)
     tab.open(url)
     check_layouts(tab, checks, shots, lambda: [command(line) for line in ("put a b", "get a", "put a b --namespace orders")])
+    command("namespace set orders --quota 1KiB")
+    tab.show("cluster")
+    overfill = [concur, "put", "large", "x" * 10_000, "--namespace", "orders", *endpoints]
+    wait_for("the quota to fill", lambda: b"space exceeded" in subprocess.run(overfill, capture_output=True).stderr)
+    tab.wait_for_text("Namespace orders: has exceeded its quota")
     check_killed_node(tab, checks, members[0])
     problems = browser_problems(tab.browser.events, url)
     checks.expect_eq("errors in the browser", [], problems["error"])
@@ -146,6 +151,7 @@ def run(concur, shots, directory, tab, checks):
         member.stop(signal.SIGKILL)
     tab.wait_for_text("has lost the cluster")
     checks.expect_contains("the notice has the age", " s old", tab.evaluate("document.getElementById('notice').innerText"))
+    checks.expect_contains("old figures are grey", "grayscale", tab.evaluate("getComputedStyle(document.querySelector('main')).filter"))
     tab.evaluate("scrollTo(0, 0)")
     tab.save(shots / "small-lost-1200-light.png", 1200)
     for member in members:

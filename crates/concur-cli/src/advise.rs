@@ -19,7 +19,7 @@ use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::measurements::{ClusterMeasurements, Measurer};
 use crate::output::{OutputArgs, Table};
-use advisor::{RegionLatency, before_and_after_ms};
+use advisor::before_and_after_ms;
 use autopilot::{Autopilot, Decision, Observation};
 use clap::Args;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ impl AdviseArgs {
     async fn run_once(&self, measurer: &mut Measurer) -> CliResult {
         let measurements = self.gather(measurer).await?;
         let advice = advise(&measurements, Scope::default());
-        let (mut value, mut text, mut applied, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
+        let (mut value, mut text, mut submitted, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
         for namespace in advice.namespaces.iter().filter(|_| self.apply) {
             let Some(alternative) = namespace.recommendation().filter(|alternative| alternative.manual_reason.is_none()) else { continue };
             print_message(MessageKind::Note, &format!("{}: applying: {}", namespace.namespace, alternative.description));
@@ -90,26 +90,42 @@ impl AdviseArgs {
             if result.is_err() {
                 break;
             }
-            applied.push((namespace, alternative));
+            submitted.push((namespace, alternative));
         }
-        for (namespace, alternative) in &applied {
-            result = result.and(apply::await_setup(measurer, &namespace.namespace, &alternative.setup).await);
+        if self.apply && submitted.is_empty() && result.is_ok() {
+            print_message(MessageKind::Note, "nothing was changed: there is no advice to apply");
         }
-        let mut after: BTreeMap<String, Vec<RegionLatency>> = BTreeMap::new();
+        let (mut settling, mut applied) = (apply::Settling::new(Instant::now()), Vec::new());
+        for (namespace, alternative) in submitted {
+            match settling.await_setup(measurer, &namespace.namespace, &alternative.setup).await {
+                Ok(()) => applied.push((namespace, alternative)),
+                Err(failure) if result.is_ok() => result = Err(failure),
+                Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
+            }
+        }
+        let mut after: BTreeMap<String, NamespaceAdvice> = BTreeMap::new();
         if !applied.is_empty() {
             print_message(MessageKind::Note, &format!("measuring the result for {} s", self.verify_time.as_secs()));
             tokio::time::sleep(self.verify_time).await;
-            let measurements = measurer.gather(self.verify_time, self.namespace.as_deref()).await?;
-            let states = advise(&measurements, Scope { searched_namespaces_max: 0 }).namespaces;
-            after.extend(states.into_iter().map(|state| (state.namespace, state.regions)));
+            match measurer.gather(self.verify_time, self.namespace.as_deref()).await {
+                Ok(measurements) => {
+                    let states = advise(&measurements, Scope { searched_namespaces_max: 0 }).namespaces;
+                    after.extend(states.into_iter().map(|state| (state.namespace.clone(), state)));
+                }
+                // The changes are made, so they are still printed.
+                Err(failure) => result = result.and(Err(failure.with_context("cannot measure the result"))),
+            }
         }
         let mut outcomes = Vec::new();
         for (namespace, alternative) in applied {
             let (name, predicted_gain_ms) = (&namespace.namespace, alternative.gain_ms);
-            let measured = after.get(name).and_then(|after| before_and_after_ms(&namespace.regions, after));
-            let outcome = measured.map_or("too few requests to measure the result".into(), |(before_ms, after_ms)| {
-                format!("measured {after_ms:.0} ms, a gain of {:.0} ms", before_ms - after_ms)
-            });
+            let measured = after.get(name).and_then(|after| before_and_after_ms(&namespace.regions, &after.regions));
+            let outcome = match (measured, after.get(name)) {
+                (Some((before_ms, after_ms)), _) => format!("measured {after_ms:.0} ms, a gain of {:.0} ms", before_ms - after_ms),
+                (None, Some(after)) if after.present.is_some() => "too few requests to measure the result".into(),
+                (None, Some(after)) => format!("not measured: {}", after.summary.trim_start_matches("no advice: ")),
+                (None, None) => "not measured".into(),
+            };
             text +=
                 &format!("{name}: applied; predicted {:.0} ms, a gain of {predicted_gain_ms:.0} ms; {outcome}\n", alternative.predicted_ms);
             outcomes.push(json!({
@@ -125,7 +141,7 @@ impl AdviseArgs {
         if let Some(file) = &self.report {
             let subject = advice.namespaces.iter().find(|namespace| namespace.verdict == Verdict::Change).or(advice.namespaces.first());
             let subject = subject.ok_or_else(|| Failure::new(ExitStatus::Failure, "no namespace to report on has responded"))?;
-            let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change).map_or(&[][..], Vec::as_slice);
+            let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change).map_or(&[][..], |it| &it.regions);
             std::fs::write(file, report::render(&measurements, subject, after))
                 .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display())))?;
         }
@@ -136,7 +152,7 @@ impl AdviseArgs {
         let (started_at, mut autopilots, mut measurements) =
             (Instant::now(), BTreeMap::<String, Autopilot>::new(), self.gather(measurer).await?);
         loop {
-            let advice = advise(&measurements, if self.apply { Scope { searched_namespaces_max: 0 } } else { Scope::default() });
+            let advice = if self.apply { advise_autopilot(&measurements) } else { advise(&measurements, Scope::default()) };
             let mut actions = Vec::new();
             for namespace in advice.namespaces.iter().filter(|_| self.apply) {
                 let mut autopilot = autopilots.remove(&namespace.namespace).unwrap_or_default();
@@ -193,6 +209,15 @@ impl AdviseArgs {
             Err(failure) => format!("cannot move the leader to {leader}: {}", failure.into_message()),
         }
     }
+}
+
+/// Advice on leaders only, with a note wherever the autopilot will not follow it.
+fn advise_autopilot(measurements: &ClusterMeasurements) -> Advice {
+    let mut advice = advise(measurements, Scope { searched_namespaces_max: 0 });
+    for namespace in advice.namespaces.iter_mut().filter(|namespace| namespace.is_leader_chosen && namespace.verdict == Verdict::Change) {
+        namespace.notes.push("the autopilot leaves this to you, because an operator chose the leader".into());
+    }
+    advice
 }
 
 /// An operator's choice of a leader overrides `lead`, so the autopilot leaves such a namespace alone.

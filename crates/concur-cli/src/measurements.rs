@@ -70,6 +70,16 @@ impl ClusterMeasurements {
     }
 }
 
+/// What the first alarm among a namespace's members means, and the command that ends it.
+pub(crate) fn describe_alarm(views: &[(&NodeMeasurements, &NamespaceMeasurements)]) -> Option<(String, &'static str)> {
+    Some(match views.iter().find_map(|(_, view)| view.alarms.first())?.as_str() {
+        "NOSPACE" => {
+            ("has exceeded its quota and rejects writes; free space or raise the quota, and disarm NOSPACE".into(), "alarm disarm")
+        }
+        alarm => (format!("has the alarm {alarm}"), "alarm list"),
+    })
+}
+
 impl NamespaceRules {
     fn of(view: &ClusterView, namespace: &NamespaceView) -> Self {
         let allowed_regions = match &namespace.spec.regions {
@@ -111,13 +121,17 @@ impl Measurer {
     pub(crate) async fn gather(&mut self, window: Duration, namespace: Option<&str>) -> CliResult<ClusterMeasurements> {
         let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX).max(1);
         let request = MeasureRequest { window_ms, namespace: namespace.unwrap_or_default().into() };
-        if let Some(session) = self.session.take()
-            && let Ok(measurements) = self.gather_in(session, &request).await
-        {
-            return Ok(measurements);
+        let mut endpoints = self.connect_args.endpoints();
+        if let Some(session) = self.session.take() {
+            let endpoint = session.0.endpoint.clone();
+            if let Ok(measurements) = self.gather_in(session, &request).await {
+                return Ok(measurements);
+            }
+            // A frozen node would cost another timeout.
+            endpoints.sort_by_key(|other| *other == endpoint);
         }
         let mut last_failure = Failure::new(ExitStatus::InvalidInput, "there are no endpoints");
-        for endpoint in self.connect_args.endpoints() {
+        for endpoint in endpoints {
             let connect_args = self.connect_args.preferring(std::iter::once(endpoint));
             let connection = connect_args.connect_to_primary().await?;
             let directory = DirectorySession::open(&connect_args.preferring(std::iter::once(connection.endpoint.clone()))).await?;
@@ -131,8 +145,9 @@ impl Measurer {
 
     /// Keeps the session if it works.
     async fn gather_in(&mut self, session: (Connection, DirectorySession), request: &MeasureRequest) -> CliResult<ClusterMeasurements> {
-        let (survey, view) = tokio::join!(fetch_survey(&session.0, request.clone()), session.1.list());
-        let measurements = ClusterMeasurements::new(survey?, view.as_ref().ok());
+        // A failed survey does not wait for the listing, which retries until its timeout.
+        let (survey, view) = tokio::try_join!(fetch_survey(&session.0, request.clone()), async { Ok(session.1.list().await) })?;
+        let measurements = ClusterMeasurements::new(survey, view.as_ref().ok());
         self.session = view.is_ok().then_some(session);
         Ok(measurements)
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The version of the encodings in this module. It precedes a [`Survey`], and a node's reply to a peer.
-pub const SURVEY_FORMAT: u8 = 1;
+pub const SURVEY_FORMAT: u8 = 2;
 
 /// The measurements of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -100,6 +100,8 @@ pub struct NamespaceMeasurements {
     pub window_ms: u64,
     /// The requests that this member served.
     pub traffic: Traffic,
+    /// Its active alarms, such as `NOSPACE`.
+    pub alarms: Vec<String>,
 }
 
 /// A member of a namespace, as another member sees it.
@@ -152,4 +154,5 @@ wire_struct!(NamespaceMeasurements {
     members,
     window_ms,
     traffic,
+    alarms,
 });

@@ -218,6 +218,7 @@ fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, select
         members: members.collect(),
         window_ms: window.length().as_millis() as u64,
         traffic: group.entry.requests().lock().total(window),
+        alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
     }
 }
 

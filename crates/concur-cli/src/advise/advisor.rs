@@ -8,7 +8,7 @@ use super::alternatives::ChangeKind;
 use super::findings::{Finding, saturation, unsuitable_uses};
 use super::model::Model;
 use super::profile::{Profile, Views};
-use super::steps::{Setup, Step, quote};
+use super::steps::{Setup, Step, command_with_operand};
 use super::topology::Topology;
 use crate::measurements::ClusterMeasurements;
 use concur::Execution;
@@ -141,7 +141,7 @@ pub(crate) fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice
             let scenario = is_searched.then(|| profile.scenario(&topology));
             let own_space = scenario.as_ref().map(SearchSpace::new).transpose().map_err(|_| "the lab cannot model its workload")?;
             let space = own_space.as_ref().map_or(spaces[usize::from(profile.view.executes_everywhere)].as_ref().map_err(|e| *e), Ok)?;
-            compare(&mut advice, &Model::new(&topology, &profile, space), measurements, is_searched)
+            compare(&mut advice, &Model::new(&topology, &profile, space), measurements, scope, is_searched)
         });
         if let Err(reason) = result {
             advice.conclude(Verdict::Declined, format!("no advice: {reason}"));
@@ -181,13 +181,19 @@ fn describe_present(advice: &mut NamespaceAdvice, profile: &Profile, views: &Vie
             "strong reads wait {:.0} ms for a quorum, which a weaker level saves if they may be stale; native clients that name no level follow",
             read_ms / read_share
         );
-        let command = Some(format!("concur namespace set {} --reads bounded=5s", quote(&advice.namespace)));
+        let command = Some(command_with_operand("namespace set", &advice.namespace, "--reads bounded=5s"));
         advice.findings.push(Finding { kind: "read-level", text, command });
     }
     true
 }
 
-fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &ClusterMeasurements, is_searched: bool) -> Result<(), String> {
+fn compare(
+    advice: &mut NamespaceAdvice,
+    model: &Model<'_>,
+    measurements: &ClusterMeasurements,
+    scope: Scope,
+    is_searched: bool,
+) -> Result<(), String> {
     let (profile, present, rules) = (model.profile, &model.profile.setup, measurements.rules.get(&advice.namespace));
     let measured_ms = profile.means(|_, demand| demand.measured_ms());
     let closed_form_ms = model.closed_form_ms(present).ok_or("the lab cannot model its members")?;
@@ -195,7 +201,9 @@ fn compare(advice: &mut NamespaceAdvice, model: &Model<'_>, measurements: &Clust
         advice.conclude(Verdict::NothingToGain, format!("nothing to gain: distance is less than 2 ms of its {:.1} ms", measured_ms[0]));
         return Ok(());
     }
-    if !is_searched {
+    if scope.searched_namespaces_max == 0 {
+        present.leader.as_ref().ok_or("only leaders are compared, and its strategy has none")?;
+    } else if !is_searched {
         present.leader.as_ref().ok_or("only the busiest namespaces are simulated; select it with --namespace")?;
         advice.notes.push("only other leaders were compared; select it with --namespace for more".into());
     }

@@ -11,12 +11,15 @@ use concur_core::{ReplicaId, Wire};
 use concur_peers::{Change, ChangeError, Outcome};
 use concur_proto::concur::v1::ChangeRequest;
 use concur_proto::concur::v1::concur_client::ConcurClient;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a change may take to come into effect.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a change is awaited while one of its voters is unreachable.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Measures one namespace, without searching for advice.
 pub(super) async fn inspect(
@@ -74,19 +77,45 @@ pub(super) async fn perform(
     Ok(())
 }
 
-/// Waits until a namespace runs with a setup.
-pub(super) async fn await_setup(measurer: &mut Measurer, namespace: &str, setup: &Setup) -> CliResult {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    while !inspect(measurer, namespace, POLL_INTERVAL).await.is_ok_and(|(_, state)| state.present.as_ref() == Some(setup)) {
-        if Instant::now() >= deadline {
-            return Err(Failure::new(
-                ExitStatus::Unreachable,
-                format!("the change of {namespace} is not in effect after ten minutes; see `concur status`"),
-            ));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+/// The wait for submitted changes. Its limits are shared by all namespaces.
+pub(super) struct Settling {
+    deadline: Instant,
+    /// The unreachable nodes, each with the time at which it was first missed.
+    absences: BTreeMap<String, Instant>,
+}
+
+impl Settling {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { deadline: now + SETTLE_TIMEOUT, absences: BTreeMap::new() }
     }
-    Ok(())
+
+    /// Waits until a namespace runs with a setup.
+    pub(super) async fn await_setup(&mut self, measurer: &mut Measurer, namespace: &str, setup: &Setup) -> CliResult {
+        loop {
+            let unreachable = match inspect(measurer, namespace, POLL_INTERVAL).await {
+                Ok((_, state)) if state.present.as_ref() == Some(setup) => return Ok(()),
+                Ok((measurements, _)) => measurements.unreachable.into_iter().map(|node| node.name).collect(),
+                Err(_) => setup.voters.clone(),
+            };
+            if let Some(reason) = self.reason_to_stop(Instant::now(), unreachable, setup) {
+                let message =
+                    format!("the change of {namespace} is submitted and may still take effect, but {reason}; see `concur status`");
+                return Err(Failure::new(ExitStatus::Unreachable, message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn reason_to_stop(&mut self, now: Instant, unreachable: Vec<String>, setup: &Setup) -> Option<String> {
+        let with_time = |name: String| {
+            let missed_at = self.absences.get(&name).copied().unwrap_or(now);
+            (name, missed_at)
+        };
+        self.absences = unreachable.into_iter().map(with_time).collect();
+        let is_absent = |voter: &&String| self.absences.get(*voter).is_some_and(|missed_at| now >= *missed_at + ABSENCE_TIMEOUT);
+        let absence = setup.voters.iter().find(is_absent).map(|voter| format!("the voter {voter} does not respond"));
+        absence.or_else(|| (now >= self.deadline).then(|| "it has not after ten minutes".into()))
+    }
 }
 
 /// Submits a change that is valid only in `epoch`, and returns the next epoch.

@@ -2,7 +2,7 @@
 
 use super::steps::Setup;
 use super::topology::Topology;
-use crate::measurements::NamespaceRules;
+use crate::measurements::{NamespaceRules, describe_alarm};
 use concur::{Execution, Scenario, Workload};
 use concur_measure::{Merge, NamespaceMeasurements, NodeMeasurements, Signs};
 use std::time::Duration;
@@ -71,6 +71,9 @@ impl Profile {
             {
                 return Err("its leader or its epoch is changing".into());
             }
+        }
+        if let Some((alarm, _)) = describe_alarm(views) {
+            return Err(format!("it {alarm}"));
         }
         if rules.is_some_and(|rules| rules.is_moving) || view.members.iter().any(|member| member.role == "joining") {
             return Err("its members are changing".into());

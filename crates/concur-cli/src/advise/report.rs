@@ -92,5 +92,10 @@ fn lab_sections(measurements: &ClusterMeasurements, advice: &NamespaceAdvice) ->
     let ranked = RankedCandidate { now_ms, after_ms: space.mean_after_loss_ms(&candidate), candidate };
     comparison.standings = vec![CandidateResult { ranked, now: vec![trial], after: Vec::new() }];
     let figures = FIGURES.iter().filter(|(name, _)| LAB_FIGURES.contains(name));
-    Some(figures.filter_map(|(_, build)| Some(Section { picture: build(&comparison).ok()?, note: String::new() })).collect())
+    let mut note = advice.recommendation().map(|_| "This and the following figures show the advised setup.".to_owned());
+    Some(
+        figures
+            .filter_map(|(_, build)| Some(Section { picture: build(&comparison).ok()?, note: note.take().unwrap_or_default() }))
+            .collect(),
+    )
 }

@@ -70,22 +70,32 @@ pub(super) fn preferring(leader: &str, lead: &[String]) -> Vec<String> {
 
 impl Step {
     pub(super) fn command(&self, namespace: &str) -> String {
-        let namespace = quote(namespace);
+        let in_namespace = flag("namespace", namespace);
         match self {
-            Self::Switch(strategy) => format!("concur strategy switch {} --namespace {namespace}", quote(strategy)),
-            Self::Quorums(None) => format!("concur quorums set --by majority --namespace {namespace}"),
+            Self::Switch(strategy) => command_with_operand("strategy switch", strategy, &in_namespace),
+            Self::Quorums(None) => format!("concur quorums set --by majority {in_namespace}"),
             Self::Quorums(Some((prepare, accept, fast))) => {
-                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast} --namespace {namespace}")
+                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast} {in_namespace}")
             }
-            Self::Members(names) => format!("concur namespace set {namespace} --members {}", quote(&names.join(","))),
-            Self::PreferLeaders(names) => format!("concur namespace set {namespace} --lead {}", quote(&names.join(","))),
-            Self::MoveLeader(name) => format!("concur member move-leader {} --namespace {namespace}", quote(name)),
+            Self::Members(names) => command_with_operand("namespace set", namespace, &flag("members", &names.join(","))),
+            Self::PreferLeaders(names) => command_with_operand("namespace set", namespace, &flag("lead", &names.join(","))),
+            Self::MoveLeader(name) => command_with_operand("member move-leader", name, &in_namespace),
         }
     }
 }
 
+/// A `concur` command. An operand that begins with a dash goes last, so that it is not read as a flag.
+pub(super) fn command_with_operand(words: &str, operand: &str, flags: &str) -> String {
+    let quoted = quote(operand);
+    if operand.starts_with('-') { format!("concur {words} {flags} -- {quoted}") } else { format!("concur {words} {quoted} {flags}") }
+}
+
+fn flag(name: &str, value: &str) -> String {
+    format!("--{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(value))
+}
+
 /// Quotes a word for a POSIX shell.
-pub(super) fn quote(word: &str) -> String {
+fn quote(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

@@ -1,10 +1,12 @@
 //! The advisor on synthetic measurements.
 
 use super::alternatives::ChangeKind;
-use super::{NamespaceAdvice, Scope, Verdict, advice_text, advise};
+use super::apply::Settling;
+use super::steps::{Setup, Step};
+use super::{NamespaceAdvice, Scope, Verdict, advice_text, advise, advise_autopilot};
 use crate::measurements::{ClusterMeasurements, NamespaceRules};
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, Signs, Traffic};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The regions lie on a line. A round trip in ms is the difference between two positions.
 const POSITIONS: [(&str, u64); 6] = [("tokyo", 0), ("virginia", 150), ("ohio", 160), ("montreal", 210), ("ireland", 230), ("paris", 250)];
@@ -204,6 +206,40 @@ fn advice_is_declined_unless_the_namespace_is_healthy_and_at_rest() {
         let advice = advice_for(&measurements);
         assert!(advice.verdict == Verdict::Declined && advice.summary.contains(reason), "{}", advice.summary);
     }
+}
+
+#[test]
+fn namespace_over_its_quota_gets_that_reason_instead_of_advice() {
+    let mut measurements = cluster_with_spare("ohio");
+    measurements.nodes[1].namespaces[0].alarms.push("NOSPACE".into());
+    let advice = advice_for(&measurements);
+    assert!(advice.verdict == Verdict::Declined && advice.summary.contains("exceeded its quota"), "{}", advice.summary);
+}
+
+#[test]
+fn autopilot_says_that_it_leaves_a_leader_chosen_by_an_operator() {
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n2", 300);
+    assert_eq!(advise_autopilot(&measurements).namespaces[0].notes, [""; 0]);
+    measurements.nodes.iter_mut().for_each(|node| node.namespaces[0].is_leader_chosen = true);
+    assert!(advise_autopilot(&measurements).namespaces[0].notes[0].contains("an operator chose the leader"));
+}
+
+#[test]
+fn commands_never_read_names_as_flags() {
+    assert_eq!(Step::PreferLeaders(vec!["-n".into()]).command("-a"), "concur namespace set --lead=-n -- -a");
+    assert_eq!(Step::MoveLeader("n1".into()).command("-a"), "concur member move-leader n1 --namespace=-a");
+}
+
+#[test]
+fn apply_stops_waiting_if_one_of_its_voters_stays_unreachable() {
+    let (started_at, setup) = (Instant::now(), Setup { voters: vec!["n0".into(), "n1".into()], ..Setup::default() });
+    let mut settling = Settling::new(started_at);
+    let mut reason = |seconds, node: &str| settling.reason_to_stop(started_at + Duration::from_secs(seconds), vec![node.into()], &setup);
+    for (seconds, node) in [(0, "n1"), (10, "other"), (100, "other"), (101, "n1"), (115, "n1")] {
+        assert_eq!(reason(seconds, node), None, "after {seconds} s");
+    }
+    assert!(reason(116, "n1").unwrap().contains("n1"));
+    assert!(reason(600, "other").unwrap().contains("ten minutes"));
 }
 
 #[test]

@@ -37,7 +37,9 @@ pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String
 fn row(advice: &NamespaceAdvice) -> Vec<Html> {
     let summary = element(if advice.verdict == Verdict::Change { "b" } else { "span" }, "", &advice.summary);
     let findings = advice.findings.iter().map(|finding| element("small", "warn", &finding.text));
-    let notes = advice.notes.iter().map(|note| element("small", "", note));
+    let manual_reason = advice.recommendation().and_then(|alternative| alternative.manual_reason.as_ref());
+    let notes = manual_reason.map(|reason| format!("--apply leaves this to you: {reason}")).into_iter().chain(advice.notes.iter().cloned());
+    let notes = notes.map(|note| element("small", "", note));
     let lines = advice.recommendation().into_iter().flat_map(|alternative| &alternative.commands);
     let lines = lines.chain(advice.findings.iter().filter_map(|finding| finding.command.as_ref()));
     let mut commands: Vec<Html> = lines.map(|line| element("code", "command", line)).collect();

@@ -87,6 +87,10 @@ impl Selection {
         self.filter.is_empty() || words.into_iter().any(|word| word.to_lowercase().contains(&self.filter))
     }
 
+    pub(super) fn is_exactly(&self, word: &str) -> bool {
+        word.eq_ignore_ascii_case(&self.filter)
+    }
+
     /// The chosen page of `items`, and the buttons that lead to its neighbours.
     pub(super) fn page<'a, T>(&self, items: &'a [T], page_size: usize) -> (&'a [T], Html) {
         let last_page = items.len().saturating_sub(1) / page_size;

@@ -2,7 +2,7 @@
 
 use super::html::command_line;
 use crate::directory::evidence::{count, join, rule_text};
-use crate::measurements::ClusterMeasurements;
+use crate::measurements::{ClusterMeasurements, describe_alarm};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
 use std::collections::BTreeMap;
@@ -102,13 +102,15 @@ impl ListedNamespace {
         };
         let outside = || (!namespace.outside.is_empty()).then(|| format!("has data outside its rule, on {}", join(&namespace.outside)));
         let blocked = || namespace.blocked.as_ref().map(|reason| format!("cannot move: {reason}"));
+        // The page names the namespace itself.
+        let without_name = |message: &str| message.strip_prefix(&format!("namespace {} ", namespace.name)).unwrap_or(message).to_owned();
         Self {
             state: namespace.state.as_str(),
             strategy: namespace.strategy.clone(),
             voters: namespace.voters.clone(),
             placement: format!("{chooser}, in {}", rule_text(&namespace.spec.regions)),
             moves: (!namespace.target.is_empty()).then(|| format!("to {}", join(&namespace.target))).into_iter().collect(),
-            problem: namespace.outage.as_ref().map(|outage| outage.message.clone()).or_else(blocked).or_else(outside),
+            problem: namespace.outage.as_ref().map(|outage| without_name(&outage.message)).or_else(blocked).or_else(outside),
         }
     }
 }
@@ -172,7 +174,9 @@ impl<'a> Namespace<'a> {
         namespace.is_unavailable = should_serve && !newest.is_some_and(|(_, view)| has_leader(view));
         let down_voters: Vec<&str> = namespace.voters.iter().copied().filter(|voter| is_down(voter)).collect();
         let members_command = || command_line("members --namespace", name);
-        namespace.problem = listed.and_then(|listed| listed.problem.clone()).or_else(|| match down_voters.len() {
+        let alarm = describe_alarm(views).filter(|_| !namespace.is_unavailable);
+        let alarm = alarm.map(|(alarm, words)| format!("{alarm}: `{}`", command_line(&format!("{words} --namespace"), name)));
+        namespace.problem = alarm.or_else(|| listed?.problem.clone()).or_else(|| match down_voters.len() {
             _ if namespace.is_unavailable => Some(format!("has no leader or no quorum; see `{}`", members_command())),
             0 => (namespace.refused_per_s > 0.0).then(|| "refuses requests because of overload".into()),
             count => Some(format!("{count} of {} voters unreachable: {}", namespace.voters.len(), down_voters.join(", "))),

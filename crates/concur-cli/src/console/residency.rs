@@ -4,7 +4,7 @@ use super::html::{Selection, command, element, prose, table, text};
 use super::sources::Reading;
 use crate::directory::audit_report::residency;
 use crate::directory::evidence::{count, findings, sorted_namespaces};
-use concur_client::directory::{AuditEntry, ClusterView, History};
+use concur_client::directory::{AuditEntry, History, RegionRule};
 use concur_viz::{Palette, Picture};
 
 const PAGE_ROWS: usize = 25;
@@ -17,16 +17,19 @@ pub(super) struct AuditSummary {
     history: History,
     /// `None` if the cluster has no directory, and so no log.
     entry_count: Option<u64>,
-    /// The namespaces' ids, each with whether it has a violation. Those that have one come first.
+    /// The namespaces' ids, each with whether it has a violation. Those that have one come first, then those with a rule.
     namespaces: Vec<(u64, bool)>,
 }
 
 impl AuditSummary {
-    pub(super) fn of((entries, view): (Vec<AuditEntry>, ClusterView)) -> Self {
-        let (entry_count, history) = (view.has_directory.then_some(entries.len() as u64), History::replay(entries));
+    pub(super) fn of(entries: Vec<AuditEntry>, has_directory: bool) -> Self {
+        let (entry_count, history) = (has_directory.then_some(entries.len() as u64), History::replay(entries));
         let has_violation = |namespace| findings(&history, namespace).iter().any(|finding| finding.is_violation);
         let mut namespaces: Vec<_> = sorted_namespaces(&history).into_iter().map(|(id, it)| (id, has_violation(it))).collect();
-        namespaces.sort_by_key(|(id, has_violation)| (!has_violation, history.namespaces[id].removed_ms.is_some()));
+        namespaces.sort_by_key(|(id, has_violation)| {
+            let namespace = &history.namespaces[id];
+            (!has_violation, namespace.removed_ms.is_some(), *namespace.rule() == RegionRule::Anywhere)
+        });
         Self { history, entry_count, namespaces }
     }
 }
@@ -48,7 +51,9 @@ pub(super) fn render(audit: &Reading<AuditSummary>, selection: &Selection) -> St
         None => "The cluster has no audit log yet, so these are only the present members. `concur region add NAME` starts the log.".into(),
     };
     let matching = namespaces.iter().map(|(id, _)| &history.namespaces[id]);
-    let matching: Vec<_> = matching.filter(|namespace| selection.matches([namespace.name.as_str()])).collect();
+    let mut matching: Vec<_> = matching.filter(|namespace| selection.matches([namespace.name.as_str()])).collect();
+    // Only the first gets a map, so a name that is part of other names must still lead to its own.
+    matching.sort_by_key(|namespace| !selection.is_exactly(&namespace.name));
     let (page, pager) = selection.page(&matching, PAGE_ROWS);
     let rows = page.iter().map(|namespace| {
         let mut findings = findings(history, namespace);

@@ -133,7 +133,9 @@ impl Server {
             advice::render(&self.sources.advice.read(), selection)
         } else {
             let (view, listed) = (views::find(name)?, listing.value.unwrap_or_default());
-            let render = |measured: Rc<_>| view(&Overview::new(&measured, &listed, listing.error.as_deref()), selection);
+            // The notice of a lost cluster covers its directory.
+            let listing_error = listing.error.as_deref().filter(|_| measurements.error.is_none());
+            let render = |measured: Rc<_>| view(&Overview::new(&measured, &listed, listing_error), selection);
             measurements.value.map(render).unwrap_or_default()
         };
         Some(json!({ "html": html, "age_ms": measurements.age.map(|age| age.as_millis() as u64), "error": measurements.error }))

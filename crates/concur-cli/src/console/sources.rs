@@ -52,7 +52,10 @@ impl Sources {
                 |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
             ),
             audit: Source::start(
-                async move || auditor.call(async |session| Ok(AuditSummary::of(session.audit_entries().await?))).await,
+                async move || {
+                    let (entries, view) = auditor.call(async |session| session.audit_entries().await).await?;
+                    Ok(AuditSummary::of(entries, view.has_directory))
+                },
                 |_| AUDIT_INTERVAL,
             ),
             advice: Source::start(async move || compute_advice(&mut advice_measurer).await, |_| ADVICE_INTERVAL),

@@ -2,10 +2,14 @@
 
 use super::html::{Selection, command_line};
 use super::overview::{ListedNamespace, Listing, Overview};
-use super::sources::Source;
-use super::{parse_loopback, server, views};
+use super::residency::{self, AuditSummary};
+use super::sources::{Reading, Source};
+use super::{advice, parse_loopback, server, views};
+use crate::advise::{Advice, Scope, advise};
 use crate::measurements::ClusterMeasurements;
+use concur_client::directory::AuditEntry;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, UnreachableNode};
+use serde_json::{Value, json};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,7 +20,8 @@ const REGIONS: [&str; 8] = ["virginia", "oregon", "ireland", "frankfurt", "paris
 /// 64 nodes, of which the last is down, and 1,000 namespaces. Every name and message ends in `suffix`.
 fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
     let (name, region) = (|i: usize| format!("n{}{suffix}", i % 64), |i: usize| format!("{}{suffix}", REGIONS[i % 8]));
-    let round_trip = |i: usize, peer: usize| RoundTrip { min_us: 0, median_us: 300 + 21_000 * (i % 8).abs_diff(peer % 8) as u64 };
+    let round_trip_us = |i: usize, peer: usize| 300 + 21_000 * (i % 8).abs_diff(peer % 8) as u64;
+    let round_trip = |i: usize, peer: usize| RoundTrip { min_us: round_trip_us(i, peer), median_us: round_trip_us(i, peer) };
     let node = |i: usize| NodeMeasurements {
         name: name(i),
         region: region(i),
@@ -30,12 +35,16 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
     let (mut nodes, mut listing): (Vec<_>, _) = ((0..64).map(node).collect(), Listing::default());
     let strategy = crate::serve::parse_strategy(None).unwrap().0.traits.name;
     for i in 0..1000 {
-        let member = |i| MemberView { name: name(i), role: "voter".into(), ..MemberView::default() };
+        let member = |i| MemberView { name: name(i), role: "voter".into(), is_connected: true, ..MemberView::default() };
         let mut view = NamespaceMeasurements { name: format!("tenant-{i:03}{suffix}"), window_ms: 10_000, ..Default::default() };
         (view.strategy, view.leader, view.members) =
             (if i == 63 { format!("custom{suffix}") } else { strategy.into() }, name(i), (i..i + 3).map(member).collect());
-        view.traffic.row(b"").writes.record(Duration::from_millis(20 + i as u64 % 150));
-        (i..i + 3).for_each(|holder| nodes[holder % 64].namespaces.push(view.clone()));
+        (view.role, view.alarms) = ("voter".into(), (i == 500).then(|| "NOSPACE".into()).into_iter().collect());
+        (i..i + 2).for_each(|holder| nodes[holder % 64].namespaces.push(view.clone()));
+        // The clients use the last voter, but the first leads.
+        let latency = Duration::from_micros(round_trip_us(i + 2, i) + round_trip_us(i, i + 1));
+        (0..30).for_each(|_| view.traffic.row(b"").writes.record(latency));
+        nodes[(i + 2) % 64].namespaces.push(view.clone());
         let moves = (i % 100 == 0).then(|| format!("to {}", name(i + 9))).into_iter().collect();
         let placement = format!("3 replicas, in any region{suffix}");
         listing.namespaces.insert(view.name, ListedNamespace { state: "ready", placement, moves, ..Default::default() });
@@ -45,6 +54,40 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
         ClusterMeasurements { nodes, unreachable: vec![UnreachableNode { name: name(63), region: region(63) }], ..Default::default() },
         listing,
     )
+}
+
+/// The audit log of 1,000 namespaces that must stay in the EU. The last has a copy in Tokyo, and the first has had 64 holders.
+fn large_audit_log(suffix: &str) -> Reading<AuditSummary> {
+    let mut entries = Vec::new();
+    let mut add = |i: usize, mut entry: Value| {
+        (entry["time_ms"], entry["operator"]) = (json!(1_767_225_600_000 + 60_000 * entries.len() as u64), json!(format!("root{suffix}")));
+        let name = if i == 1 { "999".into() } else { format!("tenant-{i:03}{suffix}") };
+        (entry["namespace"], entry["namespace_id"]) = (json!(name), json!(format!("{:016x}", i + 1)));
+        entries.push(serde_json::from_value::<AuditEntry>(entry).unwrap());
+    };
+    let region = |i: usize| format!("{}{suffix}", REGIONS[i]);
+    (2..5).for_each(|i| add(0, json!({ "event": "region_set", "region": region(i), "jurisdictions": [format!("eu{suffix}")] })));
+    for i in 0..1000 {
+        add(i, json!({ "event": "namespace_added", "origin": "created" }));
+        add(i, json!({ "event": "rule_set", "rule": { "jurisdiction": format!("eu{suffix}") } }));
+        for holder in 0..if i == 0 { 64 } else { 3 } {
+            let (node, region) = (format!("n{holder}{suffix}"), region(if (i, holder) == (999, 2) { 5 } else { 2 + holder % 3 }));
+            add(i, json!({ "event": "holder_added", "node": node, "region": region, "cause": "placed" }));
+            if holder >= 3 {
+                ["holder_left", "copy_deleted", "copy_scrubbed"].iter().for_each(|event| add(i, json!({ "event": event, "node": node })));
+            }
+        }
+    }
+    add(999, json!({ "event": "keys_erased", "erasure": "0000000000000001", "key_count": 1, "revision": 7 }));
+    reading(AuditSummary::of(entries, true), suffix)
+}
+
+fn large_advice(measurements: &ClusterMeasurements, suffix: &str) -> Reading<Advice> {
+    reading(advise(measurements, Scope { searched_namespaces_max: 0 }), suffix)
+}
+
+fn reading<T>(value: T, error: &str) -> Reading<T> {
+    Reading { value: Some(Rc::new(value)), age: None, error: (!error.is_empty()).then(|| error.into()) }
 }
 
 fn render(overview: &Overview, view: &str, query: &str) -> String {
@@ -58,7 +101,11 @@ fn large_cluster_is_paged_and_filtered_with_problems_first() {
     let overview = Overview::new(&measurements, &listing, None);
     let (unmapped, unmapped_listing) = large_cluster("-dc");
     let unmapped = render(&Overview::new(&unmapped, &unmapped_listing, None), "cluster", "");
-    for (view, html) in VIEWS.map(|view| (view, render(&overview, view, ""))).into_iter().chain([("unmapped", unmapped)]) {
+    let (audit, advised) = (large_audit_log(""), large_advice(&measurements, ""));
+    let render_residency = |query| residency::render(&audit, &Selection::parse(query));
+    let render_advice = |query| advice::render(&advised, &Selection::parse(query));
+    let others = [("unmapped", unmapped), ("residency", render_residency("")), ("advice", render_advice(""))];
+    for (view, html) in VIEWS.map(|view| (view, render(&overview, view, ""))).into_iter().chain(others) {
         assert!(html.len() < 100_000 && html.contains("1–25 of"), "{view} has {} bytes", html.len());
         if let Some(directory) = std::env::var_os("CONCUR_CONSOLE_PAGES") {
             let page =
@@ -72,6 +119,14 @@ fn large_cluster_is_paged_and_filtered_with_problems_first() {
     assert!(render(&overview, "namespaces", "page=18446744073709551615").contains("976–1000 of 1000"));
     assert_eq!(render(&overview, "namespaces", "filter=TENANT%2D50&page=7").matches("scope=\"row\"").count(), 10);
     assert!(render(&overview, "load", "filter=nowhere").contains("Nothing matches"));
+    assert!(render(&overview, "namespaces", "filter=tenant-500").contains("concur alarm disarm --namespace tenant-500"));
+
+    let has_map_of = |query, name: &str| render_residency(query).split_once("<h2").unwrap().1.split_once("</h2>").unwrap().0.contains(name);
+    assert!(render_residency("").contains("against its rule in 1 namespace<") && has_map_of("", "tenant-999"));
+    assert!(has_map_of("filter=999", "999") && !has_map_of("filter=999", "tenant"), "an exact name goes before a violation");
+    assert_eq!(render_residency("filter=tenant-000").matches("<dt").count(), 50);
+    assert_eq!(render_advice("").matches("<b class=\"\">move the leader").count(), 25);
+    assert!(render_advice("page=39").contains("976–1000 of 1000") && !render_advice("page=39").contains("<b "));
 }
 
 #[test]
@@ -79,8 +134,12 @@ fn hostile_names_stay_text() {
     let suffix = "\"'><img src=x>`</svg>";
     let (measurements, listing) = large_cluster(suffix);
     let overview = Overview::new(&measurements, &listing, Some(suffix));
-    for view in VIEWS {
-        let html = render(&overview, view, "");
+    let residency = residency::render(&large_audit_log(suffix), &Selection::default());
+    let advice = advice::render(&large_advice(&measurements, suffix), &Selection::default());
+    assert!(residency.contains("<svg") && residency.contains("root&") && advice.contains("concur member move-leader"));
+    for (view, html) in
+        VIEWS.map(|view| (view, render(&overview, view, ""))).into_iter().chain([("residency", residency), ("advice", advice)])
+    {
         assert!(html.contains("&lt;img") && !html.contains("<img") && !html.contains("\"'"), "{view}");
     }
 }
