@@ -19,14 +19,16 @@ def main(concur, picture):
         try:
             tab = Tab(browser)
             tab.resize(1100)
+            has_picture = False
             for line in demo.stdout:
                 print(line, end="", flush=True)
                 if "/#token=" in line:
                     tab.open(line.split()[-1])
-                elif "faster" in line:
+                elif "writes take" in line:
                     tab.wait_for_text("5 of 5 nodes up")
                     tab.save(pathlib.Path(picture), 1100)
-            return demo.wait()
+                    has_picture = True
+            return demo.wait() or (0 if has_picture else "the tour measured no latency, so there is no picture")
         finally:
             for process in (demo, browser.process):
                 process.terminate()

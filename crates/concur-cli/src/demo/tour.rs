@@ -1,6 +1,8 @@
 //! The demo's scripted tour: write, kill a node, restart it, and verify that no acknowledged write is lost.
 
+mod clients;
 pub(super) mod global;
+pub(super) mod zookeeper;
 
 use super::client::Client;
 use super::nodes::DemoCluster;
