@@ -1,4 +1,4 @@
-//! Replicates a custom state machine across three processes over TCP. Each process adds its number to a shared sum.
+//! Replicates a custom state machine across three processes over TCP: an allocator of unique IDs. Each process reserves a block of IDs.
 //!
 //! cargo run --example own_state_machine
 //!
@@ -13,15 +13,17 @@ use std::time::Duration;
 
 type BoxError = Box<dyn std::error::Error>;
 
-/// Each member's name and the number that it adds.
+/// Each member's name and the number of IDs that it reserves.
 const MEMBERS: [(&str, u64); 3] = [("n1", 1), ("n2", 10), ("n3", 100)];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running sum. Each command is a little-endian `u64`.
+/// Hands out each ID once. A command is the number of IDs to reserve, as a little-endian `u64`.
 #[derive(Debug, Default)]
-struct Sum(u64);
+struct IdAllocator {
+    next_id: u64,
+}
 
-impl StateMachine for Sum {
+impl StateMachine for IdAllocator {
     /// Returns the read/write set of a command. `Everything` orders the command against all others.
     fn footprint(&self, _command: &[u8]) -> Footprint {
         Footprint::Everything
@@ -29,33 +31,34 @@ impl StateMachine for Sum {
 
     /// Must be deterministic: no clocks, no random numbers, no iteration in hash order.
     fn apply(&mut self, command: &Bytes, _context: &ApplyContext) -> Bytes {
-        if let Ok(number) = <[u8; 8]>::try_from(&command[..]) {
-            self.0 = self.0.wrapping_add(u64::from_le_bytes(number));
-        }
-        self.query(&[])
+        // A bad command gets an empty reply: a panic here would stop every member.
+        let count = command[..].try_into().ok().map(u64::from_le_bytes);
+        let Some(end) = count.and_then(|count| self.next_id.checked_add(count)) else { return Bytes::new() };
+        let first_id = std::mem::replace(&mut self.next_id, end);
+        Bytes::copy_from_slice(&first_id.to_le_bytes())
     }
 
     fn query(&self, _query: &[u8]) -> Bytes {
-        Bytes::copy_from_slice(&self.0.to_le_bytes())
+        Bytes::copy_from_slice(&self.next_id.to_le_bytes())
     }
 
     /// Returns the whole state as key-value entries, for checkpoints and for snapshots sent to other members.
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
-        Box::new(std::iter::once((Bytes::from_static(b"sum"), self.query(&[]))))
+        Box::new(std::iter::once((Bytes::from_static(b"next_id"), self.query(&[]))))
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        self.0 = 0;
+        self.next_id = 0;
         for (_, value) in entries {
-            let bytes = value[..].try_into().map_err(|_| Corrupt::new("the sum must be 8 bytes long"))?;
-            self.0 = u64::from_le_bytes(bytes);
+            let bytes = value[..].try_into().map_err(|_| Corrupt::new("the next ID must be 8 bytes long"))?;
+            self.next_id = u64::from_le_bytes(bytes);
         }
         Ok(())
     }
 
     /// Must be equal for equal states: members compare digests to detect divergence.
     fn digest(&self) -> u64 {
-        self.0
+        self.next_id
     }
 }
 
@@ -70,21 +73,21 @@ fn main() -> Result<(), BoxError> {
     }
 }
 
-/// Runs one member: adds its number, then waits until all members have added theirs.
+/// Runs one member: reserves its block, then waits until all members have reserved theirs.
 async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(), BoxError> {
     let members = MEMBERS.iter().zip(peers).map(|((name, _), peer)| Member::new(*name, peer.clone(), String::new())).collect();
     let system = System { members, data_dir: directory.into(), ..System::default() };
-    let member = system.node_with(name, |_namespace| Sum::default()).await?;
+    let member = system.node_with(name, |_namespace| IdAllocator::default()).await?;
     member.ready().await?;
     let handle = member.handle("default").ok_or("this member is not a voter")?;
 
-    let number = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("the name must be n1, n2 or n3")?.1;
-    add(&handle, number).await?;
-    let expected_sum = MEMBERS.iter().map(|(_, number)| number).sum::<u64>();
+    let count = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("the name must be n1, n2 or n3")?.1;
+    let first_id = reserve(&handle, count).await?;
+    let total_count = MEMBERS.iter().map(|(_, count)| count).sum::<u64>();
     loop {
-        let (sum, stamp) = handle.read_with(ReadLevel::Strong, Footprint::Everything, TIMEOUT, |sum: &Sum| sum.0).await?;
-        if sum == expected_sum {
-            println!("{name}: the sum is {sum} after {} decisions", stamp.position);
+        let (next_id, stamp) = handle.read_with(ReadLevel::Strong, Footprint::Everything, TIMEOUT, |ids: &IdAllocator| ids.next_id).await?;
+        if next_id == total_count {
+            println!("{name}: reserved {:?} of {next_id} IDs, after {} decisions", first_id..first_id + count, stamp.position);
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -95,18 +98,17 @@ async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Adds a number exactly once, retrying through a session.
-async fn add(handle: &Handle<Sum>, number: u64) -> Result<(), BoxError> {
+/// Reserves a block exactly once, retrying through a session. Returns its first ID.
+async fn reserve(handle: &Handle<IdAllocator>, count: u64) -> Result<u64, BoxError> {
     let mut session = Session::open(handle, TIMEOUT).await?;
-    let mut reply = session.execute(handle, Bytes::copy_from_slice(&number.to_le_bytes()), Duration::from_secs(5)).await;
+    let mut reply = session.execute(handle, Bytes::copy_from_slice(&count.to_le_bytes()), Duration::from_secs(5)).await;
     while let Err(concur::Refused::Unknown | concur::Refused::Expired | concur::Refused::Busy) = reply {
         reply = session.retry(handle, Duration::from_secs(5)).await;
     }
-    reply?;
-    Ok(())
+    Ok(u64::from_le_bytes(reply?.body[..].try_into().map_err(|_| "the IDs are exhausted")?))
 }
 
-/// Spawns the three processes, waits until each has printed the sum, and stops them.
+/// Spawns the three processes, waits until each has printed its block, and stops them.
 fn spawn_members() -> Result<(), BoxError> {
     let directory = tempfile::tempdir()?;
     // Bind all listeners at once, so that the free ports are distinct.

@@ -5,3 +5,4 @@ mod cache;
 mod cluster;
 mod nearest;
 mod read_levels;
+mod recipes;

@@ -1,0 +1,233 @@
+//! Service discovery: a leased key per instance. Background tasks keep an instance registered, and a client's copy of the set current.
+
+use super::{Keys, POLL_INTERVAL, always, answers, key_stem, needs_new_lease, when};
+use crate::lease::now;
+use crate::{ClientError, Lease, Level, Store};
+use bytes::Bytes;
+use concur_kv::{LeaseId, Revision, Target};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+/// The number of reads within the time after which a set is stale.
+const READS_PER_STALE_TIME: u32 = 3;
+
+/// The value of each instance of a [`Service`], by its ID.
+pub type Instances = Arc<BTreeMap<String, Bytes>>;
+
+/// The registry of one service's instances. An instance is listed while it renews its lease.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+/// use std::time::Duration;
+///
+/// let service = store.service("search");
+/// let _registration = service.register("host-7", "10.0.0.7:8080", Duration::from_secs(10)).await?;
+/// let discovery = service.discover(Duration::from_secs(30)).await?;
+/// println!("{:?}, stale: {}", discovery.instances(), discovery.is_stale());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Service {
+    store: Store,
+    instances: Keys,
+}
+
+impl Store {
+    /// The service `name`.
+    pub fn service(&self, name: &str) -> Service {
+        Service { store: self.clone(), instances: Keys::under(&key_stem(name, "service")) }
+    }
+}
+
+impl Service {
+    /// Lists an instance until the [`Registration`] is dropped, or for `ttl` after this client has died. It registers again whenever its
+    /// lease or its key is lost. It replaces an instance with the same `id`, which, if it is alive, returns once this one has left.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::execute`].
+    pub async fn register(&self, id: &str, value: impl Into<Bytes>, ttl: Duration) -> Result<Registration, ClientError> {
+        let (store, key, value) = (self.store.clone(), self.instances.child(id), value.into());
+        let lease = store.lease(ttl).await?;
+        let revision = store.txn(always(vec![key.put(value.clone(), lease.id())])).await?.value.revision;
+        let (error_sender, last_error) = watch::channel(None);
+        let (stop, stopped) = oneshot::channel();
+        let registrar = Registrar { store, key, value, ttl, lease, previous_lease: None, last_error: error_sender };
+        Ok(Registration { stop, last_error, task: tokio::spawn(registrar.run(revision, stopped)) })
+    }
+
+    /// Reads the instances, and follows them in the background. The set counts as stale once no read has confirmed it for `stale_after`.
+    /// It is read after each change, and at least three times within `stale_after`, but polled at most five times a second.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::query`], if the first read fails.
+    pub async fn discover(&self, stale_after: Duration) -> Result<Discovery, ClientError> {
+        let (sender, last_good) = watch::channel(self.read().await?);
+        let read_interval = (stale_after / READS_PER_STALE_TIME).max(POLL_INTERVAL);
+        Ok(Discovery { last_good, stale_after, task: tokio::spawn(self.clone().follow(sender, read_interval)) })
+    }
+
+    async fn read(&self) -> Result<Reading, ClientError> {
+        let sent_at = now();
+        let answer = self.store.range(Level::Strong, self.instances.query()).await?.value;
+        Ok(Reading { instances: Arc::new(self.instances.values_by_id(&answer.kvs)), revision: answer.revision, sent_at })
+    }
+
+    async fn follow(self, last_good: watch::Sender<Reading>, read_interval: Duration) {
+        loop {
+            let revision = last_good.borrow().revision;
+            let _ = tokio::time::timeout(read_interval, self.instances.wait_for_change(&self.store, revision)).await;
+            match self.read().await {
+                Ok(reading) => drop(last_good.send_replace(reading)),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// A client's copy of a service's instances. It keeps the last good set while the cluster cannot be reached.
+#[derive(Debug)]
+pub struct Discovery {
+    last_good: watch::Receiver<Reading>,
+    stale_after: Duration,
+    task: JoinHandle<()>,
+}
+
+/// The result of a linearizable read.
+#[derive(Debug)]
+struct Reading {
+    instances: Instances,
+    revision: Revision,
+    sent_at: Duration,
+}
+
+impl Discovery {
+    /// The last set that was read. This sends no request.
+    pub fn instances(&self) -> Instances {
+        self.last_good.borrow().instances.clone()
+    }
+
+    /// The time since the last successful read was sent. The set includes every change before then.
+    pub fn age(&self) -> Duration {
+        now().saturating_sub(self.last_good.borrow().sent_at)
+    }
+
+    /// Whether the [age](Self::age) exceeds the `stale_after` of [`Service::discover`].
+    pub fn is_stale(&self) -> bool {
+        self.age() > self.stale_after
+    }
+
+    /// Waits until the set differs from `seen`, and returns it. A slow caller skips sets.
+    pub async fn changed(&self, seen: &Instances) -> Instances {
+        let changed = self.last_good.clone().wait_for(|reading| reading.instances != *seen).await.map(|reading| reading.instances.clone());
+        match changed {
+            Ok(instances) => instances,
+            // The runtime of the background task has shut down, so the set cannot change.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for Discovery {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// A listed instance. Dropping it deregisters in the background.
+#[derive(Debug)]
+pub struct Registration {
+    /// Dropping this stops the task.
+    stop: oneshot::Sender<()>,
+    last_error: watch::Receiver<Option<ClientError>>,
+    task: JoinHandle<Result<(), ClientError>>,
+}
+
+impl Registration {
+    /// Why the last attempt to keep the instance listed has failed; `None` if it succeeded. The attempts continue.
+    pub fn last_error(&self) -> Option<ClientError> {
+        self.last_error.borrow().clone()
+    }
+
+    /// Removes the instance. If this is cancelled, it continues in the background.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Lease::revoke`]. The instance is then removed when its lease expires.
+    pub async fn deregister(self) -> Result<(), ClientError> {
+        drop(self.stop);
+        self.task.await.unwrap_or_else(|error| Err(ClientError::Unknown(format!("the registration's task has ended: {error}"))))
+    }
+}
+
+/// The background task of a [`Registration`].
+struct Registrar {
+    store: Store,
+    key: Keys,
+    value: Bytes,
+    ttl: Duration,
+    lease: Lease,
+    /// A lease that this client has given up. The store may still know it after an outage, so it is revoked only once the key has moved to
+    /// the new lease: otherwise every outage would empty the registry for a moment.
+    previous_lease: Option<Lease>,
+    last_error: watch::Sender<Option<ClientError>>,
+}
+
+impl Registrar {
+    async fn run(mut self, revision: Revision, stopped: oneshot::Receiver<()>) -> Result<(), ClientError> {
+        tokio::select! {
+            _ = stopped => {}
+            () = self.keep_registered(revision) => {}
+        }
+        self.lease.revoke().await?;
+        match self.previous_lease {
+            Some(lease) => lease.revoke().await,
+            None => Ok(()),
+        }
+    }
+
+    async fn keep_registered(&mut self, mut revision: Revision) {
+        loop {
+            tokio::select! {
+                () = self.key.wait_for_change(&self.store, revision) => {}
+                () = self.lease.lost() => {}
+            }
+            let mut is_lease_missing = false;
+            revision = loop {
+                let result = self.repair(is_lease_missing).await;
+                self.last_error.send_replace(result.as_ref().err().cloned());
+                match result {
+                    Ok(revision) => break revision,
+                    Err(error) => is_lease_missing = needs_new_lease(&error),
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            };
+        }
+    }
+
+    /// Replaces a lost lease, and writes the key unless another registration has it. Returns the revision of its read.
+    async fn repair(&mut self, is_lease_missing: bool) -> Result<Revision, ClientError> {
+        if is_lease_missing || !self.lease.is_held() {
+            let lease = self.store.lease(self.ttl).await?;
+            self.previous_lease = Some(std::mem::replace(&mut self.lease, lease));
+        }
+        let previous_id = self.previous_lease.as_ref().map(Lease::id);
+        let reply = self.store.txn(always(vec![self.key.read()])).await?.value;
+        let (revision, [answer]) = (reply.revision, answers(reply)?);
+        let owner = answer.kvs.first().map(|entry| entry.lease);
+        if owner.is_none() || owner == previous_id {
+            let put = self.key.put(self.value.clone(), self.lease.id());
+            let is_unchanged = self.key.equals(Target::Lease(owner.unwrap_or(LeaseId::NONE)));
+            self.store.txn(when(vec![is_unchanged], vec![put], vec![])).await?;
+        }
+        self.previous_lease = None;
+        Ok(revision)
+    }
+}
