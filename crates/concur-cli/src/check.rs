@@ -9,7 +9,7 @@ use crate::output::OutputArgs;
 use crate::serve::parse_strategy;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{Fault, Options, Progress, Report, SweepConfig, namespaces, overload};
+use concur_sim::{Fault, Options, Progress, Report, SweepConfig, namespaces, overload, tree};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -53,6 +53,9 @@ pub(crate) struct CheckArgs {
     /// Run a cluster with a directory, whose nodes and namespaces come and go, and check their life cycle
     #[arg(long, env = "CONCUR_NAMESPACES", conflicts_with_all = ["replicas", "groups", "overload", "replay", "latency"])]
     namespaces: bool,
+    /// Run a tree with ZooKeeper clients, and check ZooKeeper's guarantees for order, watches and sessions
+    #[arg(long, env = "CONCUR_TREE", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "replay", "latency"])]
+    tree: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -98,6 +101,7 @@ impl CheckArgs {
         let report = match self.seed {
             Some(seed) if self.overload => overload::report_seed(&options, seed),
             Some(seed) if self.namespaces => namespaces::report_seed(&options, seed),
+            Some(seed) if self.tree => tree::report_seed(&options, seed),
             Some(seed) => Report::of_seed(&options, seed),
             None => self.run_sweep(options),
         };
@@ -140,6 +144,7 @@ impl CheckArgs {
         let report = match () {
             () if self.overload => overload::report(&sweep, on_progress),
             () if self.namespaces => namespaces::report(&sweep, on_progress),
+            () if self.tree => tree::report(&sweep, on_progress),
             () => Report::of(&sweep, on_progress),
         };
         if is_terminal {

@@ -8,11 +8,11 @@ use crate::report::Report;
 use crate::schedule::Options;
 use crate::simulator::Simulator;
 use crate::sweep::{Sweep, SweepConfig};
-use crate::{namespaces, overload};
+use crate::{namespaces, overload, tree};
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
+                     [--overload | --namespaces | --tree] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 /// Runs a sweep or replays one seed, depending on the flags, and prints the result. Returns 0 if every invariant held, 1 on a violation or
 /// insufficient coverage, 2 if a checker was inconclusive, and 64 if the flags are invalid.
@@ -56,6 +56,11 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
     if has_namespaces && (is_overload || simulator.kind.name() != StoreKind.name() || options.groups > 1 || options.replicas.is_some()) {
         return Err("--namespaces chooses its own groups, replicas and state machine, and excludes --overload".to_owned());
     }
+    let has_tree = args.iter().any(|arg| arg == "--tree");
+    let has_own_system = simulator.kind.name() != StoreKind.name() || options.groups > 1 || options.replicas.is_some();
+    if has_tree && (is_overload || has_namespaces || has_own_system || options.ordering.is_some()) {
+        return Err("--tree chooses its own replicas, order and state machine, and excludes --overload and --namespaces".to_owned());
+    }
     if let Some(seed) = flag_number("--seed")? {
         if let Some(seeds) = flag_number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
@@ -63,6 +68,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
         return Ok(print_report(&match () {
             () if is_overload => overload::report_seed(&options, seed),
             () if has_namespaces => namespaces::report_seed(&options, seed),
+            () if has_tree => tree::report_seed(&options, seed),
             () => simulator.report_seed(&options, seed),
         }));
     }
@@ -73,6 +79,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
         return Ok(print_first_violation(&match () {
             () if is_overload => overload::report(&config, |_| {}).sweep,
             () if has_namespaces => namespaces::report(&config, |_| {}).sweep,
+            () if has_tree => tree::report(&config, |_| {}).sweep,
             () => simulator.sweep(&config, |_| {}),
         }));
     }
@@ -80,6 +87,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
     Ok(print_report(&match () {
         () if is_overload => overload::report(&config, |_| {}),
         () if has_namespaces => namespaces::report(&config, |_| {}),
+        () if has_tree => tree::report(&config, |_| {}),
         () => simulator.report(&config, |_| {}),
     }))
 }

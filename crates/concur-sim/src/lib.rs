@@ -23,7 +23,7 @@
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
 //! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery. [`namespaces`] runs a
-//! cluster with a directory, whose namespaces come and go.
+//! cluster with a directory, whose namespaces come and go. [`tree`] runs a tree with ZooKeeper clients.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
 //!
@@ -70,6 +70,7 @@ mod simulator;
 mod store;
 mod sweep;
 mod tracing;
+pub mod tree;
 mod world;
 
 pub use aliases::*;

@@ -33,6 +33,12 @@ impl InstrumentedMachine {
         Self { inner, chain_keys, chains: BTreeMap::new(), dirty_chains: Vec::new(), reports_full_state, records: RefCell::default() }
     }
 
+    /// Wraps a machine that has no [`Kind`], under a total order.
+    pub(crate) fn totally_ordered(inner: Box<dyn Machine>) -> Self {
+        let (chains, dirty_chains, records) = Default::default();
+        Self { inner, chain_keys: None, chains, dirty_chains, reports_full_state: false, records }
+    }
+
     /// Moves the records since the last call to `destination`.
     pub(crate) fn take_records(&self, destination: &mut MachineRecords) {
         let mut records = self.records.borrow_mut();

@@ -13,4 +13,5 @@ mod scenarios;
 mod simulator;
 mod stored_index;
 mod thrifty;
+mod tree;
 mod wide_area;

@@ -1,0 +1,21 @@
+//! Trees with ZooKeeper clients.
+
+use concur_sim::{Options, SweepConfig, tree};
+
+#[test]
+fn zookeeper_guarantees_hold_under_faults_with_every_strategy() {
+    for (first, &strategy) in (0..).step_by(8).zip(concur_decision::registry()) {
+        let report = tree::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), first, 8) }, |_| {});
+        assert_eq!(report.exit_code, 0, "{}", report.text);
+        for situation in ["read between pipelined writes", "event", "event from setWatches", "session resumed", "ephemeral node expired"] {
+            assert!(report.sweep.coverage.met.contains_key(situation), "no seed covers {situation:?}\n{}", report.text);
+        }
+    }
+}
+
+#[test]
+fn single_seed_is_deterministic_and_reports_its_frames() {
+    let report = tree::report_seed(&Options::new(concur_decision::registry()[0]), 1);
+    assert_eq!(report.exit_code, 0, "{}", report.text);
+    assert!(report.text.contains("→ Connect(None") && report.text.contains("← Reply("), "{}", report.text);
+}
