@@ -15,8 +15,8 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn monitoring_files_refer_only_to_exported_metrics() {
-    // Some metrics exist only for connected peers.
-    let mut cluster = cluster("monitoring", 2).start_all();
+    // Some metrics exist only for connected peers, or for trees.
+    let mut cluster = cluster("monitoring", 2).with_config("[[namespace]]\nname = \"app\"\nkind = \"tree\"\n").start_all();
     cluster.process(0).wait_until_ready();
     let has_peer_metrics = |page: &String| page.contains("concur_peer_connected{") && page.contains("concur_peer_link_delay_seconds{");
     let scrape = || Some(http::get(cluster.client_address(0), "/metrics")).filter(has_peer_metrics);

@@ -6,6 +6,7 @@ mod local_cluster;
 mod process;
 mod tls;
 mod transport;
+mod trees;
 
 use crate::config;
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -104,6 +105,8 @@ pub(crate) struct ServeArgs {
     #[command(flatten)]
     tls: tls::TlsArgs,
     #[command(flatten)]
+    trees: trees::TreeArgs,
+    #[command(flatten)]
     frontend: frontend::FrontendArgs,
     /// Size of new log segments
     #[arg(long, env = "CONCUR_LOG_SEGMENT_BYTES", value_parser = parse_byte_size, value_name = "SIZE", hide_short_help = true)]
@@ -135,7 +138,7 @@ enum CompactionMode {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum LogFormat {
+pub(crate) enum LogFormat {
     Text,
     Json,
 }
@@ -178,7 +181,9 @@ impl ServeArgs {
             ..ServeOptions::default()
         };
         self.frontend.apply(&mut options);
+        self.trees.apply(&mut options)?;
         if !system.insecure {
+            require_loopback_or_tls(options.trees.values().flat_map(|tree| &tree.listen))?;
             require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client).chain(&options.listen_metrics))?;
         }
         if self.until_stdin_ends {
@@ -227,6 +232,7 @@ impl ServeArgs {
             || !self.distance.is_empty()
             || self.frontend.threads > 1
             || self.group_threads > 1
+            || self.trees.is_set()
     }
 
     /// Applies the flags that must override the file before it is validated.
@@ -362,7 +368,7 @@ pub(crate) fn parse_strategy(name: Option<&str>) -> CliResult<DecisionMaking> {
     })
 }
 
-fn run_failure(error: RunError) -> Failure {
+pub(crate) fn run_failure(error: RunError) -> Failure {
     let exit_status = match &error {
         RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => ExitStatus::InvalidInput,
         RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => ExitStatus::InvalidInput,
@@ -443,7 +449,7 @@ fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> C
     Ok(())
 }
 
-fn init_logging(format: LogFormat) {
+pub(crate) fn init_logging(format: LogFormat) {
     let builder = tracing_subscriber::fmt().with_env_filter(crate::logs::build_filter()).with_writer(std::io::stderr);
     let use_colour = std::io::IsTerminal::is_terminal(&std::io::stderr()) && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     match format {
@@ -472,7 +478,7 @@ async fn shutdown_signal() {
 }
 
 /// Exits the process when standard input closes.
-fn exit_on_stdin_close() {
+pub(crate) fn exit_on_stdin_close() {
     let mut buffer = [0; 64];
     while std::io::stdin().read(&mut buffer).is_ok_and(|n| n > 0) {}
     std::process::exit(1);

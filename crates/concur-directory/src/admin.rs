@@ -52,6 +52,8 @@ pub enum AdminRequest {
         id: GroupId,
         /// Its name.
         name: String,
+        /// Its kind; empty for a store.
+        kind: String,
         /// Its strategy.
         strategy: String,
         /// Whether it is ordered per key.
@@ -177,13 +179,17 @@ impl Directory {
                 Ok(environment.availability.unreachable.contains(&name).then_some(Command::DeclareDiskLost { name, incarnation }))
             }
             AdminRequest::CreateNamespace { id, name, .. } if self.namespace(&name).is_some_and(|(known_id, _)| known_id == id) => Ok(None),
-            AdminRequest::CreateNamespace { id, name, strategy, is_per_key, spec, members } => {
+            AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members } => {
                 self.check_new_namespace(id, &name)?;
-                let configuration = self.first_configuration(&strategy, is_per_key, &spec, &members, environment)?;
+                check_kind(&kind, is_per_key, &spec.settings)?;
+                // The initial commands are a store's.
+                let initial_commands = if kind.is_empty() { environment.initial_commands.clone() } else { Vec::new() };
+                let configuration =
+                    Configuration { kind, ..self.first_configuration(&strategy, is_per_key, &spec, &members, environment)? };
                 let group = GroupReport { id, name, is_per_key, configuration };
                 self.check_spec(id, &spec)?;
                 self.check_observers(&spec, &BTreeSet::new())?;
-                Ok(Some(Command::Create { group, spec, initial_commands: environment.initial_commands.clone() }))
+                Ok(Some(Command::Create { group, spec, initial_commands }))
             }
             AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
             AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
@@ -394,9 +400,8 @@ impl Directory {
         if leaders.len() > NODES_MAX {
             return Err(Invalid(format!("at most {NODES_MAX} leaders can be preferred")));
         }
-        let has_port =
-            |(other_id, other): &(GroupId, &Namespace)| *other_id != id && other.spec.settings.etcd_port() == settings.etcd_port();
-        match settings.etcd_port().zip(self.live_namespaces().find(has_port)) {
+        let has_port = |(other_id, other): &(GroupId, &Namespace)| *other_id != id && other.spec.settings.own_port() == settings.own_port();
+        match settings.own_port().zip(self.live_namespaces().find(has_port)) {
             Some((port, (_, other))) => Err(AlreadyExists(format!("the port {port} is already used by the namespace `{}`", other.name))),
             None => Ok(()),
         }
@@ -494,6 +499,7 @@ impl Directory {
             regions: update.regions.unwrap_or_else(|| namespace.spec.regions.clone()),
             settings: update.settings.or(&namespace.spec.settings),
         };
+        check_kind(&namespace.configuration.kind, namespace.is_per_key, &spec.settings)?;
         self.check_spec(id, &spec)?;
         let voters = namespace.voters();
         let is_placed_alike = (&spec.placement, &spec.regions) == (&namespace.spec.placement, &namespace.spec.regions);
@@ -554,6 +560,20 @@ impl AdminReply {
     }
 }
 
+/// Checks the choices that depend on whether a namespace is a store.
+fn check_kind(kind: &str, is_per_key: bool, settings: &NamespaceSettings) -> Result<(), DirectoryError> {
+    if kind.is_empty() {
+        let error = || Invalid("ZooKeeper's clients need a tree, but the namespace is a store; create one with --kind tree".into());
+        return settings.zookeeper_port().map_or(Ok(()), |_| Err(error()));
+    }
+    check_name("kind", kind, NAME_CHARS_MAX)?;
+    if is_per_key {
+        return Err(Invalid(format!("a {kind} is ordered totally, under every strategy; omit --order")));
+    }
+    let error = || Invalid(format!("etcd's clients need a store, but the namespace is a {kind}; use --zookeeper-port"));
+    settings.etcd_port().map_or(Ok(()), |_| Err(error()))
+}
+
 fn without_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, host_port)| host_port)
 }
@@ -574,7 +594,7 @@ wire_enum!(AdminRequest {
     3 => DrainNode(name),
     4 => RemoveNode { name, force },
     5 => RebuildNode(name),
-    6 => CreateNamespace { id, name, strategy, is_per_key, spec, members },
+    6 => CreateNamespace { id, name, strategy, is_per_key, spec, members, kind },
     7 => UpdateNamespace { name, update },
     8 => RemoveNamespace { name, force },
     9 => Found,

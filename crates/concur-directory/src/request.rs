@@ -18,6 +18,8 @@ pub struct DirectoryRequest {
 pub struct NewNamespace {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`.
     pub name: String,
+    /// Its kind: empty for a store, or `tree`.
+    pub kind: String,
     /// The name of its strategy.
     pub strategy: String,
     /// Whether it is ordered per key, which needs a strategy such as EPaxos.
@@ -54,6 +56,7 @@ impl NewNamespace {
         let (placement, members, regions, observers, settings) = Default::default();
         Self {
             name: name.into(),
+            kind: String::new(),
             strategy: FIRST_STRATEGIES[0].into(),
             is_per_key: false,
             placement,
@@ -105,11 +108,11 @@ impl DirectoryRequest {
 
     /// Creates a namespace. It serves clients once its state is no longer [`Creating`](crate::NamespaceState::Creating).
     pub fn create_namespace(namespace: NewNamespace) -> Self {
-        let NewNamespace { name, strategy, is_per_key, placement, members, regions, observers, settings } = namespace;
+        let NewNamespace { name, kind, strategy, is_per_key, placement, members, regions, observers, settings } = namespace;
         let observers = (!observers.is_empty()).then(|| observers.into_iter().collect());
         let spec =
             NamespaceSpec { placement: if members.is_empty() { placement } else { Placement::Pinned }, regions, observers, settings };
-        Self::new(AdminRequest::CreateNamespace { id: GroupId(0), name, strategy, is_per_key, spec, members })
+        Self::new(AdminRequest::CreateNamespace { id: GroupId(0), name, kind, strategy, is_per_key, spec, members })
     }
 
     /// Changes a namespace's placement or settings.

@@ -78,6 +78,8 @@ pub struct NamespaceSettings {
     pub reads: Option<String>,
     /// The port on which its members serve it to etcd's clients; 0 for none.
     pub etcd_port: Option<u16>,
+    /// The port on which the members of a tree serve it to ZooKeeper's clients; 0 for none.
+    pub zookeeper_port: Option<u16>,
     /// The pause between two changes of its members, in which clients find the new member. The default is two minutes with an
     /// `etcd_port`, and zero without.
     pub move_interval_ms: Option<u64>,
@@ -104,6 +106,7 @@ impl NamespaceSettings {
             lead: self.lead.clone().or_else(|| defaults.lead.clone()),
             reads: self.reads.clone().or_else(|| defaults.reads.clone()),
             etcd_port: self.etcd_port.or(defaults.etcd_port),
+            zookeeper_port: self.zookeeper_port.or(defaults.zookeeper_port),
             move_interval_ms: self.move_interval_ms.or(defaults.move_interval_ms),
         }
     }
@@ -111,6 +114,16 @@ impl NamespaceSettings {
     /// The port for etcd's clients, if there is one.
     pub fn etcd_port(&self) -> Option<u16> {
         self.etcd_port.filter(|port| *port != 0)
+    }
+
+    /// The port for ZooKeeper's clients, if there is one.
+    pub fn zookeeper_port(&self) -> Option<u16> {
+        self.zookeeper_port.filter(|port| *port != 0)
+    }
+
+    /// The port that serves only this namespace, in either protocol.
+    pub fn own_port(&self) -> Option<u16> {
+        self.etcd_port().or(self.zookeeper_port())
     }
 
     /// The pause between two changes of the members. Two minutes is gRPC's longest backoff before it dials an endpoint again.
@@ -144,4 +157,4 @@ wire_struct!(NamespaceSpec { placement, regions, observers, settings });
 wire_enum!(Placement { 0 => Pinned, 1 => Planned { replicas, survive } });
 wire_enum!(Survival { 0 => Node, 1 => Region });
 wire_enum!(RegionRule { 0 => Anywhere, 1 => Regions(regions), 2 => Jurisdiction(jurisdiction) });
-wire_struct!(NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms });
+wire_struct!(NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, zookeeper_port });

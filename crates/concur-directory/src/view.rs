@@ -86,6 +86,8 @@ pub struct NamespaceView {
     pub state: NamespaceState,
     /// Whether it is the primary namespace, whose `root` user administers the cluster.
     pub is_primary: bool,
+    /// Its kind: empty for a store, or `tree`.
+    pub kind: String,
     /// The name of its strategy.
     pub strategy: String,
     /// Whether it is ordered per key.
@@ -191,6 +193,7 @@ impl AdminReply {
                     Lifecycle::Abandoned => NamespaceState::Abandoned,
                 },
                 is_primary: primary_id == Some(id),
+                kind: configuration.kind.clone(),
                 strategy: configuration.strategy.clone(),
                 is_per_key: namespace.is_per_key,
                 spec: namespace.spec.clone(),

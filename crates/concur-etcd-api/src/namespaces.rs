@@ -129,7 +129,11 @@ impl EtcdNamespaces {
                 None => Status::not_found(format!("concur: there is no namespace `{name}`")),
             });
         };
-        self.frontend_of(&group).ok_or_else(|| Status::unimplemented(format!("concur: namespace `{name}` is not a key-value store")))
+        self.frontend_of(&group).ok_or_else(|| {
+            Status::unimplemented(format!(
+                "concur: namespace `{name}` is not a key-value store, so the etcd API cannot serve it; reach a tree with a ZooKeeper client"
+            ))
+        })
     }
 
     fn no_primary_status(&self) -> Status {

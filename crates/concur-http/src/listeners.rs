@@ -135,6 +135,15 @@ impl Listeners {
         ListenHosts(hosts)
     }
 
+    /// The non-blocking TCP sockets with their TLS settings, for a protocol other than HTTP. Unix sockets are closed.
+    pub fn into_tcp_sockets(self) -> Vec<(TcpListener, Option<Arc<ServerTls>>)> {
+        let tcp_socket = |(socket, tls)| match socket {
+            BoundSocket::Tcp(listener) => Some((listener, tls)),
+            BoundSocket::Unix(..) => None,
+        };
+        self.sockets.into_iter().filter_map(tcp_socket).collect()
+    }
+
     /// Passes each connection to the interceptor before HTTP.
     pub fn with_interceptor(mut self, interceptor: ConnectionInterceptor) -> Self {
         self.dispatch.interceptor = interceptor;

@@ -223,6 +223,11 @@ impl GroupTasks<Kv> for StoreTasks {
         }
     }
 
+    /// The store answers an empty query with an error, and reads nothing.
+    fn barrier_query(&self) -> Option<Bytes> {
+        Some(Bytes::new())
+    }
+
     fn set_disk_full(&self, is_full: bool) {
         self.options.serving_state.set_disk_full(is_full);
     }

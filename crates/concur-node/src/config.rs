@@ -252,7 +252,7 @@ impl NodeConfig {
     }
 
     /// This node's memberships in groups that it learned from the cluster or its own data, not from the configuration file. `groups`
-    /// supplies their kinds.
+    /// supplies their settings.
     pub(crate) fn memberships_of_joined_groups(
         &self,
         joined_groups: &[JoinedGroup],
@@ -274,7 +274,7 @@ impl NodeConfig {
             let group = GroupOptions {
                 id: joined_group.id,
                 name: joined_group.namespace.clone(),
-                kind: configured_group.map(|group| group.kind.clone()).unwrap_or_default(),
+                kind: configuration.kind.clone(),
                 strategy,
                 order: if joined_group.is_per_key { Ordering::Partial } else { Ordering::Total },
                 quorums: configuration.quorums(&strategy),
@@ -334,6 +334,7 @@ impl NodeConfig {
             concur_peers::Member { id, name, role: Role::Voter, weight: weight_of(id), incarnation: 0, peer, client, region, member_id: 0 }
         };
         let mut configuration = Configuration::initial(group.strategy.traits.name, voters.iter().map(member).collect());
+        configuration.kind.clone_from(&group.kind);
         // Reserve the replica ids of members that vote only in other groups.
         configuration.last_id = self.members.len().saturating_sub(1) as u64;
         configuration.quorums_by_region = matches!(group.quorums.rule, QuorumRule::Regions { .. });

@@ -56,6 +56,8 @@ pub(crate) struct DirectoryContext {
     pub(crate) local_copy: watch::Receiver<Option<Arc<Directory>>>,
     /// The nodes that this one cannot reach, as the agent last saw them.
     pub(crate) availability: watch::Sender<Availability>,
+    /// The kinds that a new namespace may name.
+    pub(crate) other_kinds: Vec<&'static str>,
 }
 
 impl DirectoryContext {

@@ -365,8 +365,8 @@ impl<M: StateMachine> Handle<M> {
         }
     }
 
-    /// Returns access to the entire applied state. It includes every write acknowledged so far, if the other members respond in time. In a
-    /// namespace ordered per key it is this node's own state.
+    /// Returns access to the entire applied state. It includes every write acknowledged so far, if the other members respond in time. For a
+    /// custom state machine that is ordered per key, it is this node's own state.
     ///
     /// # Errors
     ///

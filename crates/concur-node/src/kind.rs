@@ -87,6 +87,16 @@ impl Kinds {
         self
     }
 
+    /// The name of a group's kind, which is empty for the default.
+    pub(crate) fn name_of<'a>(&self, kind: &'a str) -> &'a str {
+        self.0.first().filter(|_| kind.is_empty()).map_or(kind, |(name, _)| name)
+    }
+
+    /// The names of the kinds besides the default.
+    pub(crate) fn other_names(&self) -> Vec<&'static str> {
+        self.0.iter().skip(1).map(|(name, _)| *name).collect()
+    }
+
     /// The kind of a group, with its name.
     pub(crate) fn kind_of(&self, group: &GroupOptions) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
         self.0.iter().find(|(name, _)| group.kind.is_empty() || *name == group.kind).cloned().ok_or_else(|| {

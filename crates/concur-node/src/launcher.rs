@@ -10,7 +10,7 @@ use crate::metadata_files;
 use crate::random::random_run_id;
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
-use concur_peers::{Configuration, IDENTITY_LEVEL};
+use concur_peers::{Configuration, IDENTITY_LEVEL, KIND_LEVEL};
 use concur_replica::RecoveredState;
 use concur_store::engine::{RedbStoredState, StoredStates};
 use std::sync::Arc;
@@ -43,12 +43,20 @@ impl GroupLauncher {
         let config = &self.context.config;
         if !membership.has_joined && !membership.is_hosted {
             // A group that was created by a release without feature levels keeps its level until its members raise it.
-            membership.configuration.level = self.initial_feature_level;
+            // Every member of a group of another kind runs a release that knows the kind.
+            let level_min = if membership.configuration.kind.is_empty() { 0 } else { KIND_LEVEL };
+            membership.configuration.level = self.initial_feature_level.max(level_min);
         }
         let stored_state = self.stored_states.open(membership.group.id, config.value_cache_bytes)?;
         let corrupt_error = |error| NodeError::Corrupt { group: membership.group.name.clone(), error };
         let state_entries = concur_replica::read_replica_entries(&stored_state).map_err(corrupt_error)?;
         let configuration = concur_replica::configuration_of(&state_entries).map_err(corrupt_error)?;
+        if let Some(configuration) = configuration.as_ref().filter(|stored| stored.kind != membership.configuration.kind) {
+            let [stored, configured] =
+                [configuration, &membership.configuration].map(|configuration| self.kinds.name_of(&configuration.kind));
+            let difference = format!("namespace {} is of the kind `{stored}`, not `{configured}`", membership.group.name);
+            return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference });
+        }
         let stored_cluster_id = configuration.as_ref().map(|configuration| configuration.cluster_id);
         let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored_configuration(&mut membership, configuration));
         Ok(RecoveredGroup {

@@ -70,6 +70,7 @@ impl Node {
     /// Fails if the data is locked, damaged or belongs to another cluster, if a group's kind is unknown, or if the node cannot join.
     pub fn open(config: NodeConfig, kinds: Kinds, transport: PeerTransport) -> Result<Self, NodeError> {
         let (directory_sender, local_copy) = watch::channel(None);
+        let other_kinds = kinds.other_names();
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender)), &transport)?;
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
@@ -80,8 +81,14 @@ impl Node {
         placement.registrations.iter().for_each(|(_, registration)| groups.insert(registration.entry.clone()));
         let control = NodeControl::new();
         let availability = watch::Sender::default();
-        let directory =
-            DirectoryContext { node: context.clone(), groups: groups.clone(), control: control.0.clone(), local_copy, availability };
+        let directory = DirectoryContext {
+            node: context.clone(),
+            groups: groups.clone(),
+            control: control.0.clone(),
+            local_copy,
+            availability,
+            other_kinds,
+        };
         Ok(Self {
             local_identity: context.local_identity.clone(),
             public_identity,

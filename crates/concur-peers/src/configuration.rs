@@ -18,6 +18,8 @@ const BY_REGION_FLAG: u64 = 1 << 60;
 const HAS_PLACEMENT_FLAG: u64 = 1 << 59;
 /// From [`DIRECTORY_LEVEL`] on, a flag in the encoded `term_base`: the rule for regions was lifted.
 const RULE_LIFTED_FLAG: u64 = 1 << 58;
+/// From [`KIND_LEVEL`] on, a flag in the encoded `term_base`: the group's kind follows.
+const HAS_KIND_FLAG: u64 = 1 << 57;
 /// The maximum number of founders of the directory.
 pub(crate) const FOUNDERS_MAX: usize = 5;
 /// The maximum number of removed members that a configuration records.
@@ -35,7 +37,7 @@ const REMOVED_MAX: usize = 32;
 /// | 1 | group time, which only committed entries advance; leases and sessions expire by it |
 /// | 2 | batches that name their predecessors; configurations that record operator changes and the start of the history |
 /// | 3 | engines that pack their entries into blocks, and stored indexes |
-/// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; erasure of keys; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions |
+/// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; erasure of keys; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions; trees |
 pub const FEATURE_LEVEL: u32 = 4;
 /// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
 pub const IDENTITY_LEVEL: u32 = 4;
@@ -45,6 +47,9 @@ pub const REGION_QUORUM_LEVEL: u32 = 4;
 
 /// The first feature level at which a group may found the directory, record its allowed regions, and demote a voter.
 pub const DIRECTORY_LEVEL: u32 = 4;
+
+/// The first feature level at which a group may be of another [kind](Configuration::kind) than its nodes' default.
+pub const KIND_LEVEL: u32 = 4;
 
 /// The first feature level at which a member's engine may use the packed format.
 pub const PACKED_FORMAT_LEVEL: u32 = 3;
@@ -97,6 +102,9 @@ pub struct Configuration {
     /// Whether a change has allowed any region, which overrides the rule in the nodes' configuration files. Needs [`DIRECTORY_LEVEL`].
     #[cfg_attr(feature = "serde", serde(skip))]
     pub is_region_rule_lifted: bool,
+    /// The kind of the group's state machine, such as `tree`; empty for the nodes' default. It never changes. Needs [`KIND_LEVEL`].
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "String::is_empty"))]
+    pub kind: String,
 }
 
 /// One member.
@@ -338,7 +346,9 @@ impl Wire for Configuration {
             directory_founders,
             allowed_regions,
             is_region_rule_lifted,
+            kind,
         } = self;
+        let has_kind = *level >= KIND_LEVEL && !kind.is_empty();
         let has_ids = *level >= IDENTITY_LEVEL
             && (*cluster_id != 0 || !removed_members.is_empty() || members.iter().any(|member| member.member_id != 0));
         epoch.put(out);
@@ -354,6 +364,7 @@ impl Wire for Configuration {
             (is_by_region, BY_REGION_FLAG),
             (has_placement, HAS_PLACEMENT_FLAG),
             (*is_region_rule_lifted && *level >= DIRECTORY_LEVEL, RULE_LIFTED_FLAG),
+            (has_kind, HAS_KIND_FLAG),
         ];
         flags.into_iter().filter(|(is_set, _)| *is_set).fold(*term_base, |field, (_, flag)| field | flag).put(out);
         last_id.put(out);
@@ -373,6 +384,9 @@ impl Wire for Configuration {
         if has_placement {
             directory_founders.put(out);
             allowed_regions.put(out);
+        }
+        if has_kind {
+            kind.put(out);
         }
     }
 
@@ -414,6 +428,10 @@ impl Wire for Configuration {
             configuration.term_base &= !HAS_PLACEMENT_FLAG;
             (configuration.directory_founders, configuration.allowed_regions) = Wire::get(r)?;
         }
+        if configuration.level >= KIND_LEVEL && configuration.term_base & HAS_KIND_FLAG != 0 {
+            configuration.term_base &= !HAS_KIND_FLAG;
+            configuration.kind = Some(String::get(r)?).filter(|kind| !kind.is_empty()).ok_or(Malformed { what: "kind" })?;
+        }
         let is_short = |text: &String| text.len() <= TEXT_BYTES_MAX;
         let is_valid_member = |m: &Member| [&m.name, &m.peer, &m.client, &m.region].into_iter().all(is_short);
         let counters_in_range = configuration.epoch.0.max(configuration.term_base) < COUNTER_MAX;
@@ -422,7 +440,8 @@ impl Wire for Configuration {
             && configuration.directory_founders.is_sorted_by(|a, b| a.id < b.id)
             && configuration.members.iter().chain(&configuration.directory_founders).all(is_valid_member)
             && configuration.allowed_regions.iter().flatten().all(is_short)
-            && is_short(&configuration.strategy);
+            && is_short(&configuration.strategy)
+            && is_short(&configuration.kind);
         if is_valid
             && configuration.removed_members.len() <= REMOVED_MAX
             && configuration.removed_members.iter().all(|(name, _)| is_short(name))

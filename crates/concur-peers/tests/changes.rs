@@ -223,6 +223,15 @@ fn level_1_configuration_round_trips_unchanged() {
     assert_eq!(Configuration::from_bytes(&at_level_2.to_bytes()), Ok(at_level_2));
 }
 
+#[test]
+fn kind_survives_encoding_and_changes() {
+    let tree = Configuration { kind: "tree".into(), allowed_regions: Some(vec![String::new()]), ..three_voters() };
+    assert_eq!(Configuration::from_bytes(&tree.to_bytes()).as_ref(), Ok(&tree));
+    assert_eq!(apply_change(&tree, Change::Lead { id: ReplicaId(1) }).unwrap().kind, "tree");
+    // Clients of earlier releases can still decode it.
+    assert_eq!(tree.for_clients().to_bytes(), three_voters().for_clients().to_bytes());
+}
+
 /// Nine voters in the regions `a`, `b` and `c`.
 fn three_regions() -> Configuration {
     let mut configuration = Configuration::of_voters(Epoch(0), "raft", ReplicaSet::first(9));

@@ -11,6 +11,7 @@ mod force_new_cluster;
 mod residency;
 mod snapshot;
 mod staging;
+mod tree;
 
 pub use concur_etcd_api::storage_format::{
     DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary,
@@ -24,8 +25,10 @@ pub use snapshot::{
     Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,
     restore, restore_backup, restore_with_overrides,
 };
+pub use tree::write_tree_snapshot;
 
-use concur_core::GroupId;
+use bytes::Bytes;
+use concur_core::{Corrupt, GroupId};
 use concur_node::join::{JoinRecord, added_namespaces};
 use concur_node::metadata_files::stored_namespaces;
 use concur_node::{HostedGroups, NodeError};
@@ -61,7 +64,7 @@ pub enum OfflineError {
         error: FileError,
     },
     /// The revision cannot be raised.
-    #[error("{}: the revision cannot be raised, because the store is ordered per key or the number is too large", path.display())]
+    #[error("{}: the revision cannot be raised, because the namespace is a tree or is ordered per key, or the number is too large", path.display())]
     NotRaised {
         /// The file.
         path: PathBuf,
@@ -154,6 +157,15 @@ pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
         joined_groups.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined_groups| joined_groups.namespace);
     let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined_groups).chain(["default".to_owned()]);
     names.find(|name| group_id(name) == group).unwrap_or_else(|| format!("{:x}", group.0))
+}
+
+/// The ordering and the revision of a state of this kind, if this entry of its machine holds them. A tree's revision is its zxid.
+fn state_summary(kind: &str, key: &Bytes, value: &Bytes) -> Result<Option<(concur_kv::Ordering, i64)>, Corrupt> {
+    Ok(match kind {
+        "" | "store" => concur_kv::state_summary(key, value)?.map(|(ordering, revision)| (ordering, revision.0)),
+        concur_tree::KIND => concur_tree::state_zxid(key, value)?.map(|zxid| (concur_kv::Ordering::Total, zxid.0 as i64)),
+        _ => None,
+    })
 }
 
 /// Returns `revision + bump`, or `None` if that leaves too little headroom for later revisions.

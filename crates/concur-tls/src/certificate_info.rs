@@ -35,6 +35,11 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     (!text.is_empty() && text.len() <= NAME_BYTES_MAX && !text.contains(char::is_control)).then_some(text)
 }
 
+/// Returns the subject's distinguished name.
+pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
+    parse(certificate).map(|certificate| certificate.tbs_certificate().subject().to_string())
+}
+
 fn decode_string(value: &Any) -> Option<String> {
     match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString | Tag::TeletexString => {

@@ -15,6 +15,14 @@ pub enum Stream {
     Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
 }
 
+impl Stream {
+    /// The subject of the other side's verified certificate, as a distinguished name in the form of RFC 4514.
+    pub fn peer_subject(&self) -> Option<String> {
+        let Self::Tls(stream) = self else { return None };
+        crate::certificate_info::subject(stream.get_ref().1.peer_certificates()?.first()?)
+    }
+}
+
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// The TLS state of a node's listeners and outgoing connections.
 pub(crate) struct NodeTls {
-    client: Option<Arc<ServerTls>>,
+    pub(crate) client: Option<Arc<ServerTls>>,
     peer: Option<Arc<ServerTls>>,
     pub(crate) dialer: Dialer,
 }

@@ -9,6 +9,9 @@ use concur_node::handle::Handle;
 use concur_node::{DirectoryHandle, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
 
 use concur_server::NodeOptions;
+#[cfg(feature = "serve")]
+use concur_tree_service::ZooKeeperFrontend;
+use concur_tree_service::{TreeKind, TreeOptions, with_trees};
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::marker::PhantomData;
@@ -88,6 +91,11 @@ pub(crate) async fn start_member<M: StateMachine>(
         StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
         StateMachineSource::Custom(kinds) => kinds,
     };
+    let trees = TreeKind { trees: BTreeMap::new(), other_trees: TreeOptions::default(), quota_bytes: system.limits.quota_bytes };
+    #[cfg(feature = "serve")]
+    let zookeeper = ZooKeeperFrontend::new(frontend.client_listeners.hosts(), None, &trees.trees)
+        .map_err(|error| RunError::Node { name: name.clone(), error })?;
+    let kinds = with_trees(kinds, trees);
     let config = NodeConfig {
         jurisdictions: system.jurisdictions_by_region(),
         namespace_jurisdictions: system.jurisdictions_by_group(),
@@ -97,7 +105,7 @@ pub(crate) async fn start_member<M: StateMachine>(
         let node_error = |error| RunError::Node { name: node_name.clone(), error };
         let node = Node::open(config, kinds, member.transport).map_err(node_error)?;
         #[cfg(feature = "serve")]
-        let (client_addresses, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend));
+        let (client_addresses, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend).with_frontend(zookeeper));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
         let handles = NodeHandles {
@@ -225,6 +233,10 @@ impl<M> RunningMember<M> {
     /// The default read level in a namespace's settings, which overrides the system's.
     pub(crate) fn own_read_level(&self, namespace: &str) -> Option<Freshness> {
         self.node.groups.get(namespace)?.settings().reads?.parse().ok()
+    }
+
+    pub(crate) fn tree_handle(&self, namespace: &str) -> Option<concur_tree_service::TreeHandle> {
+        self.node.groups.get(namespace)?.service().cloned()
     }
 
     pub(crate) fn store_handle(&self, namespace: &str) -> Option<StoreHandle> {

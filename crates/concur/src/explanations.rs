@@ -271,8 +271,9 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C054",
         "invalid namespace setting",
-        "A namespace's `quota_bytes` must be positive. Its `etcd_port` must differ from those of other namespaces, and from the client and \
-         peer ports of its members.",
+        "A namespace's `quota_bytes` must be positive. A store may have an `etcd_port`, and a tree a `zookeeper_port`. The port must differ \
+         from those of other namespaces, and from the client and peer ports of its members. A tree is ordered totally, and cannot be the \
+         etcd API's namespace.",
     ),
     entry(
         "C055",

@@ -1,7 +1,7 @@
 //! `GroupSpec` holds the effective choices of one namespace, after inheritance from its system.
 
 use crate::regions::canonical_name;
-use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, Network, Order, Quorums, System};
+use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
 use concur_core::{QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::NamespaceSettings;
 
@@ -9,6 +9,7 @@ use concur_directory::NamespaceSettings;
 #[derive(Debug, Clone)]
 pub(crate) struct GroupSpec {
     pub(crate) name: String,
+    pub(crate) kind: NamespaceKind,
     pub(crate) strategy: DecisionMaking,
     pub(crate) order: Order,
     pub(crate) volume: Fanout,
@@ -17,6 +18,7 @@ pub(crate) struct GroupSpec {
     pub(crate) share: u32,
     quota_bytes: Option<u64>,
     etcd_port: Option<u16>,
+    zookeeper_port: Option<u16>,
     /// The voters, as indexes into [`System::numbered_members`].
     pub(crate) voters: ReplicaSet,
 }
@@ -26,6 +28,7 @@ impl GroupSpec {
     pub(crate) fn settings(&self) -> NamespaceSettings {
         let mut settings = NamespaceSettings::default();
         (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
+        settings.zookeeper_port = self.zookeeper_port;
         settings
     }
 
@@ -59,6 +62,7 @@ impl System {
     pub(crate) fn default_group(&self) -> GroupSpec {
         GroupSpec {
             name: "default".into(),
+            kind: NamespaceKind::Store,
             strategy: self.decision_making,
             order: self.order,
             volume: match self.network {
@@ -70,6 +74,7 @@ impl System {
             share: self.share,
             quota_bytes: None,
             etcd_port: None,
+            zookeeper_port: None,
             voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)),
         }
     }
@@ -81,6 +86,7 @@ impl System {
         let inherits_quorums = namespace.members.is_empty() && strategy == default.strategy;
         GroupSpec {
             name: namespace.name.clone(),
+            kind: namespace.kind,
             strategy,
             order: namespace.order,
             volume: namespace.volume.unwrap_or(default.volume),
@@ -89,6 +95,7 @@ impl System {
             share: namespace.share,
             quota_bytes: namespace.quota_bytes,
             etcd_port: namespace.etcd_port,
+            zookeeper_port: namespace.zookeeper_port,
             voters: default.voters.iter().filter(is_voter).collect(),
         }
     }

@@ -6,7 +6,7 @@
 use crate::cluster::MemberTransport;
 use crate::cluster::{Cluster, StateMachineSource, create_temp_dir, start_member};
 use crate::group_spec::GroupSpec;
-use crate::{Execution, Member, Order, PeerManagement, System};
+use crate::{Execution, Member, NamespaceKind, Order, PeerManagement, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
 use concur_kv_service::watch::WatchLimits;
@@ -199,7 +199,10 @@ impl System {
         let members = self.numbered_members();
         let options = |group: GroupSpec| GroupOptions {
             id: group_id(&group.name),
-            kind: String::new(),
+            kind: match group.kind {
+                NamespaceKind::Store => String::new(),
+                NamespaceKind::Tree => concur_tree::KIND.into(),
+            },
             strategy: group.strategy.0,
             order: match group.order {
                 Order::Total => Ordering::Total,

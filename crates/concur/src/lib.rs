@@ -39,6 +39,8 @@ mod explanations;
 mod finding;
 mod group_spec;
 mod launch;
+#[cfg(feature = "serve")]
+mod observers;
 mod prediction;
 pub mod regions;
 mod round_trips;
@@ -54,6 +56,7 @@ mod store;
 mod system;
 mod toml_reader;
 mod toml_writer;
+pub mod tree;
 mod validation;
 
 pub use aliases::*;
@@ -91,7 +94,8 @@ pub use settings::Setting;
 pub use standalone::ServeOptions;
 pub use store::{ReadResponse, Store, StoreError, TokenError};
 pub use system::{
-    Execution, Goals, Limits, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Timeouts, Transport,
+    Execution, Goals, Limits, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, System, Timeouts,
+    Transport,
 };
 pub use toml_reader::Document;
 pub use validation::{REQUEST_BYTES_MAX, Report};
@@ -113,6 +117,13 @@ pub mod offline {
         RecoveredGroup as Forced, RestoredNamespace as Restored, SnapshotInfo as Held, inspect_file as look, inspect_snapshot as examine,
         recover_as_sole_member as go_on_alone, reject_etcd_directory as refuse_etcd,
     };
+}
+
+/// The options with which a member serves trees to ZooKeeper's clients.
+pub mod zookeeper {
+    pub use concur_tree::Settings;
+    pub use concur_tree_service::{EnsembleServer, TreeOptions};
+    pub use concur_zookeeper::{SaslUsers, ServerConfig};
 }
 
 /// Watches on a store; see [`Store::watch`].

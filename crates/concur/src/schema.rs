@@ -13,7 +13,9 @@ mod value;
 pub(crate) use key::{Key, Presence, Table};
 pub(crate) use value::{Field, Kind, Value};
 
-use crate::{Execution, Fanout, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version};
+use crate::{
+    Execution, Fanout, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version,
+};
 use concur_core::{Freshness, Level, Phase};
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
@@ -139,6 +141,7 @@ pub(crate) const LINK: &[Key<Link>] = &[
 /// The keys of `[[namespace]]`.
 pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("name", Text, Namespace.name, "The namespace's unique name").required(),
+    key!("kind", KINDS, Namespace.kind, "Whether the namespace is a key-value store or a tree"),
     key!("decision_making", Strategy, Namespace.decision_making, "The namespace's consensus protocol"),
     key!("order", ORDERS, Namespace.order, "The order of commands"),
     key!("volume", VOLUMES, Namespace.volume, "Whether messages go to all voters or only to a quorum"),
@@ -148,6 +151,7 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("share", Count, Namespace.share, "The namespace's weight under overload"),
     key!("quota_bytes", Size, Namespace.quota_bytes, "The maximum size of the namespace's store"),
     key!("etcd_port", Count, Namespace.etcd_port, "A port that serves only this namespace to etcd's clients"),
+    key!("zookeeper_port", Count, Namespace.zookeeper_port, "A port that serves this tree to ZooKeeper's clients"),
     key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
 ];
 
@@ -155,6 +159,7 @@ keywords! {
     EXECUTIONS: Execution { "on-commit" => OnCommit, "everywhere" => Everywhere }
     QUORUM_BASES: QuorumBasis { "majority" => Majority, "region" => Region }
     PEER_MANAGEMENTS: PeerManagement { "static" => Static, "dynamic" => Dynamic }
+    KINDS: NamespaceKind { "store" => Store, "tree" => Tree }
     ORDERS: Order { "total" => Total, "per-key" => PerKey }
     VOLUMES: Fanout { "broadcast" => Broadcast, "thrifty" => Thrifty }
     PROTOCOLS: Protocol { "tcp" => Tcp, "grpc" => Grpc, "in-process" => InProcess }

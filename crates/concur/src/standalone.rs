@@ -15,6 +15,7 @@ use concur_server::SPLIT_TXN_OPS_MAX;
 use concur_server::offline::{self, Backup, FileOptions, RestoredBackup, RestoredNamespace};
 use concur_server::{ClientFrontend, NodeOptions};
 use concur_tls::Dialer;
+use concur_tree_service::{TreeKind, TreeOptions, ZooKeeperFrontend, with_trees};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -41,6 +42,8 @@ pub struct ServeOptions {
     pub force_new_cluster: bool,
     /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
     pub joins: bool,
+    /// Members without a vote, which this node adds to the system's namespaces unless they are or were members. They start with `joins`.
+    pub observers: Vec<crate::Member>,
     /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
     /// disagrees, it takes precedence and the mismatch is logged.
     pub described_once: bool,
@@ -67,6 +70,10 @@ pub struct ServeOptions {
     /// Emulated round trips to other members, by name. Their messages are delayed accordingly, to test a multi-region system on one
     /// machine.
     pub distances: BTreeMap<String, Duration>,
+    /// How this node serves each tree to ZooKeeper's clients, by namespace. Addresses with `https://` use the certificate for clients.
+    pub trees: BTreeMap<String, TreeOptions>,
+    /// The options of the trees that `trees` does not list. Their listen addresses are ignored.
+    pub other_trees: TreeOptions,
 }
 
 impl System {
@@ -138,12 +145,14 @@ impl System {
             listen_addresses(&serve_options.listen_peer, &own_member.peer),
             listen_addresses(&serve_options.listen_client, &own_member.client),
         );
-        let client_and_admin_addresses = [&client[..], &serve_options.listen_metrics].concat();
+        let mut client_and_admin_addresses = [&client[..], &serve_options.listen_metrics].concat();
+        client_and_admin_addresses.extend(serve_options.trees.values().flat_map(|tree| tree.listen.clone()));
         let tls = self.open_tls(name, &options, &client_and_admin_addresses, &peer)?;
         options.dialer = tls.dialer.clone();
         let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?, self.stream_protocol());
         let clients = tls.bind_clients(&client).map_err(node_error)?;
         let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
+        let zookeeper = ZooKeeperFrontend::new(clients.hosts(), tls.client.clone(), &serve_options.trees).map_err(node_error)?;
         if serve_options.force_new_cluster {
             for recovered_group in offline::force_new_cluster(&options.data_dir, options.strategies)? {
                 let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
@@ -158,7 +167,10 @@ impl System {
             namespace_jurisdictions: self.jurisdictions_by_group(),
             ..options.node_config()
         };
-        let node = Node::open(config, options.store_kinds(self.limits.quota_bytes), transport).map_err(node_error)?.with_frontend(frontend);
+        let (quota_bytes, other_trees) = (self.limits.quota_bytes, TreeOptions { listen: Vec::new(), ..serve_options.other_trees.clone() });
+        let kinds = with_trees(options.store_kinds(quota_bytes), TreeKind { trees: serve_options.trees.clone(), other_trees, quota_bytes });
+        let node = Node::open(config, kinds, transport).map_err(node_error)?.with_frontend(frontend).with_frontend(zookeeper);
+        let node = node.with_frontend(crate::observers::ObserverRegistration(serve_options.observers.clone()));
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
         node.run_until(on_ready, stop).map_err(node_error)
     }

@@ -109,6 +109,17 @@ pub enum Order {
     PerKey,
 }
 
+/// The state machine of a namespace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NamespaceKind {
+    /// A key-value store, or the application's own state machine.
+    #[default]
+    Store,
+    /// A tree of nodes with ZooKeeper's semantics. It is ordered totally.
+    Tree,
+}
+
 /// Which sets of voters form a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quorums {
@@ -163,6 +174,8 @@ pub struct Link {
 pub struct Namespace {
     /// The unique name.
     pub name: String,
+    /// The state machine. It cannot change once the namespace has data.
+    pub kind: NamespaceKind,
     /// The strategy; if `None`, the system's strategy.
     pub decision_making: Option<DecisionMaking>,
     /// The order of commands.
@@ -188,6 +201,8 @@ pub struct Namespace {
     pub quota_bytes: Option<u64>,
     /// A port on which its members serve only this namespace to etcd's clients, on the hosts of their client addresses.
     pub etcd_port: Option<u16>,
+    /// A port on which the members of a tree serve it to ZooKeeper's clients, on the hosts of their client addresses.
+    pub zookeeper_port: Option<u16>,
 }
 
 /// The timeouts of a system.
@@ -307,6 +322,7 @@ impl Namespace {
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
+            kind: NamespaceKind::Store,
             decision_making: None,
             order: Order::Total,
             members: Vec::new(),
@@ -318,8 +334,14 @@ impl Namespace {
             share: 1,
             quota_bytes: None,
             etcd_port: None,
+            zookeeper_port: None,
             quorums: None,
         }
+    }
+
+    /// Creates a tree in which all members vote.
+    pub fn tree(name: impl Into<String>) -> Self {
+        Self { kind: NamespaceKind::Tree, ..Self::new(name) }
     }
 
     /// Returns the effective default read level.

@@ -8,7 +8,7 @@ mod consensus;
 use crate::regions::canonical_name;
 use crate::schema::{self, Field};
 use crate::spelling::closest_match;
-use crate::{Execution, Finding, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
+use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, Phase, ReplicaId, ReplicaSet, duration_to_string};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -552,16 +552,44 @@ fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Findin
         let (what, fix) = ("the quota is 0".to_owned(), "set a size, or remove the key to use `limits.quota_bytes`");
         findings.push(Finding::error("C054", format!("namespace[{i}].quota_bytes"), what, "the namespace would reject every write", fix));
     }
-    let Some(port) = namespace.etcd_port.filter(|&port| port != 0) else { return };
+    let ports =
+        [("etcd_port", namespace.etcd_port, NamespaceKind::Store), ("zookeeper_port", namespace.zookeeper_port, NamespaceKind::Tree)];
+    for (key, port, kind) in ports {
+        let Some(port) = port.filter(|&port| port != 0) else { continue };
+        let field = format!("namespace[{i}].{key}");
+        if kind != namespace.kind {
+            let what = format!("`{key}` does not suit the kind of namespace `{}`", namespace.name);
+            let fix = "a store has an `etcd_port`, and a namespace with `kind = \"tree\"` has a `zookeeper_port`";
+            findings.push(Finding::error("C054", field, what, "etcd's clients need a store, and ZooKeeper's clients need a tree", fix));
+        } else if let Some(owner) = port_owner(system, i, port) {
+            let (what, why) = (format!("port {port} is already used by {owner}"), "a port serves one namespace, on all of its members");
+            findings.push(Finding::error("C054", field, what, why, "choose another port"));
+        }
+    }
+    if namespace.kind == NamespaceKind::Tree && namespace.order == Order::PerKey {
+        let (what, why) = ("a tree cannot be ordered per key".to_owned(), "every change of a tree takes the next zxid");
+        findings.push(Finding::error(
+            "C054",
+            format!("namespace[{i}].order"),
+            what,
+            why,
+            "remove the key; every strategy can order totally",
+        ));
+    }
+    if namespace.kind == NamespaceKind::Tree && namespace.name == system.etcd_namespace {
+        let (what, why) = (format!("namespace `{}` is a tree", namespace.name), "etcd's clients need a store");
+        findings.push(Finding::error("C054", "etcd.namespace", what, why, "name a store, or remove the key"));
+    }
+}
+
+/// The member of namespace `i`, or the earlier namespace, that uses a port.
+fn port_owner(system: &System, i: usize, port: u16) -> Option<String> {
+    let namespace = &system.namespaces[i];
     let has_port = |address: &str| address.rsplit_once(':').is_some_and(|(_, text)| text.parse() == Ok(port));
     let is_host = |member: &&crate::Member| namespace.members.is_empty() || namespace.members.contains(&member.name);
     let member = system.members.iter().filter(is_host).find(|member| has_port(&member.client) || has_port(&member.peer));
-    let other_namespace = system.namespaces[..i].iter().find(|other| other.etcd_port == Some(port));
-    let owner = member.map(|member| format!("member `{}`", member.name));
-    if let Some(owner) = owner.or_else(|| other_namespace.map(|other| format!("namespace `{}`", other.name))) {
-        let (what, why) = (format!("port {port} is already used by {owner}"), "a port serves one namespace, on all of its members");
-        findings.push(Finding::error("C054", format!("namespace[{i}].etcd_port"), what, why, "choose another port"));
-    }
+    let other_namespace = system.namespaces[..i].iter().find(|other| [other.etcd_port, other.zookeeper_port].contains(&Some(port)));
+    member.map(|member| format!("member `{}`", member.name)).or_else(|| other_namespace.map(|other| format!("namespace `{}`", other.name)))
 }
 
 fn check_order(order: Order, traits: &concur_core::Traits, field: String, findings: &mut Vec<Finding>) {

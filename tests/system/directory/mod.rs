@@ -15,6 +15,7 @@ mod machines;
 mod protection;
 mod recovery;
 mod settings;
+mod trees;
 mod workload;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};

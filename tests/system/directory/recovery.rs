@@ -93,10 +93,6 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     for namespace in namespaces {
         old.retry(&format!("put key in-{namespace} --namespace {namespace} {ROOT}"));
     }
-    // A snapshot that is ordered per key has only the writes that its member has applied.
-    for i in 0..3 {
-        old.retry(&format!("get key --namespace sessions {ROOT} --endpoints {}", old.cluster.client_address(i)));
-    }
     let path = |name: &str| old.cluster.dir().join(name).display().to_string();
     let (backup, snapshot, unused, failed) = (path("backup"), path("orders.snapshot"), path("unused"), path("failed"));
 

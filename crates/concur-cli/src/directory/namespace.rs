@@ -35,6 +35,9 @@ pub(crate) enum NamespaceCommand {
 pub(crate) struct CreateArgs {
     /// Name of the namespace
     name: String,
+    /// Whether the namespace is a key-value store, or a tree with ZooKeeper's semantics
+    #[arg(long, env = "CONCUR_KIND", value_enum, default_value = "store", value_name = "KIND")]
+    kind: KindArg,
     /// Consensus strategy (see `concur strategies`) [default: Raft]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -126,9 +129,18 @@ struct SpecArgs {
     /// Port on which the members serve the namespace to etcd's clients; 0 for none
     #[arg(long, env = "CONCUR_ETCD_PORT", value_name = "PORT")]
     etcd_port: Option<u16>,
+    /// Port on which the members serve a tree to ZooKeeper's clients; 0 for none
+    #[arg(long, env = "CONCUR_ZOOKEEPER_PORT", value_name = "PORT")]
+    zookeeper_port: Option<u16>,
     /// Pause between two changes of the members [default: 2min with --etcd-port, otherwise 0]
     #[arg(long, env = "CONCUR_MOVE_INTERVAL", value_parser = parse_interval_ms, value_name = "DURATION")]
     move_interval: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum KindArg {
+    Store,
+    Tree,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -175,18 +187,20 @@ impl SpecArgs {
         settings.reads = self.reads.map(|level| level.to_string());
         (settings.quota_bytes, settings.share) = (self.quota, self.share);
         (settings.etcd_port, settings.move_interval_ms) = (self.etcd_port, self.move_interval);
+        settings.zookeeper_port = self.zookeeper_port;
         update
     }
 }
 
 impl CreateArgs {
     async fn run(self) -> CliResult {
-        let Self { name, strategy, order, spec, progress } = self;
+        let Self { name, kind, strategy, order, spec, progress } = self;
         let (mut new, update) = (NewNamespace::new(&name), spec.into_update(&Placement::default(), 0));
         // The cluster may support strategies that this binary does not know.
         let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
         new.strategy = crate::strategies::find(&strategy).map_or(strategy, |strategy| strategy.traits.name.to_owned());
         (new.is_per_key, new.members) = (order == OrderArg::PerKey, update.members.unwrap_or_default());
+        new.kind = if kind == KindArg::Tree { "tree".into() } else { String::new() };
         new.observers = update.observers.unwrap_or_default();
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
@@ -226,7 +240,7 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
             .observers
             .iter()
             .all(|name| existing.learners.contains(name) || existing.spec.observers.iter().flatten().any(|listed| listed == name))
-        && (&existing.strategy, existing.is_per_key) == (&new.strategy, new.is_per_key)
+        && (&existing.kind, &existing.strategy, existing.is_per_key) == (&new.kind, &new.strategy, new.is_per_key)
         && (&existing.spec.regions, &existing.spec.settings) == (&new.regions, &new.settings)
 }
 
@@ -350,9 +364,13 @@ async fn list(args: ListArgs) -> CliResult {
 
 /// A table of the namespaces, and the reasons why some cannot serve or move.
 pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
-    let headers = ["NAMESPACE", "STATE", "STRATEGY", "ORDER", "VOTERS", "PLACEMENT", "REGIONS", "EPOCH", "LEARNERS", "TARGET", "LEAVERS"];
+    let mut headers =
+        vec!["NAMESPACE", "STATE", "STRATEGY", "ORDER", "VOTERS", "PLACEMENT", "REGIONS", "EPOCH", "LEARNERS", "TARGET", "LEAVERS"];
     let column_count = if is_wide { headers.len() } else { 7 };
-    let (mut table, mut notes) = (Table::new(&headers[..column_count]), String::new());
+    let shows_kind = view.namespaces.iter().any(|namespace| !namespace.kind.is_empty());
+    headers.truncate(column_count);
+    headers.extend(shows_kind.then_some("KIND"));
+    let (mut table, mut notes) = (Table::new(&headers), String::new());
     for namespace in &view.namespaces {
         let NamespaceView { name, strategy, spec, epoch, .. } = namespace;
         let [voters, learners, target, leavers] =
@@ -371,7 +389,7 @@ pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
             &target,
             &leavers,
         ];
-        table.add_row(cells.into_iter().take(column_count).map(or_dash));
+        table.add_row(cells.into_iter().take(column_count).chain(shows_kind.then(|| kind_name(namespace))).map(or_dash));
         notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
         notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
         notes.extend(
@@ -414,6 +432,10 @@ fn state_name(namespace: &NamespaceView) -> &'static str {
     }
 }
 
+fn kind_name(namespace: &NamespaceView) -> &str {
+    if namespace.kind.is_empty() { "store" } else { &namespace.kind }
+}
+
 fn order_name(namespace: &NamespaceView) -> &'static str {
     if namespace.is_per_key { "per-key" } else { "total" }
 }
@@ -428,7 +450,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         RegionRule::Jurisdiction(jurisdiction) => (None, Some(jurisdiction)),
         _ => (None, None),
     };
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } =
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, .. } =
         namespace.spec.settings.or(&namespace.configured_settings);
     let default_interval_ms = u64::try_from(namespace.spec.settings.move_interval().as_millis()).ok().filter(|interval| *interval > 0);
     json!({
@@ -437,6 +459,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "state": state_name(namespace),
         "outage": namespace.outage.as_ref().map(|outage| &outage.message),
         "primary": namespace.is_primary,
+        "kind": kind_name(namespace),
         "strategy": namespace.strategy,
         "order": order_name(namespace),
         "pinned": replicas.is_none(),
@@ -457,6 +480,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "share": share,
         "reads": reads,
         "etcd_port": etcd_port,
+        "zookeeper_port": zookeeper_port,
         "move_interval_ms": move_interval_ms.or(default_interval_ms),
     })
 }

@@ -15,13 +15,14 @@ const VERSION: u64 = 1;
 
 /// The manifest's entry for a namespace whose snapshot is in the file `file_name`.
 pub(super) fn entry(cluster: &ClusterView, namespace: &NamespaceView, file_name: &str, summary: &Summary, size_bytes: u64) -> Value {
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, .. } = &namespace.spec.settings;
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, .. } = &namespace.spec.settings;
     json!({
         "name": namespace.name,
         "file": file_name,
         "hash": format!("{:016x}", summary.hash),
         "bytes": size_bytes,
         "revision": summary.revision,
+        "kind": super::summary::kind_name(summary),
         "strategy": summary.configuration.strategy,
         "order": summary.order,
         "cluster": format!("{:016x}", summary.cluster),
@@ -33,6 +34,7 @@ pub(super) fn entry(cluster: &ClusterView, namespace: &NamespaceView, file_name:
             "lead": lead,
             "reads": reads,
             "etcd_port": etcd_port,
+            "zookeeper_port": zookeeper_port,
             "move_interval_ms": move_interval_ms,
         },
     })
@@ -94,6 +96,7 @@ fn parse_entry(directory: &Path, entry: &Value) -> Option<NamespaceBackup> {
     backup.settings.lead = serde_json::from_value(setting("lead")).ok()?;
     backup.settings.reads = serde_json::from_value(setting("reads")).ok()?;
     backup.settings.etcd_port = serde_json::from_value(setting("etcd_port")).ok()?;
+    backup.settings.zookeeper_port = serde_json::from_value(setting("zookeeper_port")).ok()?;
     backup.settings.move_interval_ms = serde_json::from_value(setting("move_interval_ms")).ok()?;
     backup.outline = parse_outline(entry);
     if !entry["placement"].is_null() {
@@ -106,6 +109,7 @@ fn parse_outline(entry: &Value) -> Option<SnapshotOutline> {
     let mut outline = SnapshotOutline::default();
     outline.cluster = u64::from_str_radix(entry["cluster"].as_str()?, 16).ok()?;
     (outline.strategy, outline.is_per_key) = (entry["strategy"].as_str()?.to_owned(), entry["order"] != "total");
+    outline.kind = entry["kind"].as_str().filter(|kind| *kind != "store").unwrap_or_default().to_owned();
     outline.allowed_regions = serde_json::from_value(entry["allowed_regions"].clone()).ok()?;
     Some(outline)
 }

@@ -9,7 +9,17 @@ pub(super) fn namespace_of(summary: &Summary) -> Option<&'static str> {
 }
 
 pub(super) fn concur_headline(summary: &Summary, size_bytes: u64) -> String {
-    format!("revision {}   epoch {}   {} entries   {size_bytes} bytes", summary.revision, summary.configuration.epoch.0, summary.entries)
+    let position = format_position(&summary.configuration, summary.revision);
+    format!("{position}   epoch {}   {} entries   {size_bytes} bytes", summary.configuration.epoch.0, summary.entries)
+}
+
+pub(super) fn kind_name(summary: &Summary) -> &str {
+    if summary.configuration.kind.is_empty() { "store" } else { &summary.configuration.kind }
+}
+
+/// A store's revision, or a tree's zxid.
+fn format_position(configuration: &concur_peers::Configuration, revision: i64) -> String {
+    if configuration.kind.is_empty() { format!("revision {revision}") } else { format!("zxid {revision:#x}") }
 }
 
 pub(super) fn format_members(configuration: &concur_peers::Configuration) -> String {
@@ -44,6 +54,7 @@ pub(super) fn concur_json(summary: &Summary, file: &Path, size_bytes: u64) -> Va
         "hash": format!("{:016x}", summary.hash),
         "cluster": format!("{:x}", summary.cluster),
         "node": format!("{:x}", summary.node),
+        "kind": kind_name(summary),
         "strategy": summary.configuration.strategy,
         "order": summary.order,
         "logged_ms": summary.logged_ms,
@@ -70,9 +81,9 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
         text += &match from {
             Some(snapshot) => {
                 let origin = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
-                let (revision, epoch) = (snapshot.revision(), after.epoch.0);
+                let (position, epoch) = (format_position(after, snapshot.revision()), after.epoch.0);
                 format!(
-                    "{namespace}: revision {revision}, {origin} → {}{epoch}, {}: {}\n",
+                    "{namespace}: {position}, {origin} → {}{epoch}, {}: {}\n",
                     if snapshot.epoch().is_none() { "epoch " } else { "" },
                     after.strategy,
                     format_members(after) + &format_rule(after)
@@ -113,12 +124,12 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
         let namespace = concur::offline::namespace_name(data_dir, *group);
         let epochs = format!("epoch {} → {}", before.epoch.0, after.epoch.0);
         text += &format!("{namespace}: {epochs}, {} → {}\n", format_members(before), format_members(after));
-        let checkpoint_note = if kept_revision < revision {
+        let checkpoint_note = if kept_revision < revision && after.kind.is_empty() {
             format!(": {kept_revision} from the last checkpoint, the rest from the log")
         } else {
             String::new()
         };
-        text += &format!("{namespace}: continues at revision {revision}{checkpoint_note}\n");
+        text += &format!("{namespace}: continues at {}{checkpoint_note}\n", format_position(after, *revision));
     }
     let name = recovered.first().and_then(|recovered| recovered.after.members.first()).map_or("NAME", |member| &member.name);
     let has_directory = |recovered: &RecoveredGroup| {

@@ -28,7 +28,7 @@ fn invalid_and_impossible_namespaces_are_rejected() {
     model.create("taken", |new| new.settings.etcd_port = Some(2479)).unwrap();
     model.send(DirectoryRequest::add_node(NewNode::new("late", "late:1"))).unwrap();
     type Case = (fn(&mut NewNamespace), &'static str);
-    let cases: [Case; 18] = [
+    let cases: [Case; 22] = [
         (|new| new.name = "taken".into(), "already exists"),
         (|new| new.strategy = "rafts".into(), "there is no strategy"),
         (|new| new.is_per_key = true, "per-key order needs"),
@@ -47,6 +47,10 @@ fn invalid_and_impossible_namespaces_are_rejected() {
         (|new| new.settings.reads = Some("soon".into()), "not a read level"),
         (|new| new.settings.lead = Some(names(&["mars"])), "neither a node nor a region"),
         (|new| new.settings.etcd_port = Some(2479), "already used by the namespace `taken`"),
+        (|new| (new.kind, new.settings.zookeeper_port) = ("tree".into(), Some(2479)), "already used by the namespace `taken`"),
+        (|new| (new.kind, new.settings.etcd_port) = ("tree".into(), Some(2579)), "etcd's clients need a store"),
+        (|new| (new.kind, new.is_per_key) = ("tree".into(), true), "a tree is ordered totally"),
+        (|new| new.settings.zookeeper_port = Some(2181), "ZooKeeper's clients need a tree"),
     ];
     for (customise, fragment) in cases {
         let mut namespace = NewNamespace::new("orders");

@@ -154,7 +154,13 @@ impl DirectoryHandle {
     }
 
     fn prepare(&self, directory: &Directory, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
-        if let AdminRequest::CreateNamespace { id, name, .. } = &request {
+        if let AdminRequest::CreateNamespace { id, name, kind, .. } = &request {
+            if !kind.is_empty() && !self.0.other_kinds.contains(&kind.as_str()) {
+                let kinds = self.0.other_kinds.join(", ");
+                return Err(DirectoryError::Invalid(format!(
+                    "this node does not know that kind of namespace; it knows stores and: {kinds}"
+                )));
+            }
             // Nodes that share no namespace with the others are not in the directory, but this node's configuration may list them.
             let is_unlisted = |id| !directory.removed_ids.contains(id) && !directory.namespaces.contains_key(id);
             if self.0.node.config.groups.iter().any(|group| group.name == *name && is_unlisted(&group.id))

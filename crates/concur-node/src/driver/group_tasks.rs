@@ -1,7 +1,7 @@
 //! `GroupTasks` is the interface of the background work that a kind runs beside a replica.
 
 use super::local_replica::LocalReplica;
-use crate::handle::GroupStatus;
+use crate::handle::{Answer, GroupStatus};
 use bytes::Bytes;
 use std::task::Context;
 
@@ -12,7 +12,9 @@ pub enum Urgency {
     Normal,
     /// Its reply does not wait for the other members, even if the group's execution is `everywhere`.
     PromptReply,
-    /// In addition, it overtakes ordinary writes and is not rejected because of their load.
+    /// Like `PromptReply`, but its sender limits the commands in flight, so it waits under overload instead of being rejected.
+    Paced,
+    /// Like `PromptReply`, but it overtakes ordinary writes and is not rejected because of their load.
     Critical,
 }
 
@@ -20,6 +22,9 @@ pub enum Urgency {
 pub trait GroupTasks<M> {
     /// Handles pending requests. Returns whether there were any. The driver calls this again when `cx` is woken, or if it returned true.
     fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<M>) -> bool;
+    /// Receives the responses to [`LocalReplica::submit_for_tasks`], each with its tag, in the order of applying. All responses of a step
+    /// arrive in one call, before any other method sees that step's state.
+    fn handle_responses(&mut self, _responses: &mut Vec<(u64, Answer)>, _local: &mut LocalReplica<M>) {}
     /// Called after the state or the known leader has changed.
     fn after_step(&mut self, local: &mut LocalReplica<M>);
     /// Called every 100 ms while the group is busy or [`needs_ticks`](Self::needs_ticks) holds, and otherwise at least once per second.
@@ -35,6 +40,10 @@ pub trait GroupTasks<M> {
     /// How urgent a client's command is. This is called for every command, so it must be cheap.
     fn urgency(&self, _command: &Bytes) -> Urgency {
         Urgency::Normal
+    }
+    /// A cheap query that a group with per-key order may commit as a barrier over all keys.
+    fn barrier_query(&self) -> Option<Bytes> {
+        None
     }
     /// Reports whether commands that grow the state are rejected because the disk is full or has failed.
     fn set_disk_full(&self, is_full: bool);

@@ -51,6 +51,8 @@ pub struct LocalReplica<M> {
     waiters: Slab<Waiter<M>>,
     /// Reads that must wait until a partly applied command is complete.
     deferred_reads: Vec<(ReadCallback<M>, Answer)>,
+    /// The responses that the background tasks have not received yet.
+    pub(super) task_responses: Vec<(u64, Answer)>,
     /// An event was enqueued since the last step.
     pub(super) has_new_events: bool,
 }
@@ -59,6 +61,8 @@ pub struct LocalReplica<M> {
 pub(crate) enum Waiter<M> {
     /// The node issued the request itself and ignores the response.
     Internal,
+    /// The group's background tasks, which identify the command by this tag.
+    Tasks { tag: u64, is_from_client: bool },
     /// A caller of the handle.
     Reply(oneshot::Sender<Answer>),
     /// A caller of the handle that sent a command.
@@ -111,6 +115,7 @@ impl<M: StateMachine> LocalReplica<M> {
             // The configuration may omit this node's client URLs, so take them from the node itself.
             attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),
             deferred_reads: Vec::new(),
+            task_responses: Vec::new(),
             dynamic_membership: config.dynamic_membership,
             settings: options.settings.clone(),
             default_leaders: config.preferred_leaders.clone(),
@@ -220,6 +225,7 @@ impl<M: StateMachine> LocalReplica<M> {
         let (priority, executes_everywhere) = match urgency {
             Urgency::Normal => (Priority::Normal, self.executes_everywhere),
             Urgency::PromptReply => (Priority::Normal, false),
+            Urgency::Paced => (Priority::Maintenance, false),
             Urgency::Critical => (Priority::High, false),
         };
         let options = CommandOptions { priority, client, executes_everywhere };
@@ -261,11 +267,13 @@ impl<M: StateMachine> LocalReplica<M> {
         let has_writing_client = match &waiter {
             Waiter::Command(reply) => !reply.is_closed(),
             Waiter::Token(waiter) => waiter.is_command && !waiter.reply.is_closed(),
+            Waiter::Tasks { is_from_client, .. } => *is_from_client,
             _ => false,
         };
         self.cached_status.acknowledged_count += u64::from(has_writing_client && response.is_ok());
         match waiter {
             Waiter::Internal => {}
+            Waiter::Tasks { tag, .. } => self.task_responses.push((tag, response)),
             Waiter::Reply(reply) => drop(reply.send(response)),
             Waiter::Command(reply) => drop(reply.send(response.map(|reply| (reply, confirmation)))),
             Waiter::Token(waiter) => waiter.respond(response, confirmation, self.applied_position()),
@@ -287,16 +295,42 @@ impl<M: StateMachine> LocalReplica<M> {
         self.propose_with(body, Priority::High);
     }
 
+    /// Submits a command whose response goes to [`GroupTasks::handle_responses`](crate::GroupTasks::handle_responses) with `tag`. `client`
+    /// is `None` for a command of the node itself. The caller checks [`rejects_growth`](Self::rejects_growth) first.
+    pub fn submit_for_tasks(&mut self, tag: u64, body: Bytes, urgency: Urgency, client: Option<ClientId>, timeout: Duration) {
+        let waiter = Waiter::Tasks { tag, is_from_client: client.is_some() };
+        self.submit_command(waiter, Request::Command { session: None, body, timeout }, urgency, client.unwrap_or_default());
+    }
+
+    /// Counts a command of the background tasks as rejected by the disk, and responds to it with [`Refused::Busy`].
+    pub fn reject_for_disk(&mut self, tag: u64) {
+        self.cached_status.rejected_by_disk += 1;
+        self.task_responses.push((tag, Err(Refused::Busy)));
+    }
+
+    /// The group's namespace.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// A member's client address: the one that it has advertised, or else the configuration's, which may be empty.
+    pub fn client_address<'a>(&'a self, member: &'a concur_peers::Member) -> &'a str {
+        let attributes = self.attributes.get(&self.member_ids.node_id(member.id)).filter(|attributes| attributes.belongs_to(member));
+        attributes.and_then(|attributes| attributes.client_urls.first()).unwrap_or(&member.client)
+    }
+
     fn propose_with(&mut self, body: Bytes, priority: Priority) {
         let request = Request::Command { session: None, body, timeout: Duration::from_secs(5) };
         let options = CommandOptions { priority, ..CommandOptions::default() };
         self.submit(Waiter::Internal, request, |request_id, request| Event::Command { request_id, request, options });
     }
 
-    /// Requests that the engine store all applied changes, after a read barrier if one completes before the deadline.
-    pub(crate) fn request_snapshot(&mut self, deadline: Instant, reply: oneshot::Sender<SnapshotSource>) {
+    /// Requests that the engine store all applied changes, after a read barrier if one completes before the deadline. With
+    /// per-key order, only a committed `query` is a barrier over all keys.
+    pub(crate) fn request_snapshot(&mut self, query: Option<Bytes>, deadline: Instant, reply: oneshot::Sender<SnapshotSource>) {
         let timeout = self.time_left(deadline);
-        let read_barrier = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query: None, timeout };
+        let query = query.filter(|_| self.replica.settings().order == Ordering::Partial);
+        let read_barrier = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query, timeout };
         self.submit_request(Waiter::Snapshot(reply), read_barrier);
     }
 

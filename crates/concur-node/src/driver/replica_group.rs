@@ -127,6 +127,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool {
         let (id, has_replies) = (self.local.id, !self.output.replies.is_empty());
         self.local.send_replies(&mut self.output);
+        self.deliver_task_responses();
         if !self.output.records.is_empty() {
             self.output.records.drain(..).for_each(|record| io.host.report(Report::AppendRecord(id, record)));
             io.host.report(Report::LastTicket(id, self.output.last_ticket));
@@ -157,6 +158,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             with_engine(io, |write_behind| write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop));
             io.host.report(Report::GroupFlushed(self.local.id));
         }
+        self.deliver_task_responses();
         let time = clock.time_of(now);
         let is_tick_due = time >= self.next_tick_at;
         if is_tick_due {
@@ -187,7 +189,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn next_wake_at(&self) -> Time {
-        let has_task_work = self.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work());
+        let has_task_work = !self.local.task_responses.is_empty() || self.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work());
         if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() || self.can_flush() {
             return Time(0);
         }
@@ -315,7 +317,9 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 };
                 local.submit_request(Waiter::Reply(reply), request);
             }
-            GroupRequest::Snapshot { deadline, reply } => local.request_snapshot(deadline, reply),
+            GroupRequest::Snapshot { deadline, reply } => {
+                local.request_snapshot(self.tasks.as_ref().and_then(|tasks| tasks.barrier_query()), deadline, reply)
+            }
             GroupRequest::Status(reply) => {
                 let mut status = local.status(nodes);
                 if let Some(tasks) = &self.tasks {
@@ -324,6 +328,17 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 let _ = reply.send(status);
             }
             GroupRequest::Defragment(reply) => local.engine_requests.push(EngineRequest::Defragment(reply)),
+        }
+    }
+
+    fn deliver_task_responses(&mut self) {
+        if let Some(tasks) = self.tasks.as_mut().filter(|_| !self.local.task_responses.is_empty()) {
+            let mut responses = std::mem::take(&mut self.local.task_responses);
+            tasks.handle_responses(&mut responses, &mut self.local);
+            responses.clear();
+            // Keep the allocation, and the rejections that the call has caused.
+            responses.append(&mut self.local.task_responses);
+            self.local.task_responses = responses;
         }
     }
 

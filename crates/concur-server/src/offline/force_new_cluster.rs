@@ -11,10 +11,10 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
-use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError};
+use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError, state_summary};
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, Strategy, Time};
-use concur_kv::{Kv, Revision, state_summary};
+use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, StateMachine, Strategy, Time};
+use concur_kv::{Kv, Revision};
 use concur_node::join::{JoinRecord, added_namespaces};
 use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive,
@@ -28,6 +28,7 @@ use concur_replica::{
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
+use concur_tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ pub struct RecoveredGroup {
     pub before: Configuration,
     /// The new configuration.
     pub after: Configuration,
-    /// The store's revision after the recovery.
+    /// The store's revision or the tree's zxid after the recovery.
     pub revision: i64,
     /// The revision of the stored state, before the log was replayed.
     pub kept_revision: i64,
@@ -228,15 +229,21 @@ impl<'a> StoppedNode<'a> {
             (None, Some(record)) => record.configuration.clone(),
             (None, None) => return Err(corruption_error(Corrupt::new("the state has no membership"))),
         };
-        let (ordering, kept_revision) = ordering_and_revision(&entries, record).map_err(corruption_error)?;
+        let (ordering, kept_revision) = ordering_and_revision(&before.kind, &entries, record).map_err(corruption_error)?;
         let survivor = Survivor { identity, has_joined, group, find_strategy: self.find_strategy };
         let records = self.records.get(&group).cloned().unwrap_or_default();
-        let (entries, term) = survivor.replay_log(before.clone(), ordering, entries, records).map_err(corruption_error)?;
+        let replayed = if before.kind == concur_tree::KIND {
+            survivor.replay_log(Tree::new(), before.clone(), ordering, entries, records)
+        } else {
+            let store = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
+            survivor.replay_log(store, before.clone(), ordering, entries, records)
+        };
+        let (entries, term) = replayed.map_err(corruption_error)?;
         let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
-        let (_, revision) = ordering_and_revision(&entries, record).map_err(corruption_error)?;
+        let (_, revision) = ordering_and_revision(&before.kind, &entries, record).map_err(corruption_error)?;
         let is_member = configuration.member_by_name(&identity.name).is_some();
         // A namespace that no client has written to may still lack the users that protect it.
-        let is_unfinished = self.hosted.hidden.contains(&group) && revision == Revision::EMPTY.0;
+        let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0;
         if is_unfinished || !is_member && self.uses_directory {
             return Ok(None);
         }
@@ -263,17 +270,22 @@ fn install_state(engine: &mut RedbEngine, group: GroupId, entries: StateEntries,
 }
 
 /// The store's ordering and revision. `record` supplies them for a new namespace that has stored nothing yet.
-fn ordering_and_revision(entries: &[(Bytes, Bytes)], record: Option<&HostedRecord>) -> Result<(concur_kv::Ordering, i64), Corrupt> {
+fn ordering_and_revision(
+    kind: &str,
+    entries: &[(Bytes, Bytes)],
+    record: Option<&HostedRecord>,
+) -> Result<(concur_kv::Ordering, i64), Corrupt> {
     for (key, value) in entries {
         if let Some(key) = machine_key(key)
-            && let Some((ordering, revision)) = state_summary(&key, value)?
+            && let Some(summary) = state_summary(kind, &key, value)?
         {
-            return Ok((ordering, revision.0));
+            return Ok(summary);
         }
     }
     let record = record.filter(|_| entries.iter().all(|(key, _)| machine_key(key).is_none()));
-    let record = record.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
-    Ok(if record.is_per_key { (concur_kv::Ordering::PerKey, 0) } else { (concur_kv::Ordering::Total, Revision::EMPTY.0) })
+    let record = record.ok_or_else(|| Corrupt::new("the state is not that of a key-value store or a tree"))?;
+    let total_revision = if kind == concur_tree::KIND { 0 } else { Revision::EMPTY.0 };
+    Ok(if record.is_per_key { (concur_kv::Ordering::PerKey, 0) } else { (concur_kv::Ordering::Total, total_revision) })
 }
 
 /// The surviving node in one group.
@@ -289,6 +301,7 @@ impl Survivor<'_> {
     /// Applies the log's records to the stored state. Also returns the last term.
     fn replay_log(
         &self,
+        machine: impl StateMachine,
         configuration: Configuration,
         ordering: concur_kv::Ordering,
         entries: StateEntries,
@@ -300,12 +313,11 @@ impl Survivor<'_> {
         let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0)) };
         let is_total_order = strategy.traits.order == Ordering::Total;
         let configuration = if is_total_order { with_sole_voting_weight(configuration, me) } else { configuration };
-        let kv = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
         let wall_ms = logged_ms_of(&entries)?;
         let mut output = Output::default();
         let settings = self.settings(me, &configuration, strategy, ordering);
         let recovered = RecoveredState { records, state_entries: entries };
-        let mut replica = Replica::start(settings, recovered, kv, Time(0), wall_ms, Rng::new(1), &mut output)?;
+        let mut replica = Replica::start(settings, recovered, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
         let mut now = Time(0);
         while now.since(Time(0)) < REPLAY_DURATION || replica.is_applying() {
             replica.offer(Event::RecordsDurable(output.last_ticket));

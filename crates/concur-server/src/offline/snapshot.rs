@@ -12,11 +12,12 @@ use super::residency::{RuleOverrides, check_voters, members_in, override_hint, r
 use super::staging::Staging;
 use super::{
     CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
+    state_summary,
 };
 use crate::options::NodeOptions;
 use bytes::Bytes;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering, ReplicaSet};
-use concur_kv::{Revision, RevisionBump, state_summary};
+use concur_kv::{Revision, RevisionBump};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
@@ -53,7 +54,7 @@ pub struct Summary {
     pub configuration: Configuration,
     /// The store's ordering: "total" or "per-key".
     pub order: &'static str,
-    /// The store's revision.
+    /// The store's revision, or the tree's zxid.
     pub revision: i64,
     /// The timestamp of the last command that the snapshot includes, in milliseconds.
     pub logged_ms: u64,
@@ -119,6 +120,19 @@ impl SnapshotInfo {
         }
     }
 
+    /// The namespace's kind; empty for a store.
+    fn kind(&self) -> &str {
+        match self {
+            Self::Concur(summary) => &summary.configuration.kind,
+            Self::Etcd(_) => "",
+        }
+    }
+
+    /// Whether it has one revision that can be raised. A restored tree raises its zxid by itself.
+    fn has_revision(&self) -> bool {
+        self.kind() != concur_tree::KIND && self.order() == ordering_name(concur_kv::Ordering::Total)
+    }
+
     fn order(&self) -> &'static str {
         match self {
             Self::Concur(summary) => summary.order,
@@ -166,6 +180,8 @@ pub struct Backup {
 pub struct SnapshotOutline {
     /// The [cluster id](Summary::cluster).
     pub cluster: u64,
+    /// The namespace's kind; empty for a store.
+    pub kind: String,
     /// The strategy's name.
     pub strategy: String,
     /// Whether the store is ordered per key.
@@ -213,13 +229,13 @@ impl NamespaceBackup {
             (Ok(_), _) => {
                 Err(OfflineError::Snapshot { path: self.file.clone(), error: damaged_error("it is not the file that the backup lists") })
             }
-            (Err(error), Some(SnapshotOutline { cluster, strategy, is_per_key, allowed_regions })) if !self.file.exists() => {
-                let is_bumped = options.raise > 0 && !is_per_key;
+            (Err(error), Some(SnapshotOutline { cluster, kind, strategy, is_per_key, allowed_regions })) if !self.file.exists() => {
+                let is_bumped = options.raise > 0 && !is_per_key && kind != concur_tree::KIND;
                 let summary = Summary {
                     cluster,
                     node: 0,
                     group: group_id(&self.namespace),
-                    configuration: Configuration { strategy, allowed_regions, ..Configuration::default() },
+                    configuration: Configuration { kind, strategy, allowed_regions, ..Configuration::default() },
                     order: ordering_name(if is_per_key { concur_kv::Ordering::PerKey } else { concur_kv::Ordering::Total }),
                     revision: 0,
                     logged_ms: 0,
@@ -249,7 +265,7 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
     }
     let mut summary = inspect_snapshot(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
     // A store ordered per key has no global revision. `restore` rejects a revision bump that applies to no file.
-    if options.raise > 0 && summary.order == ordering_name(concur_kv::Ordering::Total) {
+    if options.raise > 0 && summary.configuration.kind != concur_tree::KIND && summary.order == ordering_name(concur_kv::Ordering::Total) {
         summary.revision =
             bumped_revision(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
         (summary.hash, summary.is_bumped) = (hash_bytes(summary.hash, &options.raise.to_le_bytes()), true);
@@ -261,7 +277,7 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
 ///
 /// # Errors
 ///
-/// Fails if the stream cannot be read, is not a Concur snapshot of a key-value store, or is corrupt.
+/// Fails if the stream cannot be read, is not a Concur snapshot of a store or a tree, or is corrupt.
 pub fn inspect_snapshot(stream: impl Read) -> Result<Summary, SnapshotError> {
     summarise(stream).map_err(|error| match error {
         SnapshotError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => damaged_error("it is truncated"),
@@ -273,15 +289,20 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
     let mut reader = SnapshotReader::new(&mut stream)?;
     let header = reader.header().clone();
-    let (mut entry_count, mut bytes, mut hash, mut replica_entries, mut store_summary) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new(), None);
+    let (mut entry_count, mut bytes, mut hash, mut replica_entries) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new());
+    let mut summaries = ["store", concur_tree::KIND].map(|kind| (kind, Ok(None)));
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         entry_count += 1;
         bytes += (key.len() + value.len()) as u64;
         hash = hash_bytes(hash_bytes(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
-            store_summary =
-                store_summary.or(state_summary(&key, &value).map_err(|_| damaged_error("the store's summary cannot be decoded"))?);
+            // The entry that names the kind may come later.
+            for (kind, summary) in &mut summaries {
+                if matches!(summary, Ok(None)) {
+                    *summary = state_summary(kind, &key, &value);
+                }
+            }
         }
         if is_replica_key(&key) {
             replica_entries.push((key, value));
@@ -292,7 +313,9 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     }
     let to_read_error = |_: Corrupt| damaged_error("the group's metadata cannot be decoded");
     let configuration = configuration_of(&replica_entries).map_err(to_read_error)?.ok_or_else(|| damaged_error("it has no membership"))?;
-    let (ordering, revision) = store_summary.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store"))?;
+    let summary = summaries.into_iter().find(|(kind, _)| *kind == kind_name(&configuration.kind)).map_or(Ok(None), |(_, summary)| summary);
+    let summary = summary.map_err(|_| damaged_error("the store's summary cannot be decoded"))?;
+    let (ordering, revision) = summary.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store or a tree"))?;
     let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(to_read_error)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
     Ok(Summary {
@@ -301,7 +324,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         group,
         configuration,
         order,
-        revision: revision.0,
+        revision,
         logged_ms,
         entries: entry_count,
         bytes,
@@ -417,7 +440,7 @@ fn unconfigured_group(config: &NodeConfig, namespace: &str, summary: &Summary) -
     Ok(GroupOptions {
         id: group_id(namespace),
         name: namespace.into(),
-        kind: String::new(),
+        kind: summary.configuration.kind.clone(),
         strategy,
         order: if summary.order == ordering_name(concur_kv::Ordering::Total) { Ordering::Total } else { Ordering::Partial },
         quorums: (strategy.quorums)(ReplicaSet::first(config.members.len().min(VOTERS_MAX))),
@@ -459,6 +482,12 @@ fn add_file<'a>(files: &mut Vec<InspectedFile<'a>>, config: &NodeConfig, file: I
     if let Some(first) = files.iter().find(|other| other.id == id) {
         return Err(OfflineError::Twice { first: first.path.to_owned(), second: path.to_owned() });
     }
+    let (found, wanted) = (kind_name(info.kind()), kind_name(&group.kind));
+    if found != wanted {
+        let reason =
+            format!("it holds a {found}, but `{}` is configured as a {wanted}. Configure it with `kind = \"{found}\"`", group.name);
+        return Err(concur_node::io(path.display().to_string())(std::io::Error::new(ErrorKind::InvalidInput, reason)).into());
+    }
     let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
     if info.order() != configured_order {
         let (namespace, found) = (group.name.clone(), info.order());
@@ -477,13 +506,16 @@ fn restore_files(
     placements: &PendingPlacements,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     files.sort_by_key(|file| file.id);
-    let has_total_order = files.iter().any(|file| file.info.order() == ordering_name(concur_kv::Ordering::Total));
-    if let Some(InspectedFile { path, .. }) = files.first().filter(|_| file_options.raise > 0 && !has_total_order) {
+    let has_revision = files.iter().any(|file| file.info.has_revision());
+    if let Some(InspectedFile { path, .. }) = files.first().filter(|_| file_options.raise > 0 && !has_revision) {
         return Err(OfflineError::NotRaised { path: path.to_path_buf() });
     }
     let fingerprint = files.iter().fold(config.link_cluster_id(), |id, file| id.rotate_left(7) ^ file.fingerprint());
+    // Members that were restored with different minimum epochs belong to different clusters, and so reject each other.
+    let fingerprint = if file_options.epoch_min > 0 { hash_bytes(fingerprint, &file_options.epoch_min.to_le_bytes()) } else { fingerprint };
     let staging = Staging::begin(&config.data_dir)?;
-    let restored_namespaces = build_directory(config, staging.path(), restored_cluster_id(fingerprint), &files)?;
+    let cluster = restored_cluster_id(fingerprint);
+    let restored_namespaces = build_directory(config, staging.path(), cluster, &files, Epoch(file_options.epoch_min))?;
     for restored in &restored_namespaces {
         if let Some(record) = hosted.groups.get_mut(&group_id(&restored.namespace)) {
             record.configuration = restored.after.clone();
@@ -503,6 +535,7 @@ fn build_directory(
     root: &Path,
     cluster: u64,
     files: &[InspectedFile<'_>],
+    epoch_min: Epoch,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     let name = &config.members[usize::from(config.me.0)].name;
     let wall_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64;
@@ -523,7 +556,7 @@ fn build_directory(
         let new_configuration = match info {
             SnapshotInfo::Concur(summary) => {
                 let next_configuration = |old_configuration: &Configuration| {
-                    let epoch = Epoch(old_configuration.epoch.0 + FORCED_EPOCH_GAP);
+                    let epoch = Epoch(old_configuration.epoch.0 + FORCED_EPOCH_GAP).max(epoch_min);
                     Configuration {
                         epoch,
                         asked: epoch,
@@ -540,7 +573,9 @@ fn build_directory(
                 install_snapshot(&mut engine, group.id, path, bump.as_ref(), changed_entries)?;
                 new_configuration
             }
-            SnapshotInfo::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, initial_configuration, logged_ms)?,
+            SnapshotInfo::Etcd(summary) => {
+                etcd::install(&mut engine, group.id, path, summary, initial_configuration, epoch_min, logged_ms)?
+            }
         };
         restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: Some(info.clone()), after: new_configuration });
     }
@@ -591,6 +626,10 @@ fn install_snapshot(
     chunk.extend(changed_entries.into_iter().map(|(key, value)| (key, Some(value))));
     engine.install(group, &chunk)?;
     Ok(engine.finish_install(group, &mark)?)
+}
+
+fn kind_name(kind: &str) -> &str {
+    if kind.is_empty() { "store" } else { kind }
 }
 
 fn damaged_error(what: &'static str) -> SnapshotError {

@@ -162,6 +162,7 @@ impl World {
         let request = AdminRequest::CreateNamespace {
             id: GroupId(self.next_id()),
             name: name.into(),
+            kind: String::new(),
             strategy,
             is_per_key,
             spec,

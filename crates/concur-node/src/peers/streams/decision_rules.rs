@@ -39,5 +39,6 @@ fn describe(GroupListing { configuration, is_per_key, .. }: &GroupListing) -> St
         None => "default quorums".into(),
     };
     let order = if *is_per_key { "per-key" } else { "total" };
-    format!("{}, {order} order and {quorums} of {}", configuration.strategy, voters.collect::<Vec<_>>().join(", "))
+    let kind = if configuration.kind.is_empty() { String::new() } else { format!("a {}, ", configuration.kind) };
+    format!("{kind}{}, {order} order and {quorums} of {}", configuration.strategy, voters.collect::<Vec<_>>().join(", "))
 }

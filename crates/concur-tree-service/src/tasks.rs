@@ -1,0 +1,332 @@
+//! `TreeTasks` drives a tree's [`Server`] on the group's thread, and performs its effects.
+
+use crate::connections::Connections;
+use crate::ensemble::Ensemble;
+use crate::handle::{Availability, TreeHandle};
+use crate::link::Input;
+use crate::member::{MemberFacts, MemberView};
+use crate::proposals::Proposals;
+use crate::reconfig::ReconfigJob;
+use bytes::Bytes;
+use concur_core::Time;
+use concur_node::handle::{Answer, GroupStatus};
+use concur_node::{GroupContext, GroupTasks, LocalReplica, Urgency};
+use concur_tree::{Command, JournalPosition, Tree};
+use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, ProposalId, ReconfigError, Reconfiguration, Server};
+use std::cell::Cell;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// The most inputs and frames that are handled before the replica and the other groups get a turn.
+const INPUTS_PER_POLL_MAX: usize = 1024;
+const FRAMES_PER_ROUND_MAX: usize = 1024;
+/// The most frames of one connection that are handled before the next connection's.
+const FRAMES_PER_TURN_MAX: usize = 64;
+/// How often the member's information is rebuilt, for the settings and addresses that change without a step.
+const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct TreeTasks {
+    tree: TreeHandle,
+    server: Server,
+    inputs: mpsc::UnboundedReceiver<(ConnectionId, Input)>,
+    input_buffer: Vec<(ConnectionId, Input)>,
+    effects: Vec<Effect>,
+    connections: Connections,
+    proposals: Proposals,
+    /// At most one reconfiguration.
+    reconfiguration: JoinSet<(ProposalId, Result<(), ReconfigError>)>,
+    /// Makes the driver poll a new reconfiguration.
+    waker: Option<std::task::Waker>,
+    member: MemberView,
+    facts: MemberFacts,
+    info_built_at: Instant,
+    /// The end of the journal when the subscribers were last notified.
+    journal_end: JournalPosition,
+    /// The origin of the server's times.
+    started_at: Instant,
+    warned_at: Option<Instant>,
+    request_timeout: Duration,
+    is_disk_full: Cell<bool>,
+    is_closed: bool,
+}
+
+impl TreeTasks {
+    pub(crate) fn new(
+        tree: TreeHandle,
+        inputs: mpsc::UnboundedReceiver<(ConnectionId, Input)>,
+        context: &GroupContext,
+        local: &LocalReplica<Tree>,
+    ) -> Self {
+        let (machine, request_timeout) = (local.replica().machine(), context.config.request_timeout);
+        Self {
+            server: Server::new(tree.options().server.clone(), machine),
+            tree,
+            inputs,
+            input_buffer: Vec::new(),
+            effects: Vec::new(),
+            connections: Connections::default(),
+            proposals: Proposals::new(local, request_timeout),
+            reconfiguration: JoinSet::new(),
+            waker: None,
+            member: MemberView::new(context),
+            facts: MemberFacts::default(),
+            info_built_at: Instant::now(),
+            journal_end: machine.journal_end(),
+            started_at: Instant::now(),
+            warned_at: None,
+            request_timeout,
+            is_disk_full: Cell::new(false),
+            is_closed: false,
+        }
+    }
+
+    /// The driver's time may predate a long wait for the log, and the server must not vouch for a session by an old time.
+    fn now(&self) -> Time {
+        Time(self.started_at.elapsed().as_nanos() as u64)
+    }
+
+    fn handle_input(&mut self, id: ConnectionId, input: Input, now: Time, local: &mut LocalReplica<Tree>) {
+        match input {
+            Input::Opened(..) if self.is_closed => {}
+            Input::Opened(link, peer) => {
+                self.connections.insert(id, link);
+                self.server.handle_connect(id, *peer, now, &mut self.effects);
+            }
+            Input::Frames(batch) => self.connections.push_batch(id, batch),
+            Input::FourLetterWord(word) if self.connections.contains(id) => self.answer_word(id, word, now, local),
+            Input::FourLetterWord(_) => {}
+            Input::Drained => self.connections.handle_drained(id),
+            Input::Closed => {
+                self.connections.handle_socket_closed(id);
+                self.disconnect_if_finished(id);
+            }
+        }
+        self.perform_effects(now, local);
+    }
+
+    fn answer_word(&mut self, id: ConnectionId, word: [u8; 4], now: Time, local: &mut LocalReplica<Tree>) {
+        let mut info = self.build_info(local);
+        self.member.add_figures(&mut info, local);
+        self.set_info(info, now, local);
+        let text = self.server.four_letter_word(word, local.replica().machine(), now);
+        self.connections.send(id, text.into());
+        self.connections.remove(id);
+        self.server.handle_disconnect(id);
+    }
+
+    fn disconnect_if_finished(&mut self, id: ConnectionId) {
+        if self.connections.remove_if_finished(id) {
+            self.server.handle_disconnect(id);
+        }
+    }
+
+    /// Whether requests may be handled. A stopping replica would refuse their commands, which closes connections that await replies.
+    fn accepts_requests(&self) -> bool {
+        self.proposals.has_room() && self.facts.availability != Availability::Stopping
+    }
+
+    fn serve_connections(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
+        let mut frame_count = 0;
+        while frame_count < FRAMES_PER_ROUND_MAX
+            && self.accepts_requests()
+            && let Some(id) = self.connections.begin_turn()
+        {
+            let turn_end = frame_count + FRAMES_PER_TURN_MAX;
+            while frame_count < turn_end
+                && self.proposals.has_room()
+                && let Some(frame) = self.connections.next_frame(id)
+            {
+                frame_count += 1;
+                self.server.handle_frame(id, frame, local.replica().machine(), now, &mut self.effects);
+                self.perform_effects(now, local);
+            }
+            self.connections.end_turn(id);
+            self.disconnect_if_finished(id);
+        }
+    }
+
+    fn perform_effects(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
+        while !self.effects.is_empty() {
+            let mut effects = std::mem::take(&mut self.effects);
+            effects.drain(..).for_each(|effect| self.perform(effect, now, local));
+            if self.effects.is_empty() {
+                self.effects = effects;
+            }
+        }
+        self.proposals.submit_held(self.is_disk_full.get(), local);
+    }
+
+    fn perform(&mut self, effect: Effect, now: Time, local: &mut LocalReplica<Tree>) {
+        match effect {
+            Effect::Send { connection, frame } => {
+                if !self.connections.send(connection, frame) {
+                    self.server.handle_disconnect(connection);
+                    self.warn(&"the client does not read its replies and events", local);
+                }
+            }
+            Effect::Close { connection, reason } => {
+                self.connections.remove(connection);
+                self.log_close(reason, local);
+            }
+            Effect::Propose { id, command, connection } => self.proposals.push(id, command, connection, local),
+            Effect::PauseReading(connection) => self.connections.set_paused(connection, true),
+            Effect::ResumeReading(connection) => self.connections.set_paused(connection, false),
+            Effect::Reconfigure { id, .. } if !self.reconfiguration.is_empty() => {
+                self.server.handle_reconfigured(id, Err(ReconfigError::InProgress), local.replica().machine(), now, &mut self.effects)
+            }
+            Effect::Reconfigure { id, request } => self.start_reconfiguration(id, request, local),
+        }
+    }
+
+    fn start_reconfiguration(&mut self, id: ProposalId, request: Reconfiguration, local: &LocalReplica<Tree>) {
+        let job = ReconfigJob {
+            tree: self.tree.clone(),
+            request,
+            ensemble: Ensemble::of(local, self.tree.options()),
+            configuration: local.replica().settings().configuration.clone(),
+            published_epoch: local.replica().machine().ensemble_epoch().unwrap_or(0),
+            timeout: self.request_timeout,
+        };
+        self.reconfiguration.spawn(async move { (id, job.run().await) });
+        self.waker.iter().for_each(std::task::Waker::wake_by_ref);
+    }
+
+    /// Warns of the reasons that an operator can remedy.
+    fn log_close(&mut self, reason: CloseReason, local: &LocalReplica<Tree>) {
+        use CloseReason::{Idle, NotServing, SessionClosed, SessionExpired, SessionMoved, Shutdown};
+        match reason {
+            SessionClosed | SessionExpired | SessionMoved | NotServing | Shutdown | Idle { .. } => {
+                tracing::debug!(namespace = local.name(), "closed a ZooKeeper connection: {reason}")
+            }
+            _ => self.warn(&reason, local),
+        }
+    }
+
+    fn warn(&mut self, reason: &dyn std::fmt::Display, local: &LocalReplica<Tree>) {
+        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL) {
+            return tracing::debug!(namespace = local.name(), "closed a ZooKeeper connection: {reason}");
+        }
+        self.warned_at = Some(Instant::now());
+        tracing::warn!(namespace = local.name(), "closed a ZooKeeper connection: {reason}");
+    }
+
+    fn build_info(&mut self, local: &LocalReplica<Tree>) -> MemberInfo {
+        (self.facts, self.info_built_at) = (MemberFacts::of(local), local.now());
+        self.tree.set_availability(if self.is_closed { Availability::Stopping } else { self.facts.availability });
+        self.member.info(self.facts, !self.is_closed && self.proposals.len() > 0, &self.tree, local)
+    }
+
+    fn set_info(&mut self, info: MemberInfo, now: Time, local: &mut LocalReplica<Tree>) {
+        if info != *self.server.member() {
+            self.server.set_member(info, local.replica().machine(), now, &mut self.effects);
+            self.perform_effects(now, local);
+        }
+    }
+}
+
+impl GroupTasks<Tree> for TreeTasks {
+    fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<Tree>) -> bool {
+        self.waker.get_or_insert_with(|| cx.waker().clone());
+        let mut inputs = std::mem::take(&mut self.input_buffer);
+        let _ = self.inputs.poll_recv_many(cx, &mut inputs, INPUTS_PER_POLL_MAX);
+        let (mut has_work, now) = (!inputs.is_empty(), self.now());
+        inputs.drain(..).for_each(|(id, input)| self.handle_input(id, input, now, local));
+        self.input_buffer = inputs;
+        if let Poll::Ready(Some(Ok((id, result)))) = self.reconfiguration.poll_join_next(cx) {
+            has_work = true;
+            self.server.handle_reconfigured(id, result, local.replica().machine(), now, &mut self.effects);
+            self.perform_effects(now, local);
+        }
+        if has_work {
+            self.serve_connections(now, local);
+        }
+        has_work
+    }
+
+    fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, local: &mut LocalReplica<Tree>) {
+        let (now, machine) = (self.now(), local.replica().machine());
+        for (tag, response) in responses.drain(..) {
+            self.proposals.finish(ProposalId(tag));
+            match response {
+                Ok(reply) => self.server.handle_reply(ProposalId(tag), reply.body, machine, now, &mut self.effects),
+                Err(_) => self.server.handle_refusal(ProposalId(tag), now, &mut self.effects),
+            }
+        }
+        self.server.after_apply(machine, now, &mut self.effects);
+        self.perform_effects(now, local);
+    }
+
+    fn after_step(&mut self, local: &mut LocalReplica<Tree>) {
+        let (now, machine) = (self.now(), local.replica().machine());
+        if std::mem::replace(&mut self.journal_end, machine.journal_end()) != self.journal_end {
+            self.tree.notify_subscribers();
+        }
+        self.server.after_apply(machine, now, &mut self.effects);
+        self.perform_effects(now, local);
+        let is_stale = local.now().saturating_duration_since(self.info_built_at) >= MEMBER_REFRESH_INTERVAL;
+        if is_stale || local.is_stopping() || MemberFacts::of(local) != self.facts {
+            let info = self.build_info(local);
+            self.set_info(info, now, local);
+        }
+        self.serve_connections(now, local);
+    }
+
+    fn tick(&mut self, local: &mut LocalReplica<Tree>, _wall_ms: u64) {
+        let now = self.now();
+        self.server.tick(local.replica().machine(), now, &mut self.effects);
+        self.perform_effects(now, local);
+    }
+
+    fn needs_ticks(&self, _local: &LocalReplica<Tree>) -> bool {
+        self.server.needs_ticks() || self.proposals.len() > 0
+    }
+
+    fn has_pending_work(&self) -> bool {
+        self.connections.has_turns() && self.accepts_requests()
+    }
+
+    fn fill_status(&self, machine: &Tree, status: &mut GroupStatus) {
+        let statistics = machine.statistics();
+        (status.revision, status.storage_used_bytes) = (machine.zxid().0, statistics.used_bytes);
+        // Applied changes may not have reached the file yet.
+        status.storage_bytes = self.member.state_file_bytes().max(status.storage_used_bytes);
+        status.gauges.extend([
+            ("tree_zxid", status.revision),
+            ("tree_nodes", statistics.node_count),
+            ("tree_ephemeral_nodes", statistics.ephemeral_count),
+            ("tree_sessions", statistics.session_count),
+            ("tree_used_bytes", statistics.used_bytes),
+            ("tree_soft_quota_violations", machine.soft_quota_violations()),
+            ("zookeeper_connections", self.connections.len() as u64),
+            ("zookeeper_watches", self.server.statistics().watch_count as u64),
+            ("zookeeper_pending_commands", self.proposals.len() as u64),
+            ("zookeeper_unsent_bytes", self.tree.output_bytes() as u64),
+        ]);
+        status.warnings.extend(self.tree.port_state().error.clone());
+    }
+
+    fn needs_space(&self, command: &Bytes) -> bool {
+        Command::needs_space(command)
+    }
+
+    fn urgency(&self, command: &Bytes) -> Urgency {
+        if Command::is_critical(command) { Urgency::Critical } else { Urgency::Normal }
+    }
+
+    fn set_disk_full(&self, is_full: bool) {
+        self.is_disk_full.set(is_full);
+    }
+
+    fn close(&mut self) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            self.tree.set_availability(Availability::Stopping);
+            self.tree.notify_subscribers();
+            // Every effect would close a connection.
+            self.server.close_all(&mut Vec::new());
+            self.connections.clear();
+        }
+    }
+}
