@@ -6,7 +6,7 @@ use crate::metrics::Call;
 use crate::wait_queue::{RETRY_DELAY, open_watch, watch_changes};
 use crate::{Etcd, RequestContext, kv_error_status, per_key, rejection_status, unexpected_reply};
 use concur_core::Footprint;
-use concur_kv::lock::{Acquisition, Claim, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::full_read_footprint;
@@ -58,10 +58,8 @@ impl Locks for Etcd {
 
     async fn close_session(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Done> {
         let (caller, request) = Caller::split(self, request);
-        match self.execute(Command::LeaseRevoke { id: LeaseId(request.lease) }, &caller.context().await?).await {
-            Err(status) if status.message() != KvError::LeaseNotFound.text() => Err(status),
-            _ => Ok(Response::new(pb::Done {})),
-        }
+        caller.close_session(LeaseId(request.lease)).await?;
+        Ok(Response::new(pb::Done {}))
     }
 
     async fn acquire(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
@@ -71,7 +69,11 @@ impl Locks for Etcd {
 
     async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
         let (caller, request) = Caller::split(self, request);
-        caller.release(&parse_claim(request.name, request.lease, request.mode, request.limit)?).await?;
+        let claim = parse_claim(request.name, request.lease, request.mode, request.limit)?;
+        // A release that names the wrong mode must not succeed and leave the lock held.
+        for claim in caller.find_other_claims(&claim).await?.into_iter().chain([claim]) {
+            caller.release(&claim).await?;
+        }
         Ok(Response::new(pb::Done {}))
     }
 
@@ -136,13 +138,18 @@ struct Caller {
 }
 
 /// Withdraws a claim when its call is cancelled. A claim that holds its lock stays: a retry may have returned it.
-struct CancelGuard(Option<(Caller, Claim)>);
+struct CancelGuard {
+    caller: Caller,
+    call: AcquireCall,
+    is_armed: bool,
+}
 
 impl Drop for CancelGuard {
     fn drop(&mut self) {
-        if let (Some((caller, claim)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+        if let (true, Ok(runtime)) = (self.is_armed, tokio::runtime::Handle::try_current()) {
+            let (caller, call) = (self.caller.clone(), self.call.clone());
             // If this fails, the entry ends with its lease.
-            runtime.spawn(async move { caller.run(claim.name(), claim.withdraw()).await });
+            runtime.spawn(async move { caller.run(call.claim().name(), call.cancel()).await });
         }
     }
 }
@@ -166,12 +173,15 @@ impl Caller {
             Acquisition::new(claim.clone(), request.value)
         };
         let deadline = request.wait_ms.map(|wait_ms| Instant::now() + Duration::from_millis(wait_ms.into()));
-        let mut guard = CancelGuard(Some((self.clone(), claim.clone())));
-        let result = self.run_acquisition(acquisition, &claim, LeaseId(request.lease), deadline).await;
-        // After a transient error the claim keeps its place, for the client's retry.
-        if result.as_ref().err().is_none_or(|status| matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)) {
-            guard.0 = None;
+        if let Some(other) = self.find_other_claims(&claim).await?.first() {
+            let mode = other.mode();
+            let message = format!("concur: the session has claimed this lock as {mode}, and would wait for itself; release it first");
+            return Err(Status::failed_precondition(message));
         }
+        let mut guard = CancelGuard { caller: self.clone(), call: AcquireCall::new(acquisition), is_armed: true };
+        let result = self.run_acquisition(&mut guard.call, &claim, deadline).await;
+        // After a transient error the claim keeps its place, for the client's retry.
+        guard.is_armed = result.as_ref().is_err_and(|status| !matches!(status.code(), Code::Unavailable | Code::ResourceExhausted));
         let Some(sequencer) = result? else { return Ok(pb::AcquireResponse::default()) };
         let (epoch, revision) = sequencer.token();
         Ok(pb::AcquireResponse {
@@ -182,18 +192,16 @@ impl Caller {
         })
     }
 
-    async fn run_acquisition(
-        &self,
-        mut acquisition: Acquisition,
-        claim: &Claim,
-        lease: LeaseId,
-        deadline: Option<Instant>,
-    ) -> Result<Option<Sequencer>, Status> {
+    async fn run_acquisition(&self, call: &mut AcquireCall, claim: &Claim, deadline: Option<Instant>) -> Result<Option<Sequencer>, Status> {
         loop {
-            let (reply, epoch) = self.run(claim.name(), acquisition.request()).await?;
-            match acquisition.advance(&reply, epoch) {
+            let (reply, epoch) = self.run(claim.name(), call.request()).await?;
+            let Some(progress) = call.advance(&reply, epoch) else {
+                self.require_live_lease(claim.lease()).await?;
+                return Err(Status::aborted("concur: the claim was released while this call waited; acquire again to join the queue"));
+            };
+            match progress {
                 Progress::Continue => {}
-                Progress::Held(sequencer) => return self.require_live_lease(lease).await.map(|()| Some(sequencer)),
+                Progress::Held(sequencer) => return self.require_live_lease(claim.lease()).await.map(|()| Some(sequencer)),
                 Progress::LimitConflict(limit) => {
                     self.release(claim).await?;
                     return Err(Status::failed_precondition(format!("concur: the lock's holders use the limit {limit}; use the same")));
@@ -202,7 +210,7 @@ impl Caller {
                     let remaining_time = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
                     if !remaining_time.is_zero() {
                         self.wait_for_change(wakeup, remaining_time).await;
-                    } else if self.run(claim.name(), claim.withdraw()).await?.0.succeeded {
+                    } else if self.run(claim.name(), call.time_out()).await?.0.succeeded {
                         return Ok(None);
                     }
                 }
@@ -216,6 +224,33 @@ impl Caller {
         match self.etcd.query(query, Level::Strong, &self.context().await?).await? {
             Answer::Lease(lease) if lease.ttl_s >= 0 => Ok(()),
             _ => Err(kv_error_status(KvError::LeaseNotFound)),
+        }
+    }
+
+    /// The session's claims on the same name in other modes.
+    async fn find_other_claims(&self, claim: &Claim) -> Result<Vec<Claim>, Status> {
+        if self.etcd.is_per_key() {
+            return Ok(Vec::new());
+        }
+        let search = ClaimSearch::new(claim.name().clone(), claim.lease());
+        let (reply, _) = self.run(claim.name(), search.request()).await?;
+        Ok(search.claims(&reply).into_iter().filter(|other| other != claim).collect())
+    }
+
+    /// Shared and counted locks are released first, because the key of a jointly held lock does not end with a lease.
+    async fn close_session(&self, id: LeaseId) -> Result<(), Status> {
+        let query = Query::LeaseTimeToLive { id, keys: true, now_ms: crate::lease::now_ms() };
+        // A failure here must not keep the session open. It can only leave that key behind, as an expiry does.
+        if let Ok(Answer::Lease(lease)) = self.etcd.query(query, Level::Strong, &self.context().await?).await {
+            for claim in lease.keys.iter().filter_map(|key| Claim::from_joint_entry(key, id)) {
+                if self.release(&claim).await.is_err() {
+                    break;
+                }
+            }
+        }
+        match self.etcd.execute(Command::LeaseRevoke { id }, &self.context().await?).await {
+            Err(status) if status.message() != KvError::LeaseNotFound.text() => Err(status),
+            _ => Ok(()),
         }
     }
 

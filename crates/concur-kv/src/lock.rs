@@ -9,6 +9,10 @@
 //!
 //! Every transaction here is idempotent, so it may be repeated after an unknown outcome, or arrive late.
 
+mod service;
+
+pub use service::{AcquireCall, ClaimSearch};
+
 use crate::{
     Compare, DeleteRange, KeyValue, LeaseId, Op, OpReply, Put, RangeAnswer, RangeQuery, Relation, Revision, SortOrder, SortTarget, Target,
     Txn, TxnReply,
@@ -75,6 +79,11 @@ impl Claim {
         &self.name
     }
 
+    /// The lease of the claim.
+    pub fn lease(&self) -> LeaseId {
+        self.lease
+    }
+
     /// The mode of the claim.
     pub fn mode(&self) -> LockMode {
         self.mode
@@ -83,16 +92,7 @@ impl Claim {
     /// Releases the lock, or leaves its queue. Follow it with [`cleanup`](Self::cleanup).
     pub fn release(&self) -> Txn {
         let free_name = when(vec![compare(&self.name, Target::Lease(self.lease))], vec![delete(&self.name)], vec![]);
-        when(vec![], vec![delete(&self.entry_key()), Op::Txn(free_name)], vec![])
-    }
-
-    /// Leaves the queue, unless the claim holds the lock. The transaction succeeds unless it does.
-    pub fn withdraw(&self) -> Txn {
-        let is_waiting = match self.mode {
-            LockMode::Exclusive => Compare { relation: Relation::NotEqual, ..compare(&self.name, Target::Lease(self.lease)) },
-            _ => Compare { relation: Relation::Less, ..compare(&self.entry_key(), Target::Version(2)) },
-        };
-        when(vec![is_waiting], vec![delete(&self.entry_key())], vec![])
+        when(vec![], [self.delete_entry(), vec![Op::Txn(free_name)]].concat(), vec![])
     }
 
     /// Frees `NAME` if its last joint holder has left. An exclusive claim needs no cleanup.
@@ -101,6 +101,17 @@ impl Claim {
         let has_no_holder = Compare { key, range_end, relation: Relation::Less, target: Target::Version(2) };
         let txn = when(vec![compare(&self.name, Target::Value(JOINT_VALUE)), has_no_holder], vec![delete(&self.name)], vec![]);
         (self.mode != LockMode::Exclusive).then_some(txn)
+    }
+
+    fn is_waiting(&self) -> Compare {
+        match self.mode {
+            LockMode::Exclusive => Compare { relation: Relation::NotEqual, ..compare(&self.name, Target::Lease(self.lease)) },
+            _ => Compare { relation: Relation::Less, ..compare(&self.entry_key(), Target::Version(2)) },
+        }
+    }
+
+    fn delete_entry(&self) -> Vec<Op> {
+        vec![delete(&self.entry_key()), delete(&self.repetition_key())]
     }
 
     /// The key whose last write took the lock.

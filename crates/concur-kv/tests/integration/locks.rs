@@ -1,6 +1,6 @@
 //! The rules of locks, on a store without replication.
 
-use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::lock::{AcquireCall, Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Command, Config, Kv, LeaseId, Reply, Txn, TxnReply};
 use std::num::NonZeroU32;
 
@@ -62,10 +62,12 @@ fn release_wakes_one_of_a_thousand_waiters_and_waiting_writes_nothing() {
         let kv = &mut Kv::new(Config::default());
         let mut queue: Vec<_> = (1..=1000 + holders as i64).map(|lease| Contender::join(kv, "n", mode, lease)).collect();
         assert_eq!(queue.iter().filter(|contender| contender.sequencer().is_some()).count(), holders);
+        let revision = kv.revision();
         for waiter in &mut queue[holders..] {
             assert!(waiter.acquisition.request().is_read_only());
+            waiter.resume(kv);
         }
-        queue[holders].resume(kv);
+        assert_eq!(kv.revision(), revision, "reading the queue again leads to no write");
         for round in 0..3 {
             queue[round].release(kv);
             let woken: Vec<_> = (0..queue.len()).filter(|&index| queue[index].is_woken(kv)).collect();
@@ -107,6 +109,48 @@ fn other_limit_is_refused_and_nested_names_are_independent() {
     assert!(Contender::join(kv, "a/2", LockMode::Exclusive, 30).sequencer().is_some());
     assert!(Contender::join(kv, "a", counted(2), 31).sequencer().is_some());
     assert_eq!(Contender::join(kv, "a", counted(3), 32).progress, Progress::LimitConflict(NonZeroU32::new(2).unwrap()));
+}
+
+/// Runs a call until it waits, holds the lock or finds its entry removed.
+fn run_call(kv: &mut Kv, call: &mut AcquireCall) -> Option<Progress> {
+    loop {
+        let txn = call.request();
+        match call.advance(&run(kv, txn), 1) {
+            Some(Progress::Continue) => {}
+            progress => return progress,
+        }
+    }
+}
+
+#[test]
+fn abandoned_call_neither_removes_nor_revives_the_entry_of_its_repetition() {
+    for mode in [LockMode::Exclusive, LockMode::Shared, counted(1)] {
+        let kv = &mut Kv::new(Config::default());
+        let holder = Contender::join(kv, "n", LockMode::Exclusive, 1);
+        kv.execute(&Command::LeaseGrant { id: LeaseId(2), ttl_s: 60 }, 0);
+        let claim = Claim::new("n".into(), mode, LeaseId(2));
+        let [mut first, mut second, mut third] = [(); 3].map(|()| AcquireCall::new(Acquisition::new(claim.clone(), "".into())));
+        assert!(matches!(run_call(kv, &mut first), Some(Progress::Wait(_))));
+        let mut follower = Contender::join(kv, "n", LockMode::Exclusive, 3);
+        assert!(matches!(run_call(kv, &mut second), Some(Progress::Wait(_))));
+        run(kv, first.cancel());
+        run(kv, first.time_out());
+        holder.release(kv);
+        follower.resume(kv);
+        assert!(follower.sequencer().is_none(), "{mode}");
+        assert!(matches!(run_call(kv, &mut second), Some(Progress::Held(_))), "{mode}");
+
+        run(kv, claim.release());
+        assert_eq!(run_call(kv, &mut first), None, "{mode}");
+        assert!(matches!(run_call(kv, &mut third), Some(Progress::Wait(_))));
+        let revision = kv.revision();
+        run(kv, first.cancel());
+        assert_eq!(kv.revision(), revision, "the new entry belongs to another call");
+        run(kv, third.cancel());
+        follower.resume(kv);
+        follower.release(kv);
+        assert!(Contender::join(kv, "n", LockMode::Exclusive, 4).sequencer().is_some(), "{mode}");
+    }
 }
 
 #[test]
