@@ -1,5 +1,6 @@
 //! `concur lock` and `concur elect`: run a command while holding a lock.
 
+mod login;
 mod supervisor;
 mod watchdog;
 
@@ -11,8 +12,9 @@ use crate::output::escape_bytes;
 use crate::store::{NamespaceArgs, NativeStore};
 use clap::Args;
 use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer};
+use login::Login;
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::num::NonZeroU32;
 use std::time::Duration;
 use supervisor::Signals;
@@ -21,6 +23,11 @@ use supervisor::Signals;
 const BUSY_CODE: i32 = 75;
 /// The exit code if the lock may have been lost while the command ran.
 const LOST_CODE: i32 = 76;
+/// The exit codes if the command cannot be executed or does not exist, as in a shell.
+const NOT_EXECUTABLE_CODE: i32 = 126;
+const NOT_FOUND_CODE: i32 = 127;
+/// The delay before an observer retries a failed read.
+const OBSERVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long an interrupted waiter gives its lease's revocation, which runs in the background.
 const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
 
@@ -97,8 +104,8 @@ impl LockArgs {
                 return if is_held { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, "the sequencer no longer holds its lock")) };
             }
             let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
-            let acquisition = native.store().acquire(self.name.unwrap_or_default(), self.holder.options().with_mode(mode));
-            self.holder.run(&native, acquisition).await
+            let name = self.name.unwrap_or_default();
+            self.holder.run(&native, &name, native.store().acquire(name.clone(), self.holder.options().with_mode(mode))).await
         })
     }
 }
@@ -108,14 +115,30 @@ impl ElectArgs {
         block_on(async {
             let native = self.holder.open().await?;
             if !self.observe {
-                return self.holder.run(&native, native.store().campaign(self.name, self.value, self.holder.options())).await;
+                let campaign = native.store().campaign(self.name.clone(), self.value, self.holder.options());
+                return self.holder.run(&native, &self.name, campaign).await;
             }
-            let mut observer = native.store().observe(self.name);
+            let mut observer = native.store().observe(self.name.clone());
+            let mut leader = native.map_client_error(observer.next().await).await?;
             loop {
-                let leader = native.map_client_error(observer.next().await).await?;
                 if writeln!(std::io::stdout(), "{}", leader.map_or("(no leader)".into(), |leader| escape_bytes(&leader.value))).is_err() {
                     return Ok(());
                 }
+                let mut has_warned = false;
+                // An observer runs for as long as the election matters, so it outlasts outages and its auth token.
+                leader = loop {
+                    match observer.next().await {
+                        Ok(leader) => break leader,
+                        Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                            print_message(
+                                MessageKind::Warning,
+                                &format!("cannot read the leader, which may have changed; retrying: {error}"),
+                            );
+                        }
+                        Err(_) => tokio::time::sleep(OBSERVE_RETRY_DELAY).await,
+                    }
+                    self.holder.login(&native, &self.name).refresh().await;
+                };
             }
         })
     }
@@ -132,11 +155,17 @@ impl HolderArgs {
         options
     }
 
-    async fn run(&self, native: &NativeStore, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
+    fn login<'a>(&'a self, native: &'a NativeStore, name: &'a str) -> Login<'a> {
+        let namespace = self.namespace.namespace.as_deref().unwrap_or_default();
+        Login { connect: &self.connect, namespace, store: native.store(), name, ttl: self.ttl }
+    }
+
+    async fn run(&self, native: &NativeStore, name: &str, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
         let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot run the command: {error}"));
         let mut signals = Signals::listen().map_err(io_failure)?;
+        let login = self.login(native, name);
         let result = tokio::select! {
-            result = acquisition => Ok(result),
+            result = login.maintain_during(acquisition) => Ok(result),
             signal = signals.next() => Err(signal),
         };
         let lock = match result {
@@ -149,13 +178,18 @@ impl HolderArgs {
                 return from_exit_code(128 + signal.as_raw());
             }
         };
-        let outcome = supervisor::run(&self.command, &lock, self.lock_delay, &mut signals).await;
+        let outcome = login.maintain_during(supervisor::run(&self.command, &lock, self.lock_delay, &mut signals)).await;
+        login.refresh().await;
         if let Err(error) = lock.release().await {
             print_message(MessageKind::Warning, &format!("cannot release the lock, so it ends with its lease: {error}"));
         }
-        match outcome.map_err(io_failure)? {
-            Some(code) => from_exit_code(code),
-            None => fail(LOST_CODE, "the lock was not renewed in time and may be lost, so the command was ended"),
+        match outcome {
+            Ok(Some(code)) => from_exit_code(code),
+            Ok(None) => fail(LOST_CODE, "the lock was not renewed in time and may be lost, so the command was ended"),
+            Err(error) => {
+                let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND_CODE } else { NOT_EXECUTABLE_CODE };
+                fail(code, &format!("cannot run {}: {error}", self.command.first().cloned().unwrap_or_default().display()))
+            }
         }
     }
 }

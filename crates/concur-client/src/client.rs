@@ -179,6 +179,15 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
+    /// Replaces [`Options::token`] for this client and its clones. Leases and locks that outlast an auth token need a new one to renew.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Options`] if the token contains invalid characters.
+    pub fn set_auth_token(&self, token: &str) -> Result<(), ClientError> {
+        self.inner.members.set_auth_token(token)
+    }
+
     /// Applies a command to the namespace's state machine exactly once, even if the client has to resend it.
     ///
     /// # Errors

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The token that a lock's holder presents to the protected resource. Every later holder of the same lock has a larger token. This also
-/// holds across a restore from a snapshot, for up to a thousand reconfigurations after the snapshot.
+/// holds across a restore from a snapshot, if the restored cluster starts in an epoch that the old one never reached: by default a thousand
+/// after the snapshot's. A second restore from the same snapshot therefore needs `--min-epoch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken {
     /// The epoch in which the lock was held.
@@ -300,7 +301,13 @@ impl Store {
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
                 Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => has_queue = false,
-                Err(error @ LockError::Client(_)) => return Err(error),
+                Err(LockError::Client(error)) => {
+                    // A program that exits on this error would end a revocation in the background, and block the queue for a time to live.
+                    if !is_transient(&error) {
+                        let _ = contender.leave().await;
+                    }
+                    return Err(error.into());
+                }
                 Err(error) => {
                     contender.leave().await?;
                     return Err(error);
@@ -320,14 +327,17 @@ impl Store {
 
     async fn run_acquisition(&self, mut acquisition: Acquisition, deadline: Option<Instant>) -> Result<Sequencer, LockError> {
         let remaining_time = || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let mut was_accepted = false;
         loop {
             let reply = match self.txn(acquisition.request()).await {
-                Err(ClientError::NotDone(_) | ClientError::Unknown(_)) if !remaining_time().is_zero() => {
+                // An auth token that has ended may be replaced. If it is not, the lease ends the wait.
+                Err(error) if !remaining_time().is_zero() && (is_transient(&error) || (was_accepted && is_token_rejected(&error))) => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 result => result?,
             };
+            was_accepted = true;
             match acquisition.advance(&reply.value, reply.stamp.epoch) {
                 Progress::Continue => {}
                 Progress::Held(sequencer) => return Ok(sequencer),
@@ -355,6 +365,17 @@ impl LockError {
             Self::Client(error) => error,
             error => ClientError::Refused(error.to_string()),
         }
+    }
+}
+
+fn is_transient(error: &ClientError) -> bool {
+    matches!(error, ClientError::NotDone(_) | ClientError::Unknown(_))
+}
+
+fn is_token_rejected(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused(reason) => reason.contains("invalid auth token"),
+        error => matches!(error, ClientError::Store(KvError::AuthOldRevision)),
     }
 }
 

@@ -27,19 +27,25 @@ pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 /// Adds the auth token and the client's region, if there are any, to each request.
 #[derive(Debug, Clone)]
 pub(crate) struct TokenInterceptor {
-    token: Option<MetadataValue<Ascii>>,
+    token: Arc<Mutex<Option<MetadataValue<Ascii>>>>,
     region: Option<MetadataValue<Ascii>>,
 }
 
 impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in [("token", &self.token), (concur_measure::REGION_HEADER, &self.region)] {
+        let token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+        for (name, value) in [("token", &*token), (concur_measure::REGION_HEADER, &self.region)] {
             if let Some(value) = value {
                 request.metadata_mut().insert(name, value.clone());
             }
         }
         Ok(request)
     }
+}
+
+fn parse_token(token: &str) -> Result<Option<MetadataValue<Ascii>>, ClientError> {
+    let token = Some(token).filter(|token| !token.is_empty()).map(str::parse).transpose();
+    token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))
 }
 
 /// The channel to one node. It connects lazily, and reconnects after a failure.
@@ -94,8 +100,7 @@ impl MemberChannels {
         if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
-        let token = Some(&options.token).filter(|token| !token.is_empty()).map(|token| token.parse()).transpose();
-        let token = token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))?;
+        let token = Arc::new(Mutex::new(parse_token(&options.token)?));
         let region = options.region.parse().ok().filter(|_| concur_measure::is_region_label(options.region.as_bytes()));
         if region.is_none() && !options.region.is_empty() {
             return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
@@ -105,6 +110,11 @@ impl MemberChannels {
             options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
         Ok(Self { endpoints, rotation, interceptor })
+    }
+
+    pub(crate) fn set_auth_token(&self, token: &str) -> Result<(), ClientError> {
+        *self.interceptor.token.lock().unwrap_or_else(PoisonError::into_inner) = parse_token(token)?;
+        Ok(())
     }
 
     pub(crate) fn candidates(&self) -> Vec<Arc<NodeChannel>> {

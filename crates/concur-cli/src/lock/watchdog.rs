@@ -17,9 +17,8 @@ pub(super) const KILL_MARGIN: Duration = Duration::from_millis(200);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(crate) fn run() -> CliResult {
-    let usage_failure = || Failure::new(ExitStatus::UsageError, "only `concur lock` and `concur elect` start the watchdog");
     if getpgrp() != getpid() {
-        return Err(usage_failure());
+        return Err(Failure::new(ExitStatus::UsageError, "only `concur lock` and `concur elect` start the watchdog"));
     }
     block_on(async {
         let _ignored_signals = Signals::listen().map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
@@ -28,7 +27,8 @@ pub(crate) fn run() -> CliResult {
             std::io::stdin().lines().map_while(|line| parse_deadlines(&line.ok()?)).try_for_each(|times| sender.send(times))
         });
         let _ = writeln!(std::io::stdout());
-        let (mut terminate_at, mut kill_at) = deadlines.recv().map_err(|_| usage_failure())?;
+        // The parent starts the command only after it has sent the first line.
+        let Ok((mut terminate_at, mut kill_at)) = deadlines.recv() else { return Ok(()) };
         let mut is_terminating = false;
         while now() < kill_at {
             if now() >= terminate_at && !std::mem::replace(&mut is_terminating, true) {
