@@ -94,7 +94,7 @@ pub(crate) struct NewMemberArgs {
     strategy: Option<String>,
 }
 
-// The flags that set the revision at which the restored store continues.
+// The flags that set the revision and the epoch at which the restored store continues.
 #[derive(Debug, Args)]
 pub(crate) struct BumpRevisionArgs {
     /// Increase the revision by this amount, so that clients never see a revision twice
@@ -106,10 +106,19 @@ pub(crate) struct BumpRevisionArgs {
         hide_default_value = true,
         requires = "mark_compacted"
     )]
-    pub(crate) bump_revision: u64,
+    bump_revision: u64,
     /// Mark all revisions before the bumped revision as compacted, which cancels old watches
     #[arg(long, env = "CONCUR_MARK_COMPACTED", requires = "bump_revision")]
     mark_compacted: bool,
+    /// Start in this epoch or a later one, so that locks' fencing tokens exceed those of the old cluster
+    #[arg(long, env = "CONCUR_MIN_EPOCH", value_name = "EPOCH")]
+    min_epoch: Option<u32>,
+}
+
+impl BumpRevisionArgs {
+    pub(crate) fn file_options(&self) -> FileOptions {
+        FileOptions { raise: self.bump_revision, epoch_min: self.min_epoch.map_or(0, u64::from), ..FileOptions::default() }
+    }
 }
 
 // The flags that change the residency rules of the restored namespaces.
@@ -186,7 +195,7 @@ impl SnapshotStatusArgs {
 
 impl RestoreArgs {
     fn run(self) -> CliResult {
-        let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.bump_args.bump_revision };
+        let file_options = FileOptions { skip_hash: self.skip_hash_check, ..self.bump_args.file_options() };
         let overrides = self.rule_args.to_overrides();
         let member = self
             .new_member
@@ -195,8 +204,8 @@ impl RestoreArgs {
     }
 }
 
-const RESTORE_NEXT_STEPS: &str =
-    "next: restore every other member from the same files, then start all of them with `concur serve` and the same members\n";
+const RESTORE_NEXT_STEPS: &str = "next: restore every other member from the same files, then start all of them with `concur serve` and the same members\n\
+    note: if the old cluster reached this epoch, as after an earlier restore, locks' fencing tokens go back; restore with --min-epoch above its epoch\n";
 
 /// A member whose data directory has been created.
 pub(crate) struct RestoredMember {
@@ -292,7 +301,7 @@ impl RecoverArgs {
     }
 }
 
-fn offline_failure(error: RunError) -> Failure {
+pub(crate) fn offline_failure(error: RunError) -> Failure {
     let exit_status = match &error {
         RunError::Offline(OfflineError::Node(error)) if error.is_etcd_directory() => ExitStatus::InvalidInput,
         RunError::Offline(OfflineError::Node(_)) | RunError::Node { .. } | RunError::Io { .. } => ExitStatus::Failure,

@@ -9,7 +9,6 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use concur::offline::FileOptions;
 use concur_client::directory::{ClusterView, NamespaceView, RegionRule};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -192,7 +191,7 @@ impl BackupRestoreArgs {
     fn run(self) -> CliResult {
         let mut backup = manifest::read(&self.directory)?;
         backup.rule_overrides = self.rule_args.to_overrides();
-        let file_options = FileOptions { raise: self.bump_args.bump_revision, ..FileOptions::default() };
+        let file_options = self.bump_args.file_options();
         let member = self.new_member.restore_with(|system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;
             restored.warnings.iter().for_each(|warning| print_message(MessageKind::Warning, warning));

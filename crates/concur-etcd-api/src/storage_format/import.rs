@@ -64,6 +64,9 @@ pub struct FileOptions {
     /// The amount to bump the revision by. All earlier revisions are compacted, so that no client sees a known revision with different
     /// contents.
     pub raise: u64,
+    /// The lowest epoch in which a restored namespace starts. Fencing tokens begin with the epoch, so this keeps them above those of a
+    /// cluster that the file knows nothing about.
+    pub epoch_min: u64,
 }
 
 /// A summary of an etcd snapshot file.

@@ -35,16 +35,13 @@ pub(super) fn install(
     path: &Path,
     summary: &EtcdSummary,
     initial_configuration: Configuration,
+    epoch_min: Epoch,
     logged_ms: u64,
 ) -> Result<Configuration, OfflineError> {
+    let epoch = Epoch(FORCED_EPOCH_GAP).max(epoch_min);
     // Never reuse a term that a client has seen from etcd.
-    let new_configuration = Configuration {
-        epoch: Epoch(FORCED_EPOCH_GAP),
-        asked: Epoch(FORCED_EPOCH_GAP),
-        history: Epoch(FORCED_EPOCH_GAP),
-        term_base: summary.term.max(FORCED_EPOCH_GAP),
-        ..initial_configuration
-    };
+    let new_configuration =
+        Configuration { epoch, asked: epoch, history: epoch, term_base: summary.term.max(FORCED_EPOCH_GAP), ..initial_configuration };
     let failure = |failure| match failure {
         InstallError::File(error) => OfflineError::Etcd { path: path.to_owned(), error },
         InstallError::Engine(error) => error.into(),

@@ -59,7 +59,7 @@ fn read_buckets(file: &[u8]) -> Result<(), BoltError> {
 }
 
 fn import(file: &[u8], raise: u64) -> bool {
-    let Ok(state) = import_etcd_file(file, FileOptions { skip_hash: true, raise }) else { return false };
+    let Ok(state) = import_etcd_file(file, FileOptions { skip_hash: true, raise, ..FileOptions::default() }) else { return false };
     store::check_state(Ordering::Total, state).expect("an imported store loads");
     true
 }
