@@ -1,5 +1,8 @@
 //! Locks and elections on real processes: the client library, the lock service, and `concur lock`.
 
+mod fencing;
+mod service;
+
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use concur_client::kv::{Command as StoreCommand, Compare, Op, Put, RangeQuery, Relation, Target, Txn};
 use concur_client::{Level, LockError, LockMode, LockOptions, LockState, Options, Store};
@@ -184,6 +187,7 @@ async fn command_gets_the_sequencer_and_signals_and_its_exit_code_is_returned() 
     cli(&cluster, &["lock", "n", "--shared", "--wait-time", "0", "--", "true"]).assert_fails_with(75, &["held by another"]);
     let sequencer = lock.sequencer().to_string();
     lock.release().await.unwrap();
+    cli(&cluster, &["lock", "n", "--", "./no-such-program"]).assert_fails_with(127, &["cannot run ./no-such-program"]);
     cli(&cluster, &["lock", "--check", &sequencer]).assert_fails_with(1, &["no longer"]);
     let script = "trap 'exit 9' INT; echo started >&2; while :; do sleep 0.05; done";
     let mut parent =
@@ -193,7 +197,31 @@ async fn command_gets_the_sequencer_and_signals_and_its_exit_code_is_returned() 
     assert_eq!(parent.wait_for_exit().code(), Some(9));
 }
 
-/// Each round stops or kills a holder. Its token then arrives late at a resource, as a request that was delayed in the network would.
+#[tokio::test]
+async fn holder_and_waiter_outlast_their_auth_tokens() {
+    let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
+    cluster.put(0, "ready", "").await;
+    for arguments in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
+        cli(&cluster, arguments).assert_success();
+    }
+    let start_command = |name: &str, script: &str| {
+        let mut command = cli(&cluster, &["lock", "n", "--ttl", "600", "--user", "root:secret", "--", "sh", "-c", script]);
+        Process::start(&mut command, cluster.dir().file(name).as_ref())
+    };
+    let mut holder = start_command("holder.log", "trap 'exit 0' INT; echo started >&2; while :; do sleep 0.05; done");
+    holder.wait_for_log("started");
+    let mut waiter = start_command("waiter.log", "true");
+    cluster.wait_for("the waiter to join", || {
+        (cli(&cluster, &["get", "n/", "--prefix", "--user", "root:secret"]).assert_success().matches("n/").count() == 2).then_some(())
+    });
+    // Setting a password ends the user's tokens.
+    cli(&cluster, &["user", "passwd", "root:secret", "--user", "root:secret"]).assert_success();
+    holder.signal(Signal::INT);
+    assert!(holder.wait_for_exit().success() && !holder.log().contains("cannot release"), "{}", holder.log());
+    assert!(waiter.wait_for_exit().success(), "{}", waiter.log());
+}
+
+/// Each round stops or kills a holder, whose command the watchdog must then end.
 #[test]
 fn stopped_holder_is_ended_and_its_token_is_rejected() {
     let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).start_all();

@@ -75,6 +75,7 @@ fn protogen_command(subcommand: &str) -> Command {
 fn install_tools() -> Result<()> {
     tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
     tools::ruff()?;
+    tools::mypy()?;
     tools::debian_etcd().map(drop)
 }
 
@@ -98,6 +99,7 @@ fn lint_scripts() -> Result<()> {
     tools::require(&["shellcheck"])?;
     command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
     command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).run()?;
+    command(tools::mypy()?).args(["--strict", "--no-error-summary", "--cache-dir", "/dev/null", "examples/locks/lock.py"]).run()?;
     println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
     Ok(())
 }

@@ -56,17 +56,29 @@ pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
     let binary = target_path(&format!("released/{commit}/concur"));
     if !binary.exists() {
         println!("building commit {commit}");
-        let tree = checkout(commit)?;
-        // Without the commit's own profiles nothing is optimised, which builds in a third of the time.
-        let mut manifest: toml::Table = crate::shell::read_file(&tree.join("Cargo.toml"))?.parse()?;
-        manifest.remove("profile");
-        std::fs::write(tree.join("Cargo.toml"), manifest.to_string())?;
-        let mut build =
-            command_line("cargo build --locked -q --bin concur --config profile.dev.debug=false --config profile.dev.incremental=false");
-        build.arg("--target-dir").arg(build_dir()).current_dir(tree).run()?;
+        build_in(&checkout(commit)?, "--bin concur")?;
         std::fs::rename(build_dir().join("debug/concur"), &binary)?;
     }
     Ok(binary)
+}
+
+/// Builds `tests/released/lock_client.rs` as a program of the released `concur-client`, and returns its path.
+pub(crate) fn build_lock_client() -> Result<PathBuf> {
+    let tree = checkout(PROGRAMS_COMMIT)?;
+    let programs = tree.join("crates/concur-client/src/bin");
+    std::fs::create_dir_all(&programs)?;
+    std::fs::copy(repository_root().join("tests/released/lock_client.rs"), programs.join("lock_client.rs"))?;
+    build_in(&tree, "--package concur-client --bin lock_client")?;
+    Ok(build_dir().join("debug/lock_client"))
+}
+
+fn build_in(tree: &Path, targets: &str) -> Result<()> {
+    // Without the commit's own profiles nothing is optimised, which builds in a third of the time.
+    let mut manifest: toml::Table = crate::shell::read_file(&tree.join("Cargo.toml"))?.parse()?;
+    manifest.remove("profile");
+    std::fs::write(tree.join("Cargo.toml"), manifest.to_string())?;
+    let mut build = command_line("cargo build --locked -q --config profile.dev.debug=false --config profile.dev.incremental=false");
+    build.args(targets.split(' ')).arg("--target-dir").arg(build_dir()).current_dir(tree).run()
 }
 
 /// Builds code that was written against released commits with the current crates, and runs some of it.
