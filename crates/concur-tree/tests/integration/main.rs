@@ -1,0 +1,8 @@
+//! Tests of the tree through its public interface.
+
+mod access;
+mod expiry;
+mod harness;
+mod properties;
+mod stored_state;
+mod writes;
