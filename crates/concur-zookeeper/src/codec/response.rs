@@ -17,7 +17,7 @@ pub struct ReplyHeader {
     pub xid: i32,
     /// The server's zxid when it executed the request.
     pub zxid: i64,
-    /// The error code. A reply has a body only if it is 0.
+    /// The error code. A reply has a result only if it is 0.
     pub error: i32,
 }
 

@@ -4,7 +4,7 @@ use super::connection::Connection;
 use super::context::Context;
 use super::digest_md5;
 use super::handshake::PASSWORD_BYTES;
-use crate::codec::{Response, code};
+use crate::codec::{ReplyHeader, Response, code};
 use crate::{CloseReason, Peer, ServerConfig};
 use concur_tree::Identity;
 use std::net::IpAddr;
@@ -32,7 +32,7 @@ enum SaslStep {
 impl Authentication {
     pub(super) fn new(peer: &Peer, config: &ServerConfig) -> Self {
         let mut auth = Self { identities: Vec::new(), is_sufficient: config.required_auth_schemes.is_empty(), sasl: SaslStep::Challenge };
-        auth.insert(Identity::new("ip", &format_address(peer.address.ip())), false, config);
+        auth.insert(Identity::new("ip", format_address(peer.address.ip())), false, config);
         if let Some(subject) = &peer.certificate_subject {
             auth.insert(Identity::new("x509", subject), config.x509_super_user.as_ref() == Some(subject), config);
         }
@@ -122,7 +122,9 @@ impl Connection {
         if stays_open {
             return self.reply(xid, 0, Ok(Response::Token(None)), context);
         }
-        self.reply(xid, 0, Err(if is_required { code::AUTHENTICATION_REQUIRED } else { code::AUTH_FAILED }), context)?;
+        // Unlike other errors, this one has a body. The Java client reads a token without looking at the error code.
+        let error = if is_required { code::AUTHENTICATION_REQUIRED } else { code::AUTH_FAILED };
+        self.send(Response::Token(None).encode(ReplyHeader { xid, zxid: 0, error }), context)?;
         Err(if is_kerberos { CloseReason::KerberosUnsupported } else { CloseReason::AuthFailed })
     }
 }

@@ -167,7 +167,10 @@ fn to_multi_write(request: Request) -> Option<(i32, Write)> {
     };
     match request {
         Request::CreateTtl { create, ttl_ms } if has_ttl(create.flags) => Some((opcode::CREATE2, to_ttl_create(create, ttl_ms))),
-        Request::Create(create) | Request::CreateTtl { create, .. } => by_flags(create, opcode::CREATE),
+        Request::CreateTtl { create, .. } => {
+            by_flags(create, opcode::CREATE).or(Some((opcode::CREATE, Write::Invalid(TreeError::BadArguments))))
+        }
+        Request::Create(create) => by_flags(create, opcode::CREATE),
         Request::Create2(create) | Request::CreateContainer(create) => by_flags(create, opcode::CREATE2),
         Request::Delete { path, version } => Some((opcode::DELETE, Write::Delete { path, version })),
         Request::SetData { path, data, version } => Some((opcode::SET_DATA, Write::SetData { path, data, version })),

@@ -102,6 +102,8 @@ fn a_multi_reports_each_operation() {
     let expected = vec![MultiResult::Error(-101), success(opcode::GET_CHILDREN, Response::Names(Vec::new()))];
     assert_eq!(member.request(client, reads), Ok(Response::Multi(expected)));
     assert_eq!(member.request(client, Request::Multi(vec![create("/d"), get("/a", false)])), Err(-5));
+    let unknown_flags = Request::Multi(vec![Request::CreateTtl { create: node("/d", 9), ttl_ms: 5 }]);
+    assert_eq!(member.request(client, unknown_flags), Ok(Response::Multi(vec![MultiResult::Error(-8)])));
 }
 
 #[test]

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use concur_core::wire::Wire;
 use concur_core::{StateMachine, Time};
 use concur_tree::{Acl, Command, Identity, NodeKind, Operation, Tree, Write};
-use concur_zookeeper::codec::{ConnectRequest, ConnectResponse, Create, EventKind, ReplyHeader, Request, Response, WatchEvent, xid};
+use concur_zookeeper::codec::{
+    ConnectRequest, ConnectResponse, Create, EventKind, ReplyHeader, Request, Response, WatchEvent, opcode, xid,
+};
 use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, Reconfiguration, Server, ServerConfig};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -179,7 +181,8 @@ impl Member {
             let (xid, opcode) = pending.pop_front().expect("a reply has a request");
             assert_eq!(header.xid, xid);
             let response = Response::decode(&frame, opcode).unwrap().1;
-            assert_eq!(response.encode(header).slice(4..), frame);
+            let body = if opcode == opcode::SASL && header.error != 0 { &Response::Token(None) } else { &response };
+            assert_eq!(body.encode(header).slice(4..), frame);
             (header.zxid, Message::Reply(if header.error == 0 { Ok(response) } else { Err(header.error) }))
         };
         frames.drain(..).map(decode).collect()
