@@ -24,6 +24,8 @@
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
 //! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
 //!
+//! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
+//!
 //! Each read specifies its [`Freshness`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
 //! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
 //! from local memory.
@@ -44,10 +46,12 @@ mod lease;
 mod lock;
 mod members;
 mod nearest;
+pub mod recipes;
 mod retry;
 mod session;
 mod store;
 mod token_tracker;
+pub mod tree;
 mod watch;
 
 pub use aliases::*;

@@ -31,6 +31,20 @@ pub fn connection_id() -> u64 {
     with_current_task(|task| task.connection.id).unwrap_or(0)
 }
 
+/// The verified facts about the other end of a client connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClientOrigin {
+    /// The IP address; `None` for a Unix socket.
+    pub ip: Option<std::net::IpAddr>,
+    /// The subject of the client's certificate, if the listener authenticates clients by certificate.
+    pub certificate_subject: Option<String>,
+}
+
+/// The origin of the current connection.
+pub fn client_origin() -> ClientOrigin {
+    with_current_task(|task| task.connection.origin.get().cloned()).flatten().unwrap_or_default()
+}
+
 /// Makes `future` count against the current connection's share, for when it runs as a task of its own.
 pub fn request_task<F: Future>(future: F) -> impl Future<Output = F::Output> {
     inherit_connection(Class::Request, future)

@@ -57,7 +57,7 @@ use crate::authority_repair::AuthorityRepairStream;
 use crate::header_timeout::HeaderTimeout;
 use crate::metered_stream::MeteredStream;
 use crate::ping_limit::PingLimiter;
-use crate::scheduling::{Class, ClientConnection, Scheduler, set_class};
+use crate::scheduling::{Class, ClientConnection, ClientOrigin, Scheduler, set_class};
 use crate::threads::ClientThreads;
 
 /// The number of connections above [`ServeLimits::connections_max`] that receive an error instead of being closed immediately.
@@ -304,6 +304,10 @@ impl Connection {
             },
         };
         drop(self.handshake_permit);
+        if let Some(connection) = ClientConnection::current() {
+            let ip = Some(self.remote_address.ip()).filter(|ip| !ip.is_unspecified());
+            connection.origin.get_or_init(|| ClientOrigin { ip, certificate_subject: name.as_ref().and_then(|_| stream.peer_subject()) });
+        }
         set_class(Class::Request);
         let Some(stream) = self.interceptor.intercept(stream).await else { return };
         let client = ClientInfo { is_encrypted: matches!(stream, Stream::Tls(_)), name };

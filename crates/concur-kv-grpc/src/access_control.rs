@@ -7,7 +7,7 @@
 //! Anybody can administer an open cluster, and so could move, copy or remove any of its namespaces. Another namespace can therefore be
 //! protected only while the cluster is ([`AccessControl::authorize_auth_switch`]). An earlier release, a restore or an embedding program
 //! can still leave a protected namespace in an open cluster. Its `root` then stands in for the operator
-//! ([`AccessControl::authorize_in_open_cluster`]).
+//! ([`AccessControl::authorize_in_open_cluster`]). So does the *superuser* of a namespace of another kind, such as a tree.
 
 use crate::namespaces::Namespaces;
 use crate::status::{auth_status, kv_error_status, rejection_status};
@@ -68,6 +68,8 @@ pub struct AccessControl {
     pub authenticator: Arc<Authenticator>,
     /// The timeout of each check.
     pub timeout: Duration,
+    /// Whether the current client is a group's superuser; `None` if the group has none.
+    pub is_superuser: fn(&GroupEntry, &Credentials) -> Option<bool>,
 }
 
 /// Whether a group is a store with auth enabled, as of this node's applied state.
@@ -110,6 +112,10 @@ impl AccessControl {
 
     /// Authorises an administrative call to a namespace.
     pub async fn authorize_admin(&self, group: &GroupEntry, credentials: &Credentials, scope: AdminScope) -> Result<(), Status> {
+        let is_superuser = (self.is_superuser)(group, credentials);
+        if is_superuser == Some(true) && scope != AdminScope::Node {
+            return Ok(());
+        }
         let primary = self.namespaces.primary();
         let authorize_own_root = || self.authorize(group, credentials, Requirement::Root);
         if self.store_with_auth(group).await.is_some() {
@@ -126,6 +132,7 @@ impl AccessControl {
             self.store_with_auth(&primary).await;
         }
         let problem = match self.protection().await {
+            Protection::Open if is_superuser == Some(false) => return Err(superuser_required(group)),
             Protection::Open => {
                 if scope == AdminScope::Node {
                     self.authorize_in_open_cluster(credentials).await?;
@@ -141,8 +148,11 @@ impl AccessControl {
     }
 
     /// Authorises a call that would need the operator if the cluster were protected. It needs `root` of every protected namespace, and
-    /// normally there is none.
+    /// normally there is none. It also needs the superuser of every group on this node that has one.
     pub async fn authorize_in_open_cluster(&self, credentials: &Credentials) -> Result<(), Status> {
+        if let Some(group) = self.namespaces.groups.all().iter().find(|group| (self.is_superuser)(group, credentials) == Some(false)) {
+            return Err(superuser_required(group));
+        }
         for name in self.namespaces.directory.survey_protection(Level::Eventual, PROTECTION_QUERY_TIMEOUT).await.protected {
             let rule =
                 format!("the namespace `{name}` is protected but the primary namespace is open, so this call needs `root` of `{name}`");
@@ -243,6 +253,10 @@ impl AccessControl {
         }
         store.serving_state().auth().is_enabled().then_some(store)
     }
+}
+
+fn superuser_required(group: &GroupEntry) -> Status {
+    Status::permission_denied(format!("this call needs the super user of the namespace `{}`; pass --digest USER:PASSWORD", group.name))
 }
 
 fn name_list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {

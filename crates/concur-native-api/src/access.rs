@@ -1,6 +1,7 @@
 //! Authentication and authorisation for the native API.
 //!
-//! A store checks its calls once its auth is enabled. Other state machines accept all clients. A request cannot specify its own user: it
+//! A store checks its calls once its auth is enabled. A tree checks its ACLs, and other state machines accept all clients.
+//! A request cannot specify its own user: it
 //! runs as the user that its token identifies. [`AccessControl`](concur_kv_grpc::AccessControl) has the rules for administrative calls.
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use concur_peers::Change;
 use tonic::{Request, Status};
 
 use super::NativeFrontend;
+use crate::tree_access::tree_of;
 use concur_kv_grpc::{AdminScope, Protection};
 pub(super) use concur_kv_grpc::{Requirement, is_auth_enabled};
 use concur_kv_service::StoreHandle;
@@ -88,9 +90,13 @@ impl NativeFrontend {
         credentials: &Credentials,
         command: Bytes,
     ) -> Result<Bytes, Status> {
+        if let Some(tree) = tree_of(group) {
+            return Box::pin(self.tree_command(tree, credentials, &command)).await;
+        }
         if store_of(group).is_none() {
             return Ok(command);
         }
+        reject_tree_request(group, &command)?;
         if let Some(command) = decode_administrative(&command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
@@ -108,9 +114,13 @@ impl NativeFrontend {
 
     /// Attaches the user's identity to a client's query.
     pub(super) async fn authenticated_query(&self, group: &GroupEntry, credentials: &Credentials, query: Bytes) -> Result<Bytes, Status> {
+        if let Some(tree) = tree_of(group) {
+            return Box::pin(self.tree_query(tree, credentials, &query)).await;
+        }
         if store_of(group).is_none() {
             return Ok(query);
         }
+        reject_tree_request(group, &query)?;
         concur_kv::query_with_account(&self.shared.access.identify(group, credentials).await?, &query).ok_or_else(embedded_user_error)
     }
 }
@@ -121,6 +131,13 @@ fn decode_administrative(command: &Bytes) -> Option<Box<Command>> {
         return None;
     }
     Command::from_bytes(command).ok().filter(|command| matches!(command, Command::Auth(_) | Command::SetQuota { .. })).map(Box::new)
+}
+
+fn reject_tree_request(store: &GroupEntry, body: &Bytes) -> Result<(), Status> {
+    if concur_tree::native::is_request(body) {
+        return Err(Status::invalid_argument(format!("the namespace `{}` is a key-value store, not a tree", store.name)));
+    }
+    Ok(())
 }
 
 fn embedded_user_error() -> Status {

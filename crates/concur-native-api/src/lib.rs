@@ -17,6 +17,8 @@
 //! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
 //! disk, so in a protected cluster some calls require the `root` of the primary namespace ([`AdminScope`]).
 //!
+//! A tree takes no raw commands or queries: this frontend builds them, with the identities that it has verified (`tree_access`).
+//!
 //! A read specifies its level, and a [`ReadToken`] if the level needs one. The response's stamp has the level served, which is weaker only
 //! if the request allows degrading, and a token that also covers this response.
 //!
@@ -32,9 +34,12 @@ mod probe;
 mod service;
 mod snapshot;
 mod summaries;
+mod tree_access;
+mod tree_watch;
 mod watch;
 
 pub use service::NativeService;
+pub use tree_access::is_tree_superuser;
 
 use access::{Requirement, is_auth_enabled, store_of};
 

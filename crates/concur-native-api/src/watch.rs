@@ -5,6 +5,8 @@
 
 use super::NativeFrontend;
 use super::access::store_of;
+use crate::tree_access::tree_of;
+use crate::tree_watch::TreeWatch;
 use concur_core::GroupId;
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_service::auth::Credentials;
@@ -24,7 +26,7 @@ const WATCHES_MAX: usize = 1024;
 /// The maximum number of replies queued for the client, across all watches of a stream.
 const REPLIES_MAX: usize = 64;
 
-type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
+pub(crate) type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 
 /// Serves one watch stream.
 pub(super) fn serve(
@@ -94,6 +96,15 @@ impl WatchSession {
             return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
         let group = self.find_group(&create)?;
+        if let Some(tree) = tree_of(&group) {
+            let identities = self.frontend.identify_in_tree(tree, &self.credentials).await.map_err(|status| match status.code() {
+                tonic::Code::Unavailable => EndReason::RetryElsewhere(status.message().to_owned()),
+                _ => EndReason::Final(status.message().to_owned()),
+            })?;
+            let watch = TreeWatch::new(&create, group.id, tree.clone(), identities, self.frontend.shared.request_timeout)?;
+            self.watches.insert(create.id, self.tasks.spawn(bulk_task(watch.run(self.replies.clone()))));
+            return Ok(());
+        }
         let Some(store) = store_of(&group) else {
             return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
         };
@@ -136,14 +147,14 @@ impl WatchSession {
 }
 
 /// Why a watch ended.
-enum EndReason {
+pub(crate) enum EndReason {
     /// The watch ended for the given reason, and a retry would not help.
     Final(String),
     /// The watch ended on this node; another node may serve it.
     RetryElsewhere(String),
 }
 
-fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
+pub(crate) fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
     let (reason, can_retry_elsewhere) = match end_reason {
         EndReason::Final(reason) => (reason, false),
         EndReason::RetryElsewhere(reason) => (reason, true),

@@ -77,7 +77,8 @@ impl Frontend for ClientFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
         let FrontendContext { config, identity, name, groups, directory, monitor, tasks, close_signal, .. } = context;
         let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
-        let access = Arc::new(AccessControl { namespaces, authenticator: self.authenticator.clone(), timeout: config.request_timeout });
+        let (authenticator, is_superuser) = (self.authenticator.clone(), concur_native_api::is_tree_superuser);
+        let access = Arc::new(AccessControl { namespaces, authenticator, timeout: config.request_timeout, is_superuser });
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
         let etcd =
             Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, monitor.clone(), self.rules, request_budget.clone()));

@@ -38,6 +38,8 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     pub(crate) id: u64,
+    /// Set after the TLS handshake, before the first request.
+    pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
     intake: Mutex<Intake>,
@@ -57,7 +59,8 @@ pub(super) fn with_current_task<T>(f: impl FnOnce(&TaskContext) -> T) -> Option<
 impl ClientConnection {
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-        Arc::new(Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), scheduler, account: Mutex::default(), intake: Mutex::default() })
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Self { id, origin: std::sync::OnceLock::new(), scheduler, account: Mutex::default(), intake: Mutex::default() })
     }
 
     /// The connection of the current task.

@@ -1,0 +1,119 @@
+//! Turns a client's request to a tree into a command or a query with the identities that this node has verified.
+//!
+//! A request has no place for identities or sessions ([`concur_tree::native`]), and a tree accepts nothing else. The client's identities
+//! are those that it would have on the ZooKeeper port: its IP address, its certificate's subject, and its credential. The operator of a
+//! protected cluster is the superuser of every tree.
+
+use crate::NativeFrontend;
+use crate::access::Requirement;
+use bytes::Bytes;
+use concur_core::Wire;
+use concur_http::scheduling::{ClientOrigin, client_origin};
+use concur_kv_grpc::Protection;
+use concur_kv_service::auth::Credentials;
+use concur_node::GroupEntry;
+use concur_tree::native::{decode_request, parse_digest_token};
+use concur_tree::{Command, Identity, Operation, Query};
+use concur_tree_service::{ServerConfig, TreeHandle};
+use tonic::{Code, Status};
+
+/// The longest credential. Its user name is copied into every command.
+const CREDENTIAL_BYTES_MAX: usize = 1024;
+
+pub(crate) fn tree_of(group: &GroupEntry) -> Option<&TreeHandle> {
+    group.service()
+}
+
+/// Whether the current client is a tree's superuser; `None` if the group is not a tree, or has none.
+pub fn is_tree_superuser(group: &GroupEntry, credentials: &Credentials) -> Option<bool> {
+    let config = &tree_of(group)?.options().server;
+    let has_superuser = config.super_digest.is_some()
+        || config.x509_super_user.is_some()
+        || config.sasl_users.0.keys().any(|user| config.sasl_super_users.contains(user));
+    has_superuser.then(|| verify_identities(config, client_origin(), credentials).contains(&Identity::superuser()))
+}
+
+impl NativeFrontend {
+    pub(crate) async fn tree_command(&self, tree: &TreeHandle, credentials: &Credentials, request: &Bytes) -> Result<Bytes, Status> {
+        let Some(operation @ (Operation::Write(_) | Operation::Multi(_))) = decode_request(request) else {
+            return Err(wrong_request_error());
+        };
+        check_size(tree, request)?;
+        Ok(Command::Native { identities: self.identify_in_tree(tree, credentials).await?, operation }.to_bytes())
+    }
+
+    pub(crate) async fn tree_query(&self, tree: &TreeHandle, credentials: &Credentials, request: &Bytes) -> Result<Bytes, Status> {
+        let Some(Operation::Read(read)) = decode_request(request) else { return Err(wrong_request_error()) };
+        Ok(Query { identities: self.identify_in_tree(tree, credentials).await?, read }.to_bytes())
+    }
+
+    /// Returns the client's identities, once this member serves the tree.
+    pub(crate) async fn identify_in_tree(&self, tree: &TreeHandle, credentials: &Credentials) -> Result<Vec<Identity>, Status> {
+        let config = &tree.options().server;
+        let mut identities = verify_identities(config, client_origin(), credentials);
+        if self.is_operator(credentials).await? {
+            identities.push(Identity::superuser());
+        }
+        let schemes = &config.required_auth_schemes;
+        if !schemes.is_empty() && !identities.iter().any(|it| schemes.contains(&it.scheme) || *it == Identity::superuser()) {
+            return Err(Status::unauthenticated(format!("this tree requires authentication by {}", schemes.join(" or "))));
+        }
+        let wait_result = tokio::time::timeout(self.shared.request_timeout, tree.wait_until_serving()).await;
+        wait_result.map_err(|_| Status::unavailable("this member does not serve the tree yet: it is joining, or has no quorum"))?;
+        Ok(identities)
+    }
+
+    async fn is_operator(&self, credentials: &Credentials) -> Result<bool, Status> {
+        let names_store_user = match &credentials.token {
+            Some(token) => parse_digest_token(token).is_none(),
+            None => credentials.common_name.is_some(),
+        };
+        if !names_store_user {
+            return Ok(false);
+        }
+        let Protection::Local(primary) = self.shared.access.protection().await else { return Ok(false) };
+        match self.authorize(&primary, credentials, Requirement::Root).await {
+            Ok(()) => Ok(true),
+            // Without a token, the certificate may be meant for the tree alone.
+            Err(status) if status.code() == Code::PermissionDenied || credentials.token.is_none() => Ok(false),
+            Err(status) => Err(status),
+        }
+    }
+}
+
+fn verify_identities(config: &ServerConfig, origin: ClientOrigin, credentials: &Credentials) -> Vec<Identity> {
+    let mut identities = Vec::from_iter(origin.ip.map(|ip| Identity::new("ip", ip.to_string())));
+    let mut is_superuser = false;
+    // A gateway's certificate identifies none of its clients.
+    if let Some(subject) = origin.certificate_subject.filter(|_| credentials.common_name.is_some()) {
+        is_superuser |= config.x509_super_user.as_ref() == Some(&subject);
+        identities.push(Identity::new("x509", subject));
+    }
+    let credential = credentials.token.as_deref().and_then(parse_digest_token);
+    if let Some(credential) = credential.filter(|credential| credential.len() <= CREDENTIAL_BYTES_MAX) {
+        let digest = Identity::digest(&credential);
+        is_superuser |= config.super_digest.as_ref() == Some(&digest.id);
+        // Comparing hashes keeps the time of the comparison from revealing the password.
+        let user = credential.split_once(':').map_or("", |(user, _)| user);
+        if config.sasl_users.0.get(user).is_some_and(|password| Identity::digest(&format!("{user}:{password}")) == digest) {
+            is_superuser |= config.sasl_super_users.iter().any(|name| name == user);
+            identities.push(Identity::new("sasl", user));
+        }
+        identities.push(digest);
+    }
+    identities.extend(is_superuser.then(Identity::superuser));
+    identities
+}
+
+/// A larger node would make ZooKeeper's clients drop their connection when they read it.
+fn check_size(tree: &TreeHandle, request: &Bytes) -> Result<(), Status> {
+    let (size, limit) = (request.len(), tree.options().server.frame_bytes_max);
+    if size > limit {
+        return Err(Status::invalid_argument(format!("the request has {size} bytes, but the tree's limit is {limit} (jute.maxbuffer)")));
+    }
+    Ok(())
+}
+
+fn wrong_request_error() -> Status {
+    Status::invalid_argument("the namespace is a tree, and this is not a request of a tree's client; use `concur ls` and `concur tree`")
+}

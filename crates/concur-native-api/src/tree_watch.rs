@@ -1,0 +1,130 @@
+//! Watches of a subtree, served from the tree's journal.
+//!
+//! An event's key is a path, its revision is a zxid, and its value says whether the node was created or changed. A watch reads the
+//! journal at its client's pace, and holds no queue. If it falls behind the journal, it ends as a compacted watch of a store does.
+
+use crate::watch::{EndReason, ReplySender, end_reply};
+use bytes::Bytes;
+use concur_core::{Footprint, GroupId};
+use concur_node::handle::{Level, MemberState, Refused};
+use concur_proto::concur::v1 as pb;
+use concur_tree::native::{CHANGED_EVENT, CREATED_EVENT};
+use concur_tree::{Identity, JournalEvent, Permissions, Tree, Zxid, validate_path};
+use concur_tree_service::TreeHandle;
+use pb::watch_event::Kind;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often an idle watch checks that its member still follows the group.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// One watch of a node and its descendants.
+pub(crate) struct TreeWatch {
+    id: u64,
+    group: GroupId,
+    tree: TreeHandle,
+    filter: Arc<EventFilter>,
+    /// The events up to this zxid are sent or not wanted; `None` until a watch of new events has begun.
+    sent_zxid: Option<Zxid>,
+    timeout: Duration,
+}
+
+struct EventFilter {
+    root: String,
+    identities: Vec<Identity>,
+}
+
+impl TreeWatch {
+    pub(crate) fn new(
+        create: &pb::WatchCreate,
+        group: GroupId,
+        tree: TreeHandle,
+        identities: Vec<Identity>,
+        timeout: Duration,
+    ) -> Result<Self, EndReason> {
+        let root = std::str::from_utf8(&create.key).ok().filter(|path| validate_path(path).is_ok());
+        let root = root.ok_or_else(|| EndReason::Final("the namespace is a tree, so the key must be a path such as /app".into()))?;
+        let filter = Arc::new(EventFilter { root: root.into(), identities });
+        Ok(Self { id: create.id, group, tree, filter, sent_zxid: create.revision.checked_sub(1).map(Zxid), timeout })
+    }
+
+    /// Sends events until either side ends.
+    pub(crate) async fn run(mut self, replies: ReplySender) {
+        let mut changes = self.tree.subscribe();
+        // The first read is linearizable, so the watch begins after every write that preceded it.
+        let mut level = Level::Strong;
+        let last_reply = loop {
+            changes.mark_unchanged();
+            let (filter, sent_zxid) = (self.filter.clone(), self.sent_zxid);
+            let read_events = move |tree: &Tree| (tree.zxid(), filter.events_after(tree, sent_zxid.unwrap_or(tree.zxid())));
+            let (zxid, events) = match self.tree.handle().read_with(level, Footprint::Everything, self.timeout, read_events).await {
+                Ok(((zxid, Some(events)), _)) => (zxid, events),
+                Ok(((zxid, None), _)) => {
+                    let reason = EndReason::Final("this member's journal no longer has the events".into());
+                    break pb::WatchReply { compacted: zxid.0 + 1, ..end_reply(self.id, reason) };
+                }
+                Err(rejection) => break end_reply(self.id, EndReason::RetryElsewhere(rejection.to_string())),
+            };
+            self.sent_zxid = self.sent_zxid.max(Some(zxid));
+            // A reply without events moves the point at which the client would resume, which must stay within the journal.
+            let is_news = level == Level::Strong || sent_zxid != self.sent_zxid;
+            let reply = pb::WatchReply { id: self.id, revision: zxid.0, events, namespace_id: self.group.0, ..Default::default() };
+            if is_news && replies.send(Ok(reply)).await.is_err() {
+                return;
+            }
+            level = Level::Eventual;
+            let is_following = match tokio::time::timeout(LIVENESS_INTERVAL, changes.changed()).await {
+                Ok(result) => result.map(|()| true).map_err(|_| Refused::Stopping),
+                Err(_) => self.is_following().await,
+            };
+            if is_following != Ok(true) {
+                break end_reply(self.id, EndReason::RetryElsewhere("this member has no quorum, or has left the namespace".into()));
+            }
+        };
+        let _ = replies.send(Ok(last_reply)).await;
+    }
+
+    async fn is_following(&self) -> Result<bool, Refused> {
+        let status = self.tree.handle().status().await?;
+        Ok(status.leader != 0 && matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch))
+    }
+}
+
+impl EventFilter {
+    /// The visible events after a zxid, or `None` if the journal has lost some.
+    fn events_after(&self, tree: &Tree, zxid: Zxid) -> Option<Vec<pb::WatchEvent>> {
+        if zxid >= tree.zxid() {
+            return Some(Vec::new());
+        }
+        let entries: Vec<_> = tree.journal_since(tree.journal_after(zxid)?)?.map(|(_, entry)| entry).collect();
+        // An ancestor may have been deleted since an event. Walking backwards, its deletion tells whether it was hidden.
+        let mut was_hidden: BTreeMap<&str, bool> = BTreeMap::new();
+        let mut events = Vec::new();
+        for entry in entries.into_iter().rev() {
+            let (path, acl, is_hidden, kind, value) = match &entry.event {
+                JournalEvent::Created { path, acl, is_hidden, .. } => (path, acl, *is_hidden, Kind::Put, CREATED_EVENT),
+                JournalEvent::DataChanged { path, acl, is_hidden } => (path, acl, *is_hidden, Kind::Put, CHANGED_EVENT),
+                JournalEvent::Deleted { path, acl, is_hidden, .. } => (path, acl, *is_hidden, Kind::Delete, &[][..]),
+                _ => continue,
+            };
+            if !self.covers(path) {
+                continue;
+            }
+            was_hidden.insert(path, is_hidden);
+            let ends = path.match_indices('/').map(|(index, _)| index).chain([path.len()]);
+            let mut descendants_of_root = ends.filter(|end| *end > self.root.len()).map(|end| &path[..end]);
+            let is_concealed = descendants_of_root.any(|node| was_hidden.get(node).copied().unwrap_or_else(|| tree.is_hidden(node)));
+            if !is_concealed && tree.permits(acl, Permissions::READ, &self.identities) {
+                let (key, value) = (Bytes::copy_from_slice(path.as_bytes()), Bytes::from_static(value));
+                events.push(pb::WatchEvent { kind: kind as i32, key, value, revision: entry.zxid.0, previous: Bytes::new() });
+            }
+        }
+        events.reverse();
+        Some(events)
+    }
+
+    fn covers(&self, path: &str) -> bool {
+        self.root == "/" || path.strip_prefix(&self.root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
