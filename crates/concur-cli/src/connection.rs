@@ -44,6 +44,9 @@ pub(crate) struct ConnectArgs {
     /// User name and password for authentication
     #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub(crate) user: Option<String>,
+    /// Digest or SASL credential for a tree's ACLs, or of its super user
+    #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, conflicts_with = "user", value_name = "USER:PASSWORD", hide_short_help = true)]
+    digest: Option<String>,
     /// This client's region, under which `concur advise` counts its requests [default: its member's]
     #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = concur_bench::parse_region, value_name = "REGION", hide_short_help = true)]
     pub(crate) client_region: Option<String>,
@@ -218,6 +221,7 @@ impl ConnectArgs {
     pub(crate) async fn connect_to(&self, endpoint: &str) -> CliResult<Connection> {
         let channel = self.open_channel(endpoint).await?;
         let token = match &self.token {
+            _ if self.digest.is_some() => self.digest_token().parse().ok(),
             Some(interceptor) => interceptor.token.clone(),
             None => self.authenticate(endpoint, channel.clone()).await?,
         };
@@ -237,10 +241,15 @@ impl ConnectArgs {
         channel.map_err(|error| unreachable_failure(root_cause(&error)))
     }
 
-    /// Returns the auth token for the native API, or an empty string without `--user`.
+    /// The token for `--digest`, or an empty string.
+    fn digest_token(&self) -> String {
+        self.digest.as_deref().map(concur_client::tree::digest_token).unwrap_or_default()
+    }
+
+    /// Returns the auth token for the native API, or an empty string without `--user` and `--digest`.
     pub(crate) async fn auth_token(&self) -> CliResult<String> {
         if self.user.is_none() {
-            return Ok(String::new());
+            return Ok(self.digest_token());
         }
         let TokenInterceptor { token, .. } = self.authenticate_at_primary().await?;
         Ok(token.and_then(|token| token.to_str().ok().map(str::to_owned)).unwrap_or_default())

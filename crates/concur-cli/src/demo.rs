@@ -10,12 +10,13 @@ mod control;
 mod geography;
 mod nodes;
 mod tour;
+mod zookeeper_client;
 
 use crate::connection::ConnectArgs;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::serve::{TransportArg, parse_strategy};
 use clap::{Args, FromArgMatches};
-use nodes::DemoCluster;
+use nodes::{DemoCluster, DemoMode};
 use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::signal::unix::{SignalKind, signal};
@@ -37,6 +38,9 @@ pub(crate) struct DemoArgs {
     /// Emulate three regions: show the console, follow advice, and lose a region
     #[arg(long, env = "CONCUR_GLOBAL", conflicts_with_all = ["strategy", "nodes"])]
     global: bool,
+    /// Run a ZooKeeper ensemble: a session and its ephemeral node outlive their server
+    #[arg(long, env = "CONCUR_ZOOKEEPER", conflicts_with_all = ["global", "peer_transport"])]
+    zookeeper: bool,
     /// Exit after the tour; the exit code is 0 only if every check passed
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
@@ -51,7 +55,12 @@ impl DemoArgs {
         local_set.block_on(&runtime, async {
             nodes::remove_stale_directories();
             let node_count = if self.global { geography::NODE_REGIONS.len() } else { usize::from(self.nodes) };
-            let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, self.peer_transport, node_count, self.global)?));
+            let mode = match (self.global, self.zookeeper) {
+                (true, _) => DemoMode::Global,
+                (false, true) => DemoMode::Zookeeper,
+                (false, false) => DemoMode::Local,
+            };
+            let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, self.peer_transport, node_count, mode)?));
             let result = tokio::select! {
                 result = self.run_tour(&nodes, strategy) => result,
                 name = shutdown_signal() => {
@@ -68,6 +77,8 @@ impl DemoArgs {
         let all_checks_passed = if self.global {
             let connect_args = default_connect_args(&nodes.borrow().endpoints())?;
             tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &connect_args).await?).await?
+        } else if self.zookeeper {
+            tour::zookeeper::run(nodes, strategy).await?
         } else {
             tour::run(nodes, strategy).await?
         };
@@ -79,7 +90,8 @@ impl DemoArgs {
                 Err(Failure::new(ExitStatus::Failure, "a check failed; see the line marked ✗"))
             };
         }
-        tour::print_next_steps(&nodes.borrow());
+        let print_next_steps = if self.zookeeper { tour::zookeeper::print_next_steps } else { tour::print_next_steps };
+        print_next_steps(&nodes.borrow());
         std::future::pending().await
     }
 }

@@ -40,9 +40,11 @@ mod snapshot;
 mod store;
 mod strategies;
 mod text_file;
+mod tree;
 mod txn;
 mod version;
 mod watch;
+mod zookeeper;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use exit::{CliResult, ExitStatus};
@@ -69,6 +71,7 @@ enum Command {
     Kill(demo::KillArgs),
     Start(demo::StartArgs),
     Serve(Box<serve::ServeArgs>),
+    Zookeeper(zookeeper::ZookeeperArgs),
     Validate(config::ValidateArgs),
     Explain(config::ExplainArgs),
     Strategies(strategies::StrategiesArgs),
@@ -78,6 +81,9 @@ enum Command {
     Erase(directory::EraseArgs),
     Watch(watch::WatchArgs),
     Txn(txn::TxnArgs),
+    Ls(tree::LsArgs),
+    #[command(subcommand)]
+    Tree(Box<tree::TreeCommand>),
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
     Lock(lock::LockArgs),
@@ -139,6 +145,7 @@ impl Command {
             Self::Kill(command) => command.run(),
             Self::Start(command) => command.run(),
             Self::Serve(command) => logs::validate_filter().and_then(|()| command.run()),
+            Self::Zookeeper(command) => command.run(),
             Self::Validate(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Strategies(command) => command.run(),
@@ -148,6 +155,8 @@ impl Command {
             Self::Erase(command) => command.run(),
             Self::Watch(command) => command.run(),
             Self::Txn(command) => command.run(),
+            Self::Ls(command) => command.run(),
+            Self::Tree(command) => command.run(),
             Self::Lease(command) => command.run(),
             Self::Lock(command) => command.run(),
             Self::Elect(command) => command.run(),

@@ -20,6 +20,19 @@ pub(crate) fn read(file: &Path) -> CliResult<String> {
 
 /// Like [`read`], with another limit.
 pub(crate) fn read_up_to(file: &Path, bytes_max: u64) -> CliResult<String> {
+    read_with(file, bytes_max, decode)
+}
+
+/// Like [`read`], for a format that is defined as Latin-1, such as Java's properties. Text that is not UTF-8 or UTF-16 is read as that.
+pub(crate) fn read_utf8_or_latin1(file: &Path) -> CliResult<String> {
+    read_with(file, FILE_BYTES_MAX, |bytes| {
+        let is_binary = BINARY_SIGNATURES.iter().any(|(signature, _)| bytes.starts_with(signature));
+        let is_unicode = Encoding::for_bom(bytes).is_some() || bytes.contains(&0) || std::str::from_utf8(bytes).is_ok();
+        if is_binary || is_unicode { decode(bytes) } else { decode(encoding_rs::mem::decode_latin1(bytes).as_bytes()) }
+    })
+}
+
+fn read_with(file: &Path, bytes_max: u64, decode: fn(&[u8]) -> Result<String, String>) -> CliResult<String> {
     let read_failure = |reason: String| Failure::new(ExitStatus::InvalidInput, format!("cannot read {}: {reason}", file.display()));
     let mut bytes = Vec::new();
     let read_result = if file == Path::new("-") {

@@ -105,10 +105,10 @@ impl ConnectArgs {
         if self.user.is_some() { self.connect_to_namespace(Some(name)).await } else { self.addressing(name).await?.connect().await }
     }
 
-    /// Returns the auth token for the native calls to a namespace's data, or an empty string without `--user`.
+    /// Returns the auth token for the native calls to a namespace's data, or an empty string without `--user` and `--digest`.
     pub(crate) async fn namespace_token(&self, name: &str) -> CliResult<String> {
         if self.user.is_none() {
-            return Ok(String::new());
+            return Ok(self.digest_token());
         }
         match self.addressing(name).await?.connect().await.map(|connection| connection.interceptor.token) {
             Ok(Some(token)) => Ok(token.to_str().unwrap_or_default().to_owned()),

@@ -18,6 +18,17 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const SEGMENT_BYTES: &str = "8MiB";
 const SYSTEM_FILE: &str = "system.toml";
 const DIRECTORY_PREFIX: &str = "concur-demo-";
+const ZOOKEEPER_PORT: u16 = 2181;
+
+/// The kind of cluster that a demo runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DemoMode {
+    Local,
+    /// The nodes are in emulated regions.
+    Global,
+    /// The nodes run `concur zookeeper`.
+    Zookeeper,
+}
 
 /// A demo node.
 #[derive(Debug)]
@@ -36,8 +47,9 @@ pub(crate) struct DemoCluster {
     pub(crate) nodes: Vec<DemoNode>,
     strategy: Strategy,
     transport: TransportArg,
-    /// Whether the nodes are in emulated regions.
-    is_global: bool,
+    mode: DemoMode,
+    /// Each node's port for ZooKeeper's clients and its election port, in that mode.
+    zookeeper_ports: Vec<(u16, u16)>,
     /// Locked while the demo runs, so that other demos can tell that it is alive.
     _lock: File,
 }
@@ -70,7 +82,7 @@ pub(crate) fn remove_stale_directories() {
 
 impl DemoCluster {
     /// Starts `node_count` nodes.
-    pub(crate) fn start(strategy: Strategy, transport: TransportArg, node_count: usize, is_global: bool) -> CliResult<Self> {
+    pub(crate) fn start(strategy: Strategy, transport: TransportArg, node_count: usize, mode: DemoMode) -> CliResult<Self> {
         let directory = std::env::temp_dir().join(format!("{DIRECTORY_PREFIX}{}", std::process::id()));
         let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot use {}: {error}", directory.display()));
         std::fs::DirBuilder::new().mode(0o700).create(&directory).map_err(io_failure)?;
@@ -81,10 +93,15 @@ impl DemoCluster {
         let nodes = (0..node_count)
             .map(|node_index| allocate_node(node_index, &mut reserved_ports).map_err(io_failure))
             .collect::<CliResult<Vec<_>>>()?;
+        let zookeeper_ports = (0..node_count).filter(|_| mode == DemoMode::Zookeeper);
+        let zookeeper_ports = zookeeper_ports.map(|node_index| allocate_zookeeper_ports(node_index, &mut reserved_ports));
+        let zookeeper_ports = zookeeper_ports.collect::<Result<_, _>>().map_err(io_failure)?;
         drop(reserved_ports);
-        let mut cluster = Self { directory: directory.clone(), nodes, strategy, transport, is_global, _lock: lock };
-        if is_global {
-            std::fs::write(directory.join(SYSTEM_FILE), cluster.members_with_regions()).map_err(io_failure)?;
+        let mut cluster = Self { directory: directory.clone(), nodes, strategy, transport, mode, zookeeper_ports, _lock: lock };
+        match mode {
+            DemoMode::Local => {}
+            DemoMode::Global => std::fs::write(directory.join(SYSTEM_FILE), cluster.members_with_regions()).map_err(io_failure)?,
+            DemoMode::Zookeeper => cluster.write_zookeeper_files().map_err(io_failure)?,
         }
         for node_index in 0..node_count {
             cluster.spawn(node_index)?;
@@ -98,6 +115,26 @@ impl DemoCluster {
             format!("[[members]]\nname = \"{name}\"\n{addresses}\nregion = \"{}\"\n", region_of(node_index))
         };
         self.nodes.iter().enumerate().map(member).collect()
+    }
+
+    /// Names each node as `zoo.cfg` does, and writes that file and `myid` into the node's directory.
+    fn write_zookeeper_files(&mut self) -> std::io::Result<()> {
+        let mut config = "dataDir=.\ntickTime=2000\nextendedTypesEnabled=true\n4lw.commands.whitelist=*\n".to_owned();
+        for ((node, (client_port, election_port)), id) in self.nodes.iter_mut().zip(&self.zookeeper_ports).zip(1..) {
+            node.name = format!("server.{id}");
+            config += &format!("{}=127.0.0.1:{}:{election_port};127.0.0.1:{client_port}\n", node.name, node.peer_port);
+        }
+        for (node, id) in self.nodes.iter().zip(1..) {
+            let directory = self.directory.join(&node.name);
+            std::fs::create_dir(&directory)?;
+            std::fs::write(directory.join("zoo.cfg"), &config)?;
+            std::fs::write(directory.join("myid"), format!("{id}\n"))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn zookeeper_ports(&self) -> Vec<u16> {
+        self.zookeeper_ports.iter().map(|(client_port, _)| *client_port).collect()
     }
 
     /// The client addresses, separated by commas.
@@ -114,15 +151,31 @@ impl DemoCluster {
     pub(crate) fn spawn(&mut self, node_index: usize) -> CliResult {
         let io_failure =
             |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot start {}: {error}", self.nodes[node_index].name));
-        let peer = |node: &DemoNode| format!("{}=http://127.0.0.1:{}", node.name, node.peer_port);
-        let initial_cluster = self.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
         let node = &self.nodes[node_index];
         let log = File::options().create(true).append(true).open(self.directory.join(format!("{}.log", node.name))).map_err(io_failure)?;
         let mut command = own_command().map_err(io_failure)?;
+        if self.mode == DemoMode::Zookeeper {
+            command.current_dir(self.directory.join(&node.name)).env_remove("JVMFLAGS").env_remove("SERVER_JVMFLAGS");
+            command.args(["zookeeper", "zoo.cfg", "--until-stdin-ends", "--strategy", self.strategy.traits.name]);
+            command.args(["--native-address", &node.client_port.to_string()]);
+        } else {
+            self.add_serve_arguments(&mut command, node_index);
+        }
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().map_err(io_failure)?;
+        self.nodes[node_index].child = Some(child);
+        Ok(())
+    }
+
+    fn add_serve_arguments(&self, command: &mut Command, node_index: usize) {
+        let node = &self.nodes[node_index];
+        let peer = |node: &DemoNode| format!("{}=http://127.0.0.1:{}", node.name, node.peer_port);
+        let initial_cluster = self.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
         command.arg("serve").args(["--name", &node.name]).arg("--data-dir").arg(self.directory.join(&node.name));
         let (client, peer) = (format!("http://127.0.0.1:{}", node.client_port), format!("http://127.0.0.1:{}", node.peer_port));
-        if self.is_global {
+        if self.mode == DemoMode::Global {
             command.arg("--config").arg(self.directory.join(SYSTEM_FILE)).args(distance_flags(node_index));
+            // The tour's clients write until the demo ends.
+            command.args(["--auto-compaction-retention", "10m"]);
         } else {
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--initial-cluster", &initial_cluster]);
@@ -131,9 +184,6 @@ impl DemoCluster {
         command.args(["--initial-cluster-token", &self.directory.to_string_lossy()]);
         command.args(["--log-segment-bytes", SEGMENT_BYTES, "--until-stdin-ends"]);
         command.args(["--peer-transport", self.transport.name()]);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().map_err(io_failure)?;
-        self.nodes[node_index].child = Some(child);
-        Ok(())
     }
 
     /// Sends SIGKILL to a node. Returns its process ID, if it was running.
@@ -218,6 +268,15 @@ fn allocate_node(node_index: usize, reserved_ports: &mut Vec<TcpListener>) -> st
         _ => (free_port()?, free_port()?),
     };
     Ok(DemoNode { name: format!("n{}", node_index + 1), client_port, peer_port, child: None })
+}
+
+/// Returns a client port, ZooKeeper's usual one if that is free, and an election port.
+fn allocate_zookeeper_ports(node_index: usize, reserved_ports: &mut Vec<TcpListener>) -> std::io::Result<(u16, u16)> {
+    let mut reserve = |preferred_port: u16| {
+        let listener = TcpListener::bind(("127.0.0.1", preferred_port)).or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
+        listener.local_addr().map(|address| address.port()).inspect(|_| reserved_ports.push(listener))
+    };
+    Ok((reserve(ZOOKEEPER_PORT + node_index as u16)?, reserve(0)?))
 }
 
 fn is_port_free(port: u16) -> bool {
