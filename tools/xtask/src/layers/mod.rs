@@ -74,7 +74,7 @@ fn cycle_is_detected() {
 #[test]
 fn deterministic_crates_have_no_network_dependencies() {
     let (network_crates, dependencies) = (["tokio", "hyper", "tonic"], dependencies());
-    for name in ["core", "network", "decision", "execution", "kv", "zookeeper", "store", "replica", "sim", "example-viewstamped"] {
+    for name in ["core", "network", "decision", "execution", "kv", "tree", "zookeeper", "store", "replica", "sim", "example-viewstamped"] {
         let is_network_crate = |dependency: &String| network_crates.iter().any(|prefix| dependency.starts_with(prefix));
         assert!(
             !dependencies[&format!("concur-{name}")].iter().any(is_network_crate),
