@@ -41,6 +41,7 @@ mod partitions;
 mod peer_connections;
 mod peer_transports;
 mod quorums;
+mod recipes;
 mod recovery;
 mod registers;
 mod released_data;
@@ -54,6 +55,8 @@ mod tls;
 mod volume;
 #[cfg(target_os = "linux")]
 mod wall_clock;
+mod zoo_cfg;
+mod zookeeper_import;
 
 use concur_testkit::{Cluster, Server, TempDir, clean_command};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! `concur import …`: creates a cluster from the data directories of another, stopped store.
 
+mod zookeeper;
+
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::snapshot::{BumpRevisionArgs, NewMemberArgs, RestoredMember};
@@ -17,6 +19,12 @@ pub(crate) enum ImportCommand {
     /// pass them all. The import compares them, uses the one with the highest applied index, and modifies none of them. Then start the new
     /// member with `concur serve`, using the same name, members and data directory.
     Etcd(ImportEtcdArgs),
+    /// Create a server's data for `concur zookeeper` from the snapshot and logs of a stopped ZooKeeper
+    ///
+    /// The nodes keep their data, ACLs, zxids and counters. Sessions expire, and their ephemeral nodes are deleted one session timeout
+    /// after the start. ZooKeeper's files are not modified. For an ensemble, copy the directories of a majority of the voters to every
+    /// voter, and run this command on each with the same --from. It uses the data that ZooKeeper would elect.
+    Zookeeper(zookeeper::ImportZookeeperArgs),
 }
 
 #[derive(Debug, Args)]
@@ -39,6 +47,7 @@ impl ImportCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Etcd(etcd) => etcd.run(),
+            Self::Zookeeper(zookeeper) => zookeeper.run(),
         }
     }
 }
@@ -54,7 +63,7 @@ impl ImportEtcdArgs {
             );
         }
         // A database in a data directory has no trailing hash.
-        let file_options = FileOptions { skip_hash: true, raise: self.bump_args.bump_revision };
+        let file_options = FileOptions { skip_hash: true, ..self.bump_args.file_options() };
         let member = self.new_member.restore(std::slice::from_ref(&choice.database), file_options)?;
         let mut value = member.to_json();
         value["etcd"] = json!({

@@ -8,6 +8,7 @@
 pub mod codec;
 mod config;
 mod effect;
+pub mod import;
 mod reconfiguration;
 mod server;
 

@@ -20,14 +20,18 @@ pub enum DecodeError {
     UnexpectedType(i32),
 }
 
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     frame: &'a Bytes,
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(frame: &'a Bytes) -> Self {
+    pub(crate) fn new(frame: &'a Bytes) -> Self {
         Self { frame, rest: frame }
+    }
+
+    pub(crate) fn remaining(&self) -> usize {
+        self.rest.len()
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
@@ -36,19 +40,19 @@ impl<'a> Reader<'a> {
         Ok(*head)
     }
 
-    pub(super) fn bool(&mut self) -> Result<bool, DecodeError> {
+    pub(crate) fn bool(&mut self) -> Result<bool, DecodeError> {
         self.array().map(|[byte]| byte != 0)
     }
 
-    pub(super) fn int(&mut self) -> Result<i32, DecodeError> {
+    pub(crate) fn int(&mut self) -> Result<i32, DecodeError> {
         self.array().map(i32::from_be_bytes)
     }
 
-    pub(super) fn long(&mut self) -> Result<i64, DecodeError> {
+    pub(crate) fn long(&mut self) -> Result<i64, DecodeError> {
         self.array().map(i64::from_be_bytes)
     }
 
-    pub(super) fn unsigned_long(&mut self) -> Result<u64, DecodeError> {
+    pub(crate) fn unsigned_long(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_be_bytes)
     }
 
@@ -63,38 +67,38 @@ impl<'a> Reader<'a> {
         self.length()?.map(|bytes| self.rest.split_off(..bytes).ok_or(DecodeError::Truncated)).transpose()
     }
 
-    pub(super) fn buffer(&mut self) -> Result<Option<Bytes>, DecodeError> {
+    pub(crate) fn buffer(&mut self) -> Result<Option<Bytes>, DecodeError> {
         Ok(self.slice()?.map(|slice| self.frame.slice_ref(slice)))
     }
 
     /// Invalid UTF-8 becomes U+FFFD, as in Java. No valid path contains that character.
-    pub(super) fn nullable_string(&mut self) -> Result<Option<String>, DecodeError> {
+    pub(crate) fn nullable_string(&mut self) -> Result<Option<String>, DecodeError> {
         Ok(self.slice()?.map(|slice| String::from_utf8_lossy(slice).into_owned()))
     }
 
     /// Null becomes the empty string, which several clients send as null.
-    pub(super) fn string(&mut self) -> Result<String, DecodeError> {
+    pub(crate) fn string(&mut self) -> Result<String, DecodeError> {
         self.nullable_string().map(Option::unwrap_or_default)
     }
 
     /// The list grows with the elements that are present, whatever count the frame claims.
-    pub(super) fn list<T>(&mut self, element: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
+    pub(crate) fn list<T>(&mut self, element: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
         (0..self.length()?.unwrap_or(0)).map(|_| element(self)).collect()
     }
 
-    pub(super) fn strings(&mut self) -> Result<Vec<String>, DecodeError> {
+    pub(crate) fn strings(&mut self) -> Result<Vec<String>, DecodeError> {
         self.list(Self::string)
     }
 
-    pub(super) fn identity(&mut self) -> Result<Identity, DecodeError> {
+    pub(crate) fn identity(&mut self) -> Result<Identity, DecodeError> {
         Ok(Identity { scheme: self.string()?, id: self.string()? })
     }
 
-    pub(super) fn acl(&mut self) -> Result<Vec<Acl>, DecodeError> {
+    pub(crate) fn acl(&mut self) -> Result<Vec<Acl>, DecodeError> {
         self.list(|reader| Ok(Acl { permissions: Permissions(reader.int()? as u32), identity: reader.identity()? }))
     }
 
-    pub(super) fn stat(&mut self) -> Result<Stat, DecodeError> {
+    pub(crate) fn stat(&mut self) -> Result<Stat, DecodeError> {
         Ok(Stat {
             czxid: Zxid(self.unsigned_long()?),
             mzxid: Zxid(self.unsigned_long()?),
@@ -111,7 +115,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The type of a multi's next operation, or `None` after its last.
-    pub(super) fn multi_header(&mut self) -> Result<Option<i32>, DecodeError> {
+    pub(crate) fn multi_header(&mut self) -> Result<Option<i32>, DecodeError> {
         let (opcode, is_done, _error) = (self.int()?, self.bool()?, self.int()?);
         Ok((!is_done).then_some(opcode))
     }

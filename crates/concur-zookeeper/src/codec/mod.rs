@@ -14,7 +14,7 @@
 
 mod framer;
 mod handshake;
-mod jute;
+pub(crate) mod jute;
 mod request;
 mod response;
 

@@ -5,4 +5,5 @@ mod connections;
 mod fuzz;
 mod harness;
 mod hazards;
+mod import;
 mod watches;
