@@ -3,7 +3,7 @@
 mod client;
 
 use super::Fleet;
-use crate::{SHORT_TIMEOUTS, cluster, concur};
+use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
 use client::{Client, four_letter_word};
 use concur_testkit::{CommandExt, free_address, http, text, wait_until};
@@ -69,7 +69,7 @@ async fn restore_and_recovery_raise_the_zxid_and_expire_sessions() {
     fleet.retry(&format!("namespace create app --kind tree --replicas 1 --zookeeper-port {}", port_of(&address)));
     fleet
         .command(&format!("namespace create other --replicas 1 --etcd-port {}", port_of(&address)))
-        .assert_fails_with(3, &["already used"]);
+        .assert_fails_with(1, &["already used"]);
     fleet.run("namespace create keys --replicas 1 --strategy epaxos --order per-key");
     let mut client = Client::connect(&address, None).await;
     client.create("/saved", "1", PERSISTENT).await;
@@ -128,7 +128,7 @@ async fn configured_tree_waits_for_its_port_applies_backpressure_and_keeps_its_k
     let path = cluster.dir().join("system.toml");
     let config = std::fs::read_to_string(&path).unwrap().replace("\"tree\"", "\"store\"");
     std::fs::write(&path, &config).unwrap();
-    concur().arg("validate").arg(&path).assert_fails_with(3, &["C054"]);
+    cluster.command(0).assert_fails_with(3, &["C054"]);
     std::fs::write(&path, config.replace("zookeeper_port", "etcd_port")).unwrap();
     cluster.command(0).assert_fails_with(3, &["is of the kind `tree`, not `store`"]);
 }
