@@ -46,7 +46,11 @@ pub enum OutputFormat {
 /// Flags of a single load run.
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
-    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them.
+    /// Use ZooKeeper's protocol instead of etcd's API: each client has its own connection and session, and a key is the path of a node.
+    #[arg(long, env = "CONCUR_BENCH_ZOOKEEPER")]
+    pub zookeeper: bool,
+    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them. With --zookeeper, the default port is 2181.
+    #[arg(default_value_if("zookeeper", "true", "127.0.0.1:2181"))]
     #[arg(long, env = "CONCUR_BENCH_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT,…")]
     pub endpoints: Vec<Endpoint>,
     /// The clients' region, under which `concur advise` counts their requests [default: their member's]
@@ -91,7 +95,7 @@ pub struct LoadArgs {
     /// Random seed for keys, values and the operation mix.
     #[arg(long, env = "CONCUR_BENCH_SEED", default_value = "1", value_name = "N")]
     pub seed: u64,
-    /// Do not populate the key space before a read workload.
+    /// Do not populate the key space before a read workload, or before any workload with --zookeeper.
     #[arg(long, env = "CONCUR_BENCH_NO_FILL")]
     pub no_fill: bool,
     /// Timeout of each operation.

@@ -351,7 +351,9 @@ impl Cluster {
         loop {
             self.check_alive()?;
             let node = &self.nodes[index];
-            let Err(failure) = runtime.block_on(load::check_ready(&node.client_endpoint, REQUEST_TIMEOUT)) else { return Ok(()) };
+            let Err(failure) = runtime.block_on(crate::load_client::check_ready(&node.client_endpoint, REQUEST_TIMEOUT)) else {
+                return Ok(());
+            };
             if Instant::now() > deadline {
                 return Err(self.not_ready_error(index, timeout, failure));
             }

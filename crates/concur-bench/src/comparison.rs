@@ -23,6 +23,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, SystemUnderTest};
 use crate::load::{self, LoadPlan, StopCondition};
+use crate::load_client::ClientProtocol;
 use crate::measurement::LoadReport;
 use crate::ratios::{self, PairedMetric};
 use crate::sync_trace::{self, SyncCount};
@@ -186,6 +187,9 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
     let (Some(&workload), false) = (args.workloads.first(), args.clients.is_empty()) else {
         return Err(BenchError::InvalidArgument("a comparison needs at least one workload and one client count".into()));
     };
+    if args.workloads.contains(&Workload::Create) {
+        return Err(BenchError::InvalidArgument("--workloads create needs `concur bench --zookeeper`; etcd's API has only put".into()));
+    }
     let mut baselines = select_baselines(args, workload, dir, log_progress)?;
     let mut systems = binaries::strategy_systems(&args.binaries)?;
     if args.calibrate {
@@ -338,6 +342,7 @@ fn build_plan(args: &CompareArgs, cluster: &Cluster, case: Case) -> Result<LoadP
     }
     Ok(LoadPlan {
         endpoints,
+        protocol: ClientProtocol::Etcd,
         client_region: None,
         client_count: case.clients,
         connection_count: case.clients.min(CONNECTIONS_MAX),

@@ -11,6 +11,16 @@ pub enum BenchError {
     /// A server could not be reached.
     #[error("cannot connect to {0}: check that an etcd-compatible server listens there without TLS")]
     ServerUnreachable(Endpoint),
+    /// A server opened no ZooKeeper session.
+    #[error(
+        "cannot open a session at {endpoint}: {reason}; check that it serves ZooKeeper's protocol without TLS, and that maxClientCnxns allows all clients"
+    )]
+    SessionRefused {
+        /// The server.
+        endpoint: Endpoint,
+        /// The failure.
+        reason: String,
+    },
     /// A node that the benchmark started exited unexpectedly.
     #[error("node {node} exited unexpectedly ({status}); last log lines:\n{log_tail}")]
     NodeExited {
@@ -31,7 +41,7 @@ impl BenchError {
     pub fn exit_code(&self) -> i32 {
         match self {
             BenchError::InvalidArgument(_) => 3,
-            BenchError::ServerUnreachable(_) => 2,
+            BenchError::ServerUnreachable(_) | BenchError::SessionRefused { .. } => 2,
             BenchError::NodeExited { .. } | BenchError::MeasurementFailed(_) => 1,
         }
     }

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use concur_tree::TreeError;
 use h2::client::SendRequest;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
@@ -24,7 +25,7 @@ use tokio::net::TcpStream;
 /// The size of a gRPC message prefix: a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 /// Longer responses are rejected before they are buffered.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The HTTP/2 flow-control window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The HTTP/2 flow-control window of a connection.
@@ -46,6 +47,13 @@ impl Endpoint {
     pub(crate) fn new(address: Ipv4Addr, port: u16) -> Endpoint {
         let authority = Authority::from_str(&format!("{address}:{port}")).expect("an IP address with a port is a valid authority");
         Endpoint { authority, port }
+    }
+
+    pub(crate) async fn connect(&self) -> Result<TcpStream, CallError> {
+        let host = self.authority.host().trim_start_matches('[').trim_end_matches(']');
+        let socket = TcpStream::connect((host, self.port)).await.map_err(|_| CallError::ConnectFailed)?;
+        socket.set_nodelay(true).map_err(|_| CallError::ConnectFailed)?;
+        Ok(socket)
     }
 }
 
@@ -114,12 +122,15 @@ pub(crate) enum CallError {
     /// No response arrived before the timeout.
     #[error("the call timed out")]
     Timeout,
-    /// The response is not valid gRPC.
-    #[error("the response is not valid gRPC")]
+    /// The response is malformed.
+    #[error("the response is malformed")]
     MalformedResponse,
     /// The server returned this gRPC status code.
     #[error("the server rejected the call: {}", status_name(*.0))]
     Status(u16),
+    /// The server returned this error code of ZooKeeper.
+    #[error("the server rejected the request with ZooKeeper's error code {0}")]
+    ZooKeeperCode(i32),
 }
 
 impl CallError {
@@ -131,6 +142,13 @@ impl CallError {
             CallError::Timeout => "timeout",
             CallError::MalformedResponse => "malformed",
             CallError::Status(code) => status_name(code),
+            CallError::ZooKeeperCode(code) => match TreeError::from_code(code) {
+                Some(TreeError::NoNode) => "no-node",
+                Some(TreeError::NoAuth) => "no-auth",
+                Some(TreeError::SessionExpired) => "session-expired",
+                Some(TreeError::QuotaExceeded) => "quota-exceeded",
+                _ => "unlisted-code",
+            },
         }
     }
 
@@ -208,9 +226,7 @@ impl SharedConnection {
 }
 
 async fn dial(endpoint: &Endpoint) -> Result<SendRequest<Bytes>, CallError> {
-    let host = endpoint.authority.host().trim_start_matches('[').trim_end_matches(']');
-    let socket = TcpStream::connect((host, endpoint.port)).await.map_err(|_| CallError::ConnectFailed)?;
-    socket.set_nodelay(true).map_err(|_| CallError::ConnectFailed)?;
+    let socket = endpoint.connect().await?;
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

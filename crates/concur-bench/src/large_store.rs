@@ -21,6 +21,7 @@ use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
 use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::load::{self, LoadPlan, StopCondition};
+use crate::load_client::ClientProtocol;
 use crate::number_format::format_thousands;
 use crate::paced_puts::CALL_TIMEOUT;
 use crate::scale::dir_size_bytes;
@@ -143,6 +144,7 @@ fn measure_step(
 fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepResult {
     let report = load::run(&LoadPlan {
         endpoints: cluster.endpoints(),
+        protocol: ClientProtocol::Etcd,
         client_region: None,
         client_count: READER_COUNT,
         connection_count: CONNECTIONS_MAX,

@@ -2,11 +2,13 @@
 //!
 //! Internal: only what the public crates, such as `concur`, re-export from here is stable.
 //!
-//! The generator uses etcd's v3 API, so it can drive Concur, etcd or any other compatible server. A run is either a closed loop (a fixed
-//! number of clients, each with one operation in flight) or an open loop (a fixed rate, with latency measured from each operation's
-//! scheduled time). It reports throughput, latency percentiles and failures by kind. Given the servers' process IDs, it also reports their
-//! CPU time per operation and their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`], [`PausesArgs`] and [`FloodArgs`] configure the
-//! suites, which start clusters of both systems and print the tables of `docs/benchmarks.md`.
+//! The generator uses etcd's v3 API or ZooKeeper's protocol, so it can drive Concur, etcd, ZooKeeper or any other compatible server.
+//!
+//! A run is either a closed loop (a fixed number of clients, each with one operation in flight) or an open loop (a fixed rate, with latency
+//! measured from each operation's scheduled time). It reports throughput, latency percentiles and failures by kind. Given the servers'
+//! process IDs, it also reports their CPU time per operation and their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`],
+//! [`PausesArgs`] and [`FloodArgs`] configure the suites, which start clusters of Concur and etcd and print the tables of
+//! `docs/benchmarks.md`.
 //!
 //! Responses are not checked for correctness. That is the job of the simulator and the checkers.
 
@@ -20,6 +22,7 @@ mod flood;
 mod grpc_client;
 mod large_store;
 mod load;
+mod load_client;
 mod measurement;
 mod number_format;
 mod paced_puts;
@@ -33,9 +36,12 @@ mod resource_usage;
 mod scale;
 mod sync_trace;
 mod workload;
+mod zookeeper_client;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+
+use load_client::ClientProtocol;
 
 pub use args::{
     BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs,
@@ -182,12 +188,15 @@ pub fn compare(args: &CompareArgs) -> Result<Comparison, BenchError> {
 }
 
 fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
+    check_protocol_flags(args)?;
     let server_pids = match &args.server_name {
         Some(name) => resource_usage::find_pids_by_name(name)?,
         None => args.server_pids.clone(),
     };
-    let connections = args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len());
+    let connections =
+        if args.zookeeper { args.clients } else { args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len()) };
     Ok(load::LoadPlan {
+        protocol: if args.zookeeper { ClientProtocol::ZooKeeper } else { ClientProtocol::Etcd },
         endpoints: args.endpoints.clone(),
         client_region: args.client_region.clone(),
         client_count: args.clients,
@@ -204,9 +213,33 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
         rate: args.rate,
         timeout: args.timeout,
         server_pids,
-        populate_keys: args.workload.has_reads() && !args.no_fill,
+        populate_keys: (args.zookeeper || args.workload.has_reads()) && !args.no_fill,
         show_progress: true,
     })
+}
+
+/// Refuses the flags that have no meaning in the chosen protocol.
+fn check_protocol_flags(args: &LoadArgs) -> Result<(), BenchError> {
+    let refuse = |message: &str| Err(BenchError::InvalidArgument(message.into()));
+    if !args.zookeeper {
+        return if args.workload == Workload::Create {
+            refuse("--workload create needs --zookeeper; etcd's API has only put")
+        } else {
+            Ok(())
+        };
+    }
+    if args.connections.is_some() {
+        return refuse("--connections does not apply to --zookeeper, where each client has its own connection; set --clients instead");
+    }
+    if args.client_region.is_some() {
+        return refuse("--client-region (CONCUR_CLIENT_REGION) does not apply to --zookeeper, whose requests carry no region; remove it");
+    }
+    if args.workload == Workload::GetSerializable {
+        return refuse("--workload get-serializable does not apply to --zookeeper, where every get is local; use --workload get");
+    }
+    let first_path = zookeeper_client::node_path(format!("{}0", args.key_prefix).as_bytes());
+    concur_tree::validate_path(&first_path)
+        .or_else(|_| refuse(&format!("--key-prefix `{}` does not begin a valid ZooKeeper path; use one such as bench/", args.key_prefix)))
 }
 
 fn print_progress(message: &str) {
@@ -237,7 +270,7 @@ mod tests {
         bench: BenchArgs,
     }
 
-    fn parse(line: &str) -> Result<BenchArgs, clap::Error> {
+    pub(crate) fn parse(line: &str) -> Result<BenchArgs, clap::Error> {
         Cli::try_parse_from(std::iter::once("bench").chain(line.split_whitespace())).map(|cli| cli.bench)
     }
 

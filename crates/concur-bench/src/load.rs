@@ -15,20 +15,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
-use concur_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::BenchError;
-use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use crate::grpc_client::{CallError, Endpoint};
+use crate::load_client::{ClientProtocol, Connector, KeyLookup, LoadClient};
 use crate::measurement::{LoadReport, Recorder};
 use crate::precise_timer::PreciseTimer;
 use crate::resource_usage::{self, CpuSample};
-use crate::workload::{Operation, OperationGenerator, OperationKind, Workload, WorkloadSpec};
+use crate::workload::{OperationGenerator, OperationKind, Workload, WorkloadSpec};
 
-/// The number of clients that populate the key space before a read workload.
-const POPULATE_CLIENT_COUNT: u64 = 64;
 /// The delay after a failure, which keeps a client from retrying in a tight loop.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(5);
 /// The interval between updates of the progress line.
@@ -46,6 +43,7 @@ pub(crate) enum StopCondition {
 /// The settings of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadPlan {
+    pub(crate) protocol: ClientProtocol,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) client_region: Option<String>,
     pub(crate) client_count: usize,
@@ -67,6 +65,18 @@ pub(crate) struct LoadPlan {
     pub(crate) populate_keys: bool,
     /// Whether to draw a progress line on a terminal.
     pub(crate) show_progress: bool,
+}
+
+impl LoadPlan {
+    fn connector(&self) -> Connector<'_> {
+        Connector {
+            protocol: self.protocol,
+            endpoints: &self.endpoints,
+            client_region: self.client_region.as_deref(),
+            connection_count: self.connection_count,
+            timeout: self.timeout,
+        }
+    }
 }
 
 /// Runs the load and measures it.
@@ -236,7 +246,7 @@ fn run_worker(
         }
     };
     let outcome = runtime.block_on(async {
-        let clients = connect_clients(plan, (thread..plan.client_count).step_by(plan.thread_count)).await?;
+        let clients = plan.connector().connect((thread..plan.client_count).step_by(plan.thread_count)).await?;
         drop(ready_tx.send(Ok(())));
         let Ok(window) = start_rx.recv() else { return Ok(()) };
         let state = SharedRunState { window, operation_count, recorder: recorder.clone() };
@@ -262,22 +272,6 @@ pub(crate) fn build_runtime() -> Result<tokio::runtime::Runtime, BenchError> {
 
 fn lock_recorder(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
     recorder.lock().expect("the recorder lock is not poisoned")
-}
-
-/// Connects the given clients. Connections are assigned to endpoints, and clients to connections, round-robin.
-async fn connect_clients(plan: &LoadPlan, client_indices: impl Iterator<Item = usize>) -> Result<Vec<(usize, UnaryClient)>, BenchError> {
-    let connections: Vec<Arc<SharedConnection>> = (0..plan.connection_count)
-        .map(|connection_index| SharedConnection::new(plan.endpoints[connection_index % plan.endpoints.len()].clone(), plan.timeout))
-        .collect();
-    let mut clients = Vec::new();
-    for client_index in client_indices {
-        let connection_index = client_index % connections.len();
-        let mut client = UnaryClient::new(connections[connection_index].clone(), plan.timeout).in_region(plan.client_region.as_deref());
-        let endpoint = || plan.endpoints[connection_index % plan.endpoints.len()].clone();
-        client.connect().await.map_err(|_| BenchError::ServerUnreachable(endpoint()))?;
-        clients.push((client_index, client));
-    }
-    Ok(clients)
 }
 
 /// State shared by a worker's clients: the stop condition and the recorder.
@@ -326,7 +320,7 @@ impl SharedRunState {
 }
 
 /// Returns when the window closes. Operations still in flight are not recorded.
-async fn run_closed_loop(plan: &LoadPlan, spec: &WorkloadSpec, clients: Vec<(usize, UnaryClient)>, state: &SharedRunState) {
+async fn run_closed_loop(plan: &LoadPlan, spec: &WorkloadSpec, clients: Vec<(usize, LoadClient)>, state: &SharedRunState) {
     let mut tasks = JoinSet::new();
     for (client_index, mut client) in clients {
         let mut operations = OperationGenerator::new(spec, plan.seed, client_index as u64);
@@ -338,7 +332,7 @@ async fn run_closed_loop(plan: &LoadPlan, spec: &WorkloadSpec, clients: Vec<(usi
                     return;
                 }
                 let operation = operations.next();
-                let outcome = execute_operation(&mut client, &operation).await;
+                let outcome = client.execute(&operation).await;
                 let ended_at = Instant::now();
                 state.record(operation.kind, outcome, started_at, ended_at, ended_at);
                 if outcome.is_err() {
@@ -356,7 +350,7 @@ async fn run_closed_loop(plan: &LoadPlan, spec: &WorkloadSpec, clients: Vec<(usi
 async fn run_open_loop(
     plan: &LoadPlan,
     spec: &WorkloadSpec,
-    clients: Vec<(usize, UnaryClient)>,
+    clients: Vec<(usize, LoadClient)>,
     state: &SharedRunState,
     thread: usize,
     rate: f64,
@@ -372,14 +366,14 @@ async fn run_open_loop(
         let (state, due_permits, next_sequence_number, is_closed) =
             (state.clone(), due_permits.clone(), next_sequence_number.clone(), is_closed.clone());
         tasks.spawn(async move {
-            while let Ok(permit) = due_permits.acquire().await {
+            while let Ok(permit) = client.idle_until(due_permits.acquire()).await {
                 permit.forget();
                 if is_closed.load(Ordering::Relaxed) {
                     return;
                 }
                 let scheduled_at = start + interval.mul_f64(next_sequence_number.fetch_add(1, Ordering::Relaxed) as f64);
                 let operation = operations.next();
-                let outcome = execute_operation(&mut client, &operation).await;
+                let outcome = client.execute(&operation).await;
                 state.record(operation.kind, outcome, scheduled_at, Instant::now(), scheduled_at);
             }
         });
@@ -413,7 +407,11 @@ fn record_unsent(
     sequence_numbers: std::ops::Range<u64>,
     scheduled_at: impl Fn(u64) -> Instant,
 ) {
-    let operation_kind = if spec.workload.has_reads() { OperationKind::Get } else { OperationKind::Put };
+    let operation_kind = match spec.workload {
+        Workload::Put => OperationKind::Put,
+        Workload::Create => OperationKind::Create,
+        Workload::Get | Workload::GetSerializable | Workload::Mixed => OperationKind::Get,
+    };
     let now = Instant::now();
     let mut recorder = lock_recorder(&state.recorder);
     for sequence_number in sequence_numbers.filter(|sequence_number| scheduled_at(*sequence_number) >= state.window.opens_at) {
@@ -422,63 +420,16 @@ fn record_unsent(
     }
 }
 
-/// Whether a get found its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum KeyLookup {
-    Hit,
-    Miss,
-}
-
-async fn execute_operation(client: &mut UnaryClient, operation: &Operation) -> Result<KeyLookup, CallError> {
-    let (key, value) = (operation.key.clone(), operation.value.clone());
-    if operation.kind == OperationKind::Put {
-        let response: PutResponse = client.call(RpcMethod::Put, &PutRequest { key, value, ..PutRequest::default() }).await?;
-        return response.header.map(|_| KeyLookup::Hit).ok_or(CallError::MalformedResponse);
-    }
-    let request = RangeRequest { key, serializable: operation.kind == OperationKind::GetSerializable, ..RangeRequest::default() };
-    let response: RangeResponse = client.call(RpcMethod::Range, &request).await?;
-    Ok(if response.kvs.is_empty() { KeyLookup::Miss } else { KeyLookup::Hit })
-}
-
 fn workload_spec(plan: &LoadPlan) -> WorkloadSpec {
     WorkloadSpec::new(plan.workload, plan.read_ratio, &plan.key_prefix, plan.key_count, plan.value_bytes, plan.seed)
 }
 
 /// Writes every key once.
 pub(crate) fn populate_keys(plan: &LoadPlan) -> Result<(), BenchError> {
-    let (runtime, spec) = (build_runtime()?, workload_spec(plan));
-    let spec = &spec;
-    let outcome = runtime.block_on(async {
-        let client_count = POPULATE_CLIENT_COUNT.min(plan.key_count);
-        let plan =
-            LoadPlan { client_count: client_count as usize, connection_count: plan.endpoints.len(), thread_count: 1, ..plan.clone() };
-        let mut tasks = JoinSet::new();
-        for (client_index, mut client) in connect_clients(&plan, 0..plan.client_count).await? {
-            let mut operations = OperationGenerator::new(spec, plan.seed, u64::MAX - 1 - client_index as u64);
-            let keys = (client_index as u64..plan.key_count).step_by(plan.client_count);
-            tasks.spawn(async move {
-                for key in keys {
-                    execute_operation(&mut client, &operations.populate_operation(key)).await?;
-                }
-                Ok::<(), CallError>(())
-            });
-        }
-        while let Some(join_result) = tasks.join_next().await {
-            let write_result =
-                join_result.map_err(|_| BenchError::MeasurementFailed("a client panicked while populating the key space".into()))?;
-            write_result.map_err(|error| BenchError::MeasurementFailed(format!("cannot populate the key space: {error}")))?;
-        }
-        Ok(())
-    });
+    let runtime = build_runtime()?;
+    let outcome = runtime.block_on(plan.connector().populate(&workload_spec(plan), plan.seed));
     runtime.shutdown_background();
     outcome
-}
-
-/// Writes one key through an endpoint. A server that acknowledges the write is ready.
-pub(crate) async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), CallError> {
-    let mut client = UnaryClient::new(SharedConnection::new(endpoint.clone(), timeout), timeout);
-    let operation = Operation { kind: OperationKind::Put, key: Bytes::from_static(b"bench-ready"), value: Bytes::new() };
-    execute_operation(&mut client, &operation).await.map(|_| ())
 }
 
 /// A terminal progress line that is redrawn in place.

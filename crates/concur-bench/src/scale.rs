@@ -27,6 +27,7 @@ use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
 use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::disk_probe::DiskProbe;
 use crate::load::{self, LoadPlan, StopCondition};
+use crate::load_client::ClientProtocol;
 use crate::measurement::{Latency, new_histogram};
 use crate::number_format::format_thousands;
 use crate::paced_puts::{CALL_TIMEOUT, PaceConfig, PacedPuts, StepStats, open_channels, record_latency};
@@ -163,6 +164,7 @@ fn run_system(
 fn build_plan(args: &ScaleArgs, cluster: &Cluster, client_count: usize, connection_count: usize) -> LoadPlan {
     LoadPlan {
         endpoints: cluster.endpoints(),
+        protocol: ClientProtocol::Etcd,
         client_region: None,
         client_count,
         connection_count,

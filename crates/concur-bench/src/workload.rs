@@ -16,14 +16,17 @@ const BLOCK_EXTRA_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
-    /// Puts to random keys.
+    /// Puts to random keys; `setData` with `--zookeeper`.
+    #[value(alias = "set")]
     Put,
-    /// Linearizable gets of random keys.
+    /// Linearizable gets of random keys; with `--zookeeper`, `getData`, which a server answers from its local state.
     Get,
     /// Serializable gets, which a node serves from its local state.
     GetSerializable,
     /// Puts and linearizable gets, in the configured ratio.
     Mixed,
+    /// Creates of sequential nodes; only with `--zookeeper`.
+    Create,
 }
 
 impl Workload {
@@ -34,12 +37,13 @@ impl Workload {
             Workload::Get => "get",
             Workload::GetSerializable => "get-serializable",
             Workload::Mixed => "mixed",
+            Workload::Create => "create",
         }
     }
 
     /// Returns whether the workload reads, and therefore needs a populated key space.
     pub fn has_reads(self) -> bool {
-        self != Workload::Put
+        !matches!(self, Workload::Put | Workload::Create)
     }
 }
 
@@ -49,14 +53,20 @@ pub(crate) enum OperationKind {
     Put,
     Get,
     GetSerializable,
+    Create,
 }
 
 impl OperationKind {
+    pub(crate) fn is_write(self) -> bool {
+        matches!(self, OperationKind::Put | OperationKind::Create)
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             OperationKind::Put => "put",
             OperationKind::Get => "get",
             OperationKind::GetSerializable => "get-serializable",
+            OperationKind::Create => "create",
         }
     }
 }
@@ -108,7 +118,7 @@ impl WorkloadSpec {
 pub(crate) struct Operation {
     pub(crate) kind: OperationKind,
     pub(crate) key: Bytes,
-    /// Empty unless it is a put.
+    /// Empty unless it is a write.
     pub(crate) value: Bytes,
 }
 
@@ -131,9 +141,10 @@ impl OperationGenerator {
             Workload::GetSerializable => OperationKind::GetSerializable,
             Workload::Mixed if self.rng.next_fraction() < self.spec.read_ratio => OperationKind::Get,
             Workload::Mixed => OperationKind::Put,
+            Workload::Create => OperationKind::Create,
         };
         let key = self.spec.key(self.rng.next_below(self.spec.key_count));
-        let value = if operation_kind == OperationKind::Put { self.spec.value(&mut self.rng) } else { Bytes::new() };
+        let value = if operation_kind.is_write() { self.spec.value(&mut self.rng) } else { Bytes::new() };
         Operation { kind: operation_kind, key, value }
     }
 
