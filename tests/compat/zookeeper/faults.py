@@ -1,0 +1,212 @@
+#!/usr/bin/env python3
+"""Kills, pauses and partitions the members of a tree while clients pipeline requests, and checks ZooKeeper's guarantees.
+
+The clients resume their sessions at random members, and restore their watches with setWatches. `fault_history.py` has the checks.
+The seed chooses the faults and the calls, but not their timing. It runs on Linux.
+"""
+
+import argparse
+import random
+import signal
+import sys
+import threading
+import time
+from collections import Counter, deque
+from contextlib import closing
+
+from fault_cluster import MEMBER_COUNT, Cluster
+from fault_history import KEYS, LOG, NODE_DATA_CHANGED, Checker, Response, Stream, Write, undetected_corruptions
+from wire import EPHEMERAL, OPEN_ACL, SEQUENTIAL, Call, Connection, Event, Long, Op, ProtocolError, Session
+
+from testkit import TIMEOUT_SECONDS, wait_for
+
+STRATEGIES = ["raft", "zab", "multipaxos", "paxos", "mencius", "fastpaxos", "epaxos"]
+FAULTS = ["kill one", "pause", "isolate", "kill all", "mute", "kill two", "cut one link"]
+CLIENT_COUNT = 6
+PIPELINE_DEPTH_MAX = 24
+# Clients leave a silent member early, so that their unanswered writes race with those of the next connection.
+SILENCE_SECONDS = 2
+SESSION_TIMEOUT_MS = 40_000
+# The number of acknowledged writes of each client that counts as progress.
+PROGRESS_WRITES = 20
+
+
+class Client(threading.Thread):
+    """A session with an ephemeral node. Every second client also watches the log recursively."""
+
+    def __init__(self, number: int, ports: list[int], seed: int) -> None:
+        super().__init__(daemon=True)
+        self.number, self.ports, self.rng = number, ports, random.Random(f"{seed} {number}")
+        self.stream: Stream = []
+        self.watched_keys: set[str] = set()
+        self.counts: Counter[str] = Counter()
+        self.connection_count = self.write_count = self.last_zxid = 0
+        self.is_stopping = False
+        with closing(Connection(ports[0], TIMEOUT_SECONDS)) as connection:
+            self.session = connection.handshake(Session(timeout_ms=SESSION_TIMEOUT_MS))
+            connection.call_all([Call(Op.CREATE, (f"/client{number}", b"", OPEN_ACL, EPHEMERAL))])
+
+    def run(self) -> None:
+        while not self.is_stopping:
+            try:
+                with closing(Connection(self.rng.choice(self.ports), SILENCE_SECONDS)) as connection:
+                    if connection.handshake(self.session, self.last_zxid).id != self.session.id:
+                        raise ProtocolError(f"the session of client {self.number} expired")
+                    self.use(connection)
+            except OSError:
+                time.sleep(0.05)
+
+    def use(self, connection: Connection) -> None:
+        """Pipelines calls until the connection fails, or abandons it with calls in flight."""
+        self.connection_count, self.write_count = self.connection_count + 1, 0
+        self.counts["resumed sessions"] += 1
+        self.stream.append(None)
+        watches = (Long(self.last_zxid), sorted(self.watched_keys), [], [])
+        pending = deque([Call(Op.SET_WATCHES, watches) if self.number % 2 else Call(Op.SET_WATCHES2, (*watches, [], [LOG]))])
+        connection.send(pending)
+        while not self.is_stopping and self.rng.random() > 0.002:
+            if len(pending) <= PIPELINE_DEPTH_MAX // 4:
+                calls = [self.random_call() for _ in range(self.rng.randint(1, PIPELINE_DEPTH_MAX - len(pending)))]
+                pending.extend(calls)
+                connection.send(calls)
+            message = connection.receive()
+            if isinstance(message, Event):
+                self.stream.append(message)
+                if message.kind == NODE_DATA_CHANGED:
+                    self.watched_keys.discard(message.path)
+                continue
+            call = pending.popleft()
+            self.stream.append(Response(call, message))
+            self.last_zxid = max(self.last_zxid, message.zxid)
+            self.counts["acknowledged writes"] += call.op == Op.MULTI
+            if call.op == Op.GET_DATA and call.fields[1]:
+                self.watched_keys.add(call.fields[0])
+
+    def random_call(self) -> Call:
+        # The last keys change rarely, so their watches often outlive a connection.
+        key = self.rng.choices(range(len(KEYS)), [40, 20, 10, 4, 1, 0.2])[0]
+        if self.rng.random() < 0.55:
+            return Call(Op.GET_DATA, (self.rng.choice(KEYS), self.rng.random() < 0.7))
+        prefix = f"{LOG}/{self.number}-{self.connection_count}-{self.write_count}-{key}-"
+        self.write_count += 1
+        self.counts["sent writes"] += 1
+        return Call(Op.MULTI, (Call(Op.SET_DATA, (KEYS[key], prefix, -1)), Call(Op.CREATE, (prefix, None, OPEN_ACL, SEQUENTIAL))))
+
+
+def wait_for_progress(clients: list[Client]) -> None:
+    targets = [client.counts["acknowledged writes"] + PROGRESS_WRITES for client in clients]
+
+    def has_progressed() -> bool:
+        if not all(client.is_alive() for client in clients):
+            sys.exit("FAILED: a client stopped")
+        return all(client.counts["acknowledged writes"] >= target for client, target in zip(clients, targets, strict=True))
+
+    wait_for("all clients to make progress", has_progressed)
+
+
+def inject_fault(cluster: Cluster, clients: list[Client], fault: str, rng: random.Random) -> None:
+    members = rng.sample(range(MEMBER_COUNT), MEMBER_COUNT)
+    if rng.random() < 0.6:
+        members.sort(key=lambda index: "Mode: leader" not in cluster.status(index))
+    victim, *others = members
+    if fault.startswith("kill"):
+        killed = members[: {"kill one": 1, "kill two": 2, "kill all": 3}[fault]]
+        for index in killed:
+            cluster.send_signal(index, signal.SIGKILL)
+        for index in killed:
+            cluster.kill(index)
+        for index in killed[1:]:
+            cluster.start(index)
+        wait_for_progress(clients)
+        cluster.start(victim)
+    elif fault == "pause":
+        cluster.send_signal(victim, signal.SIGSTOP)
+        wait_for_progress(clients)
+        cluster.send_signal(victim, signal.SIGCONT)
+    else:
+        outgoing = {(victim, other) for other in (others[:1] if fault == "cut one link" else others)}
+        cluster.block_links(outgoing if fault == "mute" else outgoing | {(other, victim) for _, other in outgoing})
+        wait_for_progress(clients)
+        cluster.block_links(set())
+    cluster.wait_until_serving()
+    wait_for_progress(clients)
+
+
+def read_final_state(port: int) -> tuple[list[Write], list[int]]:
+    """A member's applied writes, and the owners of the clients' ephemeral nodes."""
+    with closing(Connection(port, TIMEOUT_SECONDS)) as connection:
+        connection.handshake(Session(timeout_ms=SESSION_TIMEOUT_MS))
+        owners = [reply.body[0].ephemeral_owner for reply in connection.call_all([Call(Op.EXISTS, (f"/client{n}", False)) for n in range(CLIENT_COUNT)])]
+        paths = [f"{LOG}/{name}" for name in connection.call_all([Call(Op.GET_CHILDREN, (LOG, False))])[0].body[0]]
+        replies = connection.call_all([Call(Op.EXISTS, (path, False)) for path in paths])
+    return [Write.from_node(path, reply.body[0].czxid) for path, reply in zip(paths, replies, strict=True)], owners
+
+
+def run_strategy(concur: str, strategy: str, rounds: int, seed: int) -> Counter[str]:
+    cluster, rng = Cluster(concur, strategy), random.Random(f"{seed} {strategy}")
+    for index in range(MEMBER_COUNT):
+        cluster.start(index)
+    cluster.wait_until_serving()
+    with closing(Connection(cluster.client_ports[0], TIMEOUT_SECONDS)) as connection:
+        connection.handshake(Session(timeout_ms=SESSION_TIMEOUT_MS))
+        connection.call_all([Call(Op.CREATE, (path, b"", OPEN_ACL, 0)) for path in (LOG, *KEYS)])
+    clients = [Client(number, cluster.client_ports, seed) for number in range(CLIENT_COUNT)]
+    for client in clients:
+        client.start()
+    wait_for_progress(clients)
+    counts: Counter[str] = Counter()
+    faults = rng.sample(FAULTS, len(FAULTS))
+    for round_number in range(rounds):
+        fault = faults[round_number % len(faults)]
+        print(f"{strategy}, round {round_number + 1}: {fault}", flush=True)
+        try:
+            inject_fault(cluster, clients, fault, rng)
+        except SystemExit:
+            print(*(member.log_tail() for member in cluster.members), sep="\n")
+            raise
+        counts[f"fault: {fault}"] += 1
+    for client in clients:
+        client.is_stopping = True
+    for client in clients:
+        client.join()
+        counts += client.counts
+        # Resuming the session once more voids the writes that are still in flight.
+        with closing(Connection(cluster.client_ports[0], TIMEOUT_SECONDS)) as connection:
+            connection.handshake(client.session, client.last_zxid)
+    states = [read_final_state(port) for port in cluster.client_ports]
+    for index in range(MEMBER_COUNT):
+        cluster.kill(index)
+
+    (writes, owners), streams = states[0], [client.stream for client in clients]
+    checker = Checker(writes, streams)
+    checker.expect("all members have the same state", all(state == states[0] for state in states))
+    checker.expect("sessions keep their ephemeral nodes", owners == [client.session.id for client in clients], owners)
+    for claim, violations in checker.violations.items():
+        print(f"violated {len(violations)} times: {claim}\n  first: {violations[0]}")
+    if checker.violations:
+        sys.exit(f"FAILED: --seed {seed} --strategies {strategy}")
+    if undetected := undetected_corruptions(writes, streams):
+        sys.exit(f"FAILED: the checker accepts corrupted histories: {undetected}")
+    counts["applied writes"] = len(writes)
+    print(f"{strategy} passed: {counts['acknowledged writes']} acknowledged writes, {checker.counts.total()} checks", flush=True)
+    return counts + Counter({f"checked: {claim}": count for claim, count in checker.counts.items()})
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("concur")
+    parser.add_argument("tools_dir", help="unused; all suites take it")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=len(FAULTS), help="per strategy")
+    parser.add_argument("--strategies", nargs="+", default=STRATEGIES)
+    options = parser.parse_args()
+    counts = sum((run_strategy(options.concur, strategy, options.rounds, options.seed) for strategy in options.strategies), Counter[str]())
+    for name, count in sorted(counts.items()):
+        print(f"{count:9} {name}")
+    if not counts["checked: setWatches fires only for a missed change"] or counts["applied writes"] == counts["acknowledged writes"]:
+        sys.exit("FAILED: no reconnect missed an event, or none interrupted a write; raise --rounds")
+    print(f"{options.rounds * len(options.strategies)} rounds passed")
+
+
+if __name__ == "__main__":
+    main()
