@@ -6,3 +6,4 @@ mod cluster;
 mod nearest;
 mod read_levels;
 mod recipes;
+mod tree;
