@@ -50,6 +50,14 @@ impl World {
             self.send_request(AdminRequest::RebuildNode(name));
             return false;
         }
+        // A lagging peer may still list the node's previous membership. The handshake rejects that one, so a real node exits, and its
+        // operator starts it again with an empty data directory.
+        let own_entry = newest.get(&DIRECTORY_ID).and_then(|configuration| configuration.member_by_name(&name));
+        let latest = self.ledger.groups.get(&DIRECTORY_ID).and_then(|history| history.latest());
+        if own_entry.zip(latest).is_some_and(|(own, latest)| latest.removed_members.contains(&(name.clone(), own.member_id))) {
+            self.coverage.insert("ended membership rejected");
+            return false;
+        }
         let local_node = LocalNode { identity: self.nodes[node].identity.clone(), ..LocalNode::default() };
         let Some(hosting) = agent.plan_directory(&local_node, newest.get(&DIRECTORY_ID).copied(), &Default::default()) else {
             return false;

@@ -43,6 +43,11 @@ fn target_outlasts_the_changes_toward_an_earlier_one() {
 }
 
 #[test]
+fn node_that_is_added_again_joins_under_its_new_membership() {
+    assert_valid("raft", 365);
+}
+
+#[test]
 fn twelve_namespaces_carry_twice_the_writes_on_nine_nodes_as_on_three() {
     let raft = concur_decision::find("raft").unwrap();
     let [on_three, on_nine] = [3, 9].map(|node_count| namespaces::write_capacity(raft, 12, node_count, Cost::machine()).unwrap());
