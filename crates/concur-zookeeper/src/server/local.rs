@@ -160,15 +160,14 @@ pub(super) fn config_text(tree: &Tree) -> String {
     }
 }
 
-/// A reconfig needs WRITE on `/zookeeper/config`, which at first only the super user has.
+/// A reconfig needs WRITE on `/zookeeper/config`, which at first only the super user has. As in ZooKeeper, that is checked last.
 fn check_reconfig(request: &ReconfigRequest, identities: &[Identity], tree: &Tree) -> Result<Reconfiguration, i32> {
-    if !tree.acl(CONFIG_PATH).is_some_and(|acl| tree.permits(acl, Permissions::WRITE, identities)) {
-        return Err(code::NO_AUTH);
-    }
     let stated_version = config_text(tree).lines().find_map(|line| i64::from_str_radix(line.strip_prefix("version=")?, 16).ok());
     let version = stated_version.or_else(|| tree.stat(CONFIG_PATH).map(|stat| stat.mzxid.0 as i64));
     if request.from_version != -1 && Some(request.from_version) != version {
         return Err(code::BAD_VERSION);
     }
-    Reconfiguration::parse(request).ok_or(code::BAD_ARGUMENTS)
+    let reconfiguration = Reconfiguration::parse(request).ok_or(code::BAD_ARGUMENTS)?;
+    let is_permitted = tree.acl(CONFIG_PATH).is_some_and(|acl| tree.permits(acl, Permissions::WRITE, identities));
+    is_permitted.then_some(reconfiguration).ok_or(code::NO_AUTH)
 }

@@ -139,10 +139,10 @@ fn reconfig_is_authorised_and_parsed_and_returns_the_new_config() {
         Request::Reconfig(ReconfigRequest { joining: Some(joining.into()), leaving: Some("2, 3".into()), members: None, from_version })
     };
     let line = "server.4=[::1]:2888:3888:observer;2181";
-    for request in [reconfig(line, -1), digest_auth("root:pw"), reconfig(line, 99), reconfig("server.4=host", -1), reconfig(line, -1)] {
+    for request in [reconfig(line, -1), reconfig(line, 99), reconfig("server.4=host", -1), digest_auth("root:pw"), reconfig(line, -1)] {
         member.send(client, request);
     }
-    assert_eq!(member.transcript(client), ["-102", "ok", "-103", "-8"]);
+    assert_eq!(member.transcript(client), ["-102", "-103", "-8", "ok"]);
     let (id, request) = member.reconfigurations.pop().unwrap();
     let (host, client_port) = ("[::1]".into(), Some(2181));
     let server = ServerSpec { id: 4, host, peer_port: 2888, election_port: 3888, is_observer: true, client_host: None, client_port };
