@@ -14,7 +14,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 21] = [
+const PARTS: [Part; 23] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
@@ -25,11 +25,13 @@ const PARTS: [Part; 21] = [
     Part { name: "residency", count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "locks", count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
+    Part { name: "recipes", count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
     Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
     Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: run_upgrade_tests },
     Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: run_etcd_compatibility_tests },
+    Part { name: "zookeeper", count: None, run: run_zookeeper_clients },
     Part { name: "fuzz", count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
     Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: explore_state_space },
     Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: run_seed_sweep },
@@ -144,7 +146,7 @@ fn check_console_in_browser() -> Result<()> {
     let (dir, concur) = (target_path("console"), tools::build_concur()?);
     script("tests/browser/check_console.py").arg(&concur).arg("--shots").arg(&dir).run()?;
     command_line("cargo test --locked -q --workspace --lib -- console::tests::large").env("CONCUR_CONSOLE_PAGES", &dir).run()?;
-    for view in ["cluster", "namespaces", "latency", "load", "unmapped"] {
+    for view in ["cluster", "namespaces", "latency", "load", "unmapped", "residency", "advice"] {
         script("tests/browser/check_page.py").arg(dir.join(format!("large-{view}.html"))).arg("--shots").arg(&dir).run()?;
     }
     script("tests/browser/picture_console.py").arg(&concur).arg(dir.join("tour.png")).run()?;
@@ -209,8 +211,13 @@ fn run_lock_tests(options: &Options) -> Result<()> {
     system_tests("locks:: --include-ignored")
         .env("CONCUR_LOCK_ROUNDS", options.count.to_string())
         .env("CONCUR_RELEASED_BINARY", released::build_binary("0458f46")?)
+        .env("CONCUR_RELEASED_LOCK_CLIENT", released::build_lock_client()?)
         .env("PATH", format!("{}:{}", venv.join("bin").display(), std::env::var("PATH")?))
         .run()
+}
+
+fn run_recipe_tests(options: &Options) -> Result<()> {
+    system_tests("recipes:: --ignored --nocapture").env("CONCUR_RECIPE_ROUNDS", options.count.to_string()).run()
 }
 
 fn run_partition_tests(options: &Options) -> Result<()> {
@@ -284,6 +291,15 @@ fn run_etcd_compatibility_tests(options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// `--quick` omits Curator's tests, which take the longest.
+fn run_zookeeper_clients(options: &Options) -> Result<()> {
+    system_tests("zoo_cfg:: --ignored").run()?;
+    tools::require(&["mvn", "openssl", "timeout"])?;
+    tools::require_venv()?;
+    let suites: &[&str] = if options.is_quick { &["zkcli", "kafka", "kazoo"] } else { &[] };
+    script("tests/compat/zookeeper/run.sh").arg(tools::build_concur()?).arg(target_path("tools/zookeeper")).args(suites).run()
+}
+
 fn explore_state_space(options: &Options) -> Result<()> {
     let mut tests = command_line(
         "cargo test --locked -q --package concur-decision --test integration -- state_space_search:: --include-ignored --nocapture",
@@ -300,11 +316,13 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
             command(target_path("sweep/examples/check")).args(arguments).run()?;
         }
     }
-    // A seed with namespaces simulates several groups.
-    let namespace_seeds = (options.count / 10).max(3).to_string();
-    for strategy in &strategies {
-        let arguments = ["--namespaces", "--strategy", strategy, "--first", &first, "--seeds", &namespace_seeds];
-        command(target_path("sweep/examples/check")).args(arguments).run()?;
+    // A seed with namespaces simulates several groups, and one with a tree simulates connections.
+    let mode_seeds = (options.count / 10).max(3).to_string();
+    for mode in ["--namespaces", "--tree"] {
+        for strategy in &strategies {
+            let arguments = [mode, "--strategy", strategy, "--first", &first, "--seeds", &mode_seeds];
+            command(target_path("sweep/examples/check")).args(arguments).run()?;
+        }
     }
     // An overload seed simulates far more messages, and chooses the number of replicas itself.
     let overload_seeds = (options.count / 200).max(3).to_string();
