@@ -159,7 +159,7 @@ fn has_ttl(flags: i32) -> bool {
 
 /// An operation of a multi with the type of its result, or `None` if it makes the whole request malformed.
 fn to_multi_write(request: Request) -> Option<(i32, Write)> {
-    // Within a multi, ZooKeeper takes a node's kind from the flags.
+    // Within a multi, the container flag suffices for a container.
     let by_flags = |create: Create, result_type: i32| match create.flags {
         create_mode::CONTAINER => Some((opcode::CREATE2, to_create(create, Some(NodeKind::Container)))),
         create_mode::PERSISTENT..=create_mode::EPHEMERAL_SEQUENTIAL => Some((result_type, to_create(create, None))),
@@ -171,7 +171,10 @@ fn to_multi_write(request: Request) -> Option<(i32, Write)> {
             by_flags(create, opcode::CREATE).or(Some((opcode::CREATE, Write::Invalid(TreeError::BadArguments))))
         }
         Request::Create(create) => by_flags(create, opcode::CREATE),
-        Request::Create2(create) | Request::CreateContainer(create) => by_flags(create, opcode::CREATE2),
+        Request::CreateContainer(create) if (create_mode::PERSISTENT..=create_mode::CONTAINER).contains(&create.flags) => {
+            Some((opcode::CREATE2, to_create(create, Some(NodeKind::Container))))
+        }
+        Request::Create2(create) => by_flags(create, opcode::CREATE2),
         Request::Delete { path, version } => Some((opcode::DELETE, Write::Delete { path, version })),
         Request::SetData { path, data, version } => Some((opcode::SET_DATA, Write::SetData { path, data, version })),
         Request::Check { path, version } => Some((opcode::CHECK, Write::Check { path, version })),

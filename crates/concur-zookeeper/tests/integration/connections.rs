@@ -107,6 +107,18 @@ fn a_multi_reports_each_operation() {
 }
 
 #[test]
+fn create_container_ignores_the_ephemeral_flag_alone_and_in_a_multi() {
+    let mut member = Member::new();
+    let client = member.connect();
+    let container = |path| Request::CreateContainer(node(path, create_mode::EPHEMERAL));
+    member.request(client, container("/alone")).unwrap();
+    member.request(client, Request::Multi(vec![container("/multi")])).unwrap();
+    for path in ["/alone/child", "/multi/child"] {
+        assert_eq!(member.request(client, create(path)), Ok(Response::Path(path.into())));
+    }
+}
+
+#[test]
 fn bad_requests_fail_in_their_turn() {
     let mut member = Member::new();
     let client = member.connect();
