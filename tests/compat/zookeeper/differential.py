@@ -28,6 +28,7 @@ RULES = {
     "time": "clocks differ; a time must lie within the run, and be the same wherever its zxid appears",
     "order of a session's deletions": "ZooKeeper deletes a closed session's ephemeral nodes in the order of a hash set",
     "order of `auth` entries": "ZooKeeper replaces an `auth` entry of an ACL with the client's identities in the order of a hash set",
+    "empty path": "ZooKeeper stores the root as both `` and `/`, so it counts the root among the descendants of the empty path",
     "surrogates": "ZooKeeper echoes a character above U+FFFF as two encoded surrogates, which is not UTF-8; no valid path has one",
 }
 CONFIG_LINES = ["minSessionTimeout=300000", "maxSessionTimeout=600000"]
@@ -156,7 +157,7 @@ class Fuzzer:
                 self.send_burst(client, generator.burst())
             case "quota":
                 generator.root = QUOTA_ROOT
-                self.send_each(client, [generator.call() for _ in range(8)])
+                self.send_each(client, [generator.call() for _ in range(16)])
                 generator.root = "/"
                 self.exchange(client, generator.quota_usage_calls())
             case "auth":
@@ -264,6 +265,8 @@ class Fuzzer:
             self.rule_counts["order of a session's deletions"] += 1
         elif call.op == Op.GET_ACL and list(map(sort_digest_entries, expected)) == list(map(sort_digest_entries, actual)):
             self.rule_counts["order of `auth` entries"] += 1
+        elif call == Call(Op.GET_ALL_CHILDREN_NUMBER, ("",)) and expected == [*actual[:-1], count_root(actual[-1])]:
+            self.rule_counts["empty path"] += 1
         else:
             raise Difference(f"{call}\n  ZooKeeper: {expected}\n  Concur:    {actual}")
 
@@ -298,6 +301,11 @@ class Fuzzer:
             print(f"  {name:26}", ", ".join(f"{outcome or 'ok'}: {count}" for outcome, count in outcomes.most_common()))
         for name, reason in RULES.items():
             print(f"  rule `{name}` applied {self.rule_counts[name]} times: {reason}")
+
+
+def count_root(message: Message) -> Message:
+    """Adds one to a reply to getAllChildrenNumber."""
+    return message if isinstance(message, Event) or message.error else message._replace(body=(message.body[0] + 1,))
 
 
 def sort_digest_entries(message: Message) -> Message:

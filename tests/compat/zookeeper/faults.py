@@ -61,7 +61,7 @@ class Client(threading.Thread):
         self.connection_count, self.write_count = self.connection_count + 1, 0
         self.counts["resumed sessions"] += 1
         self.stream.append(None)
-        watches = (Long(self.last_zxid), sorted(self.watched_keys), [], [])
+        watches: tuple[object, ...] = (Long(self.last_zxid), sorted(self.watched_keys), [], [])
         pending = deque([Call(Op.SET_WATCHES, watches) if self.number % 2 else Call(Op.SET_WATCHES2, (*watches, [], [LOG]))])
         connection.send(pending)
         while not self.is_stopping and self.rng.random() > 0.002:

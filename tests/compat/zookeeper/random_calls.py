@@ -89,7 +89,8 @@ class CallGenerator:
                     # ZooKeeper treats this container as ephemeral until it is applied, so no pipelined call may name it.
                     path += f"{rng.getrandbits(32):x}"
                 fields = (path, self.data(), self.acl(0.15), flags)
-                ttl_ms = rng.choice([0, -1, 1 << 40, (1 << 40) - 1]) if self.chance(0.1) else 86_400_000
+                # Concur rejects createTTL without a TTL flag. ZooKeeper does so only if the time is not negative.
+                ttl_ms = rng.choice([0, -1 if flags in (5, 6) else 1, 1 << 40, (1 << 40) - 1]) if self.chance(0.1) else 86_400_000
                 return (*fields, Long(ttl_ms)) if op == Op.CREATE_TTL else fields
             case Op.DELETE | Op.CHECK:
                 return (path := self.path(), self.version(path))
@@ -138,7 +139,7 @@ class CallGenerator:
 
     def quota_bursts(self) -> list[list[Call]]:
         """Removes a quota, and usually sets another, as zkCli does."""
-        directory, count, size = "/zookeeper/quota" + self.rng.choice(QUOTA_PATHS), self.rng.randint(0, 10), self.rng.randint(0, 200)
+        directory, count, size = "/zookeeper/quota" + self.rng.choice(QUOTA_PATHS), self.rng.randint(0, 4), self.rng.randint(0, 30)
         limits = [f"count={count},bytes={size}", f"count=-1,bytes=-1=;countHardLimit={count}", f"count={count},bytes=-1=;byteHardLimit={size}"]
         nodes = [(f"{directory}/zookeeper_limits", self.rng.choice(limits)), (f"{directory}/zookeeper_stats", "count=0,bytes=0")]
         bursts = [[Call(Op.DELETE, (path, -1)) for path, _ in nodes]]

@@ -225,7 +225,7 @@ class Connection:
 
     def call_all(self, calls: Sequence[Call]) -> list[Reply]:
         """Sends calls that must succeed, on a connection without watches."""
-        replies = []
+        replies: list[Reply] = []
         for start in range(0, len(calls), 500):
             self.send(calls[start : start + 500])
             while self.pending:
