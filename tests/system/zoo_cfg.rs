@@ -64,6 +64,7 @@ fn tree_commands_create_list_and_delete_nodes() {
     server.command("tree multi w").assert_fails_with(1, &["nothing was applied: write 2, /app/jobs: the node has children"]);
     assert_eq!(server.command("tree stat /app").json_output()["stat"]["version"], 0);
     assert_eq!(server.run("tree rm -R /app"), "deleted 5\n");
+    server.command("tree rm -R /zookeeper").assert_fails_with(3, &["reserved"]);
     server.command("get k -n zookeeper").assert_fails_with(3, &["is a tree"]);
     server.command("ls -n default").assert_fails_with(3, &["not a tree"]);
 }
@@ -89,6 +90,8 @@ fn administration_needs_the_super_user() {
     server.run(&format!("auth enable --digest {SUPER}"));
     server.command("tree get /private").assert_fails_with(1, &["ACL does not permit"]);
     assert_eq!(server.run("tree get /private --user root:pw"), "x");
+    server.run("backup save as-root --user root:pw");
+    server.run(&format!("backup save as-both --user root:pw --digest {SUPER}"));
 }
 
 #[test]

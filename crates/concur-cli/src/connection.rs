@@ -45,7 +45,7 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub(crate) user: Option<String>,
     /// Digest or SASL credential for a tree's ACLs, or of its super user
-    #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, conflicts_with = "user", value_name = "USER:PASSWORD", hide_short_help = true)]
+    #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, value_name = "USER:PASSWORD", hide_short_help = true)]
     digest: Option<String>,
     /// This client's region, under which `concur advise` counts its requests [default: its member's]
     #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = concur_bench::parse_region, value_name = "REGION", hide_short_help = true)]
@@ -221,7 +221,7 @@ impl ConnectArgs {
     pub(crate) async fn connect_to(&self, endpoint: &str) -> CliResult<Connection> {
         let channel = self.open_channel(endpoint).await?;
         let token = match &self.token {
-            _ if self.digest.is_some() => self.digest_token().parse().ok(),
+            _ if self.digest.is_some() && self.user.is_none() => self.digest_token().parse().ok(),
             Some(interceptor) => interceptor.token.clone(),
             None => self.authenticate(endpoint, channel.clone()).await?,
         };

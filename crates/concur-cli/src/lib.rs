@@ -127,7 +127,7 @@ enum Command {
     Import(import::ImportCommand),
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Benchmark a Concur or etcd cluster
+    /// Benchmark a Concur, etcd or ZooKeeper cluster
     Bench(Box<concur_bench::BenchArgs>),
     Advise(advise::AdviseArgs),
     Lab(lab::LabArgs),

@@ -242,6 +242,10 @@ impl RemoveArgs {
         if self.path == "/" {
             return Err(Failure::new(ExitStatus::InvalidInput, "the root cannot be deleted; name one of its children"));
         }
+        // It would otherwise delete every quota, and only then fail.
+        if self.recursive && self.path == "/zookeeper" {
+            return Err(Failure::new(ExitStatus::InvalidInput, "/zookeeper is reserved and cannot be deleted"));
+        }
         let (client, mut paths) = (self.tree_args.open().await?, Vec::new());
         if self.recursive {
             let level_args = LevelArgs { level: Some(Freshness::Strong), token: ReadToken::default() };
@@ -320,6 +324,7 @@ impl TreeClient {
         let (status, hint) = match error.tree_error() {
             Some(TreeError::BadArguments | TreeError::InvalidAcl) => (ExitStatus::InvalidInput, ""),
             Some(TreeError::NoAuth) => (ExitStatus::Failure, "; pass --digest USER:PASSWORD"),
+            Some(TreeError::QuotaExceeded) => (ExitStatus::Failure, "; delete nodes, or raise the quota of the namespace or the subtree"),
             _ => (ExitStatus::Failure, ""),
         };
         Err(Failure::new(status, format!("{path}: {error}{hint}")))
@@ -385,6 +390,9 @@ fn read_data(argument: &OsString) -> CliResult<Bytes> {
 fn parse_path(text: &str) -> Result<String, String> {
     let path = text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(text);
     let rule = "expected an absolute path such as /app/config, without `//`, `.`, `..` and control characters";
+    if let Some(character) = path.chars().find(|character| matches!(*character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)) {
+        return Err(format!("ZooKeeper's paths cannot contain U+{:04X}: it is for private use, or above U+FFEF", u32::from(character)));
+    }
     concur_client::tree::validate_path(path).map(|()| path.to_owned()).map_err(|_| rule.into())
 }
 

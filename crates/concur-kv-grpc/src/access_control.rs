@@ -59,6 +59,12 @@ pub enum Protection {
     Unknown,
 }
 
+/// The superusers that a node's options name, which also guard the namespaces that the node does not host.
+pub trait ConfiguredSuperusers: std::fmt::Debug + Send + Sync {
+    /// Whether the current client is the superuser of a namespace; `None` if the options name none for it.
+    fn is_superuser(&self, kind: &str, namespace: &str, credentials: &Credentials) -> Option<bool>;
+}
+
 /// The access rules of one node, shared by its frontends.
 #[derive(Debug)]
 pub struct AccessControl {
@@ -70,6 +76,8 @@ pub struct AccessControl {
     pub timeout: Duration,
     /// Whether the current client is a group's superuser; `None` if the group has none.
     pub is_superuser: fn(&GroupEntry, &Credentials) -> Option<bool>,
+    /// The superusers of the namespaces that only the directory lists.
+    pub configured_superusers: Option<Box<dyn ConfiguredSuperusers>>,
 }
 
 /// Whether a group is a store with auth enabled, as of this node's applied state.
@@ -132,7 +140,7 @@ impl AccessControl {
             self.store_with_auth(&primary).await;
         }
         let problem = match self.protection().await {
-            Protection::Open if is_superuser == Some(false) => return Err(superuser_required(group)),
+            Protection::Open if is_superuser == Some(false) => return Err(superuser_required(&group.name)),
             Protection::Open => {
                 if scope == AdminScope::Node {
                     self.authorize_in_open_cluster(credentials).await?;
@@ -148,11 +156,12 @@ impl AccessControl {
     }
 
     /// Authorises a call that would need the operator if the cluster were protected. It needs `root` of every protected namespace, and
-    /// normally there is none. It also needs the superuser of every group on this node that has one.
+    /// normally there is none. It also needs the superuser of every namespace for which this node knows one.
     pub async fn authorize_in_open_cluster(&self, credentials: &Credentials) -> Result<(), Status> {
         if let Some(group) = self.namespaces.groups.all().iter().find(|group| (self.is_superuser)(group, credentials) == Some(false)) {
-            return Err(superuser_required(group));
+            return Err(superuser_required(&group.name));
         }
+        self.authorize_configured_superusers(credentials)?;
         for name in self.namespaces.directory.survey_protection(Level::Eventual, PROTECTION_QUERY_TIMEOUT).await.protected {
             let rule =
                 format!("the namespace `{name}` is protected but the primary namespace is open, so this call needs `root` of `{name}`");
@@ -164,6 +173,19 @@ impl AccessControl {
                 let remedy = "that user can protect the cluster with `concur auth enable`";
                 Status::new(status.code(), format!("{rule} ({}); {remedy}", status.message()))
             })?;
+        }
+        Ok(())
+    }
+
+    /// Without this check, a client could move a namespace to a node of its own, through a node that does not host the namespace.
+    fn authorize_configured_superusers(&self, credentials: &Credentials) -> Result<(), Status> {
+        let (Some(superusers), Some(directory)) = (&self.configured_superusers, self.namespaces.directory.local_copy()) else {
+            return Ok(());
+        };
+        for namespace in directory.namespaces.values() {
+            if superusers.is_superuser(&namespace.configuration.kind, &namespace.name, credentials) == Some(false) {
+                return Err(superuser_required(&namespace.name));
+            }
         }
         Ok(())
     }
@@ -255,8 +277,8 @@ impl AccessControl {
     }
 }
 
-fn superuser_required(group: &GroupEntry) -> Status {
-    Status::permission_denied(format!("this call needs the super user of the namespace `{}`; pass --digest USER:PASSWORD", group.name))
+fn superuser_required(namespace: &str) -> Status {
+    Status::permission_denied(format!("this call needs the super user of the namespace `{namespace}`; pass --digest USER:PASSWORD"))
 }
 
 fn name_list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {

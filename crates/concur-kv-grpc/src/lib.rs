@@ -12,7 +12,7 @@ mod range_reader;
 mod request_meter;
 mod status;
 
-pub use access_control::{AccessControl, AdminScope, Protection, Requirement, is_auth_enabled};
+pub use access_control::{AccessControl, AdminScope, ConfiguredSuperusers, Protection, Requirement, is_auth_enabled};
 pub use backups::BackupDestination;
 pub use credentials::credentials_from;
 pub use namespaces::{NamespaceCache, Namespaces, planned_members_message};

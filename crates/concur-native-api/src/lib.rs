@@ -39,7 +39,7 @@ mod tree_watch;
 mod watch;
 
 pub use service::NativeService;
-pub use tree_access::is_tree_superuser;
+pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
 use access::{Requirement, is_auth_enabled, store_of};
 
@@ -274,9 +274,13 @@ impl Concur for NativeFrontend {
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
         let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
+        let lacks_space = || {
+            store_of(&group).is_some_and(|store| store.lacks_space_for(&command))
+                || tree_access::tree_of(&group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
+        };
         let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
-                Refused::Busy if store_of(&group).is_some_and(|store| store.lacks_space_for(&command)) => {
+                Refused::Busy if lacks_space() => {
                     Status::resource_exhausted("this member's disk is full or has failed: it rejects writes that need space")
                 }
                 reason => rejection_status(reason),

@@ -9,12 +9,12 @@ use crate::access::Requirement;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_http::scheduling::{ClientOrigin, client_origin};
-use concur_kv_grpc::Protection;
+use concur_kv_grpc::{ConfiguredSuperusers, Protection};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
 use concur_tree::native::{decode_request, parse_digest_token};
 use concur_tree::{Command, Identity, Operation, Query};
-use concur_tree_service::{ServerConfig, TreeHandle};
+use concur_tree_service::{ServerConfig, TreeHandle, TreeKind};
 use tonic::{Code, Status};
 
 /// The longest credential. Its user name is copied into every command.
@@ -26,7 +26,23 @@ pub(crate) fn tree_of(group: &GroupEntry) -> Option<&TreeHandle> {
 
 /// Whether the current client is a tree's superuser; `None` if the group is not a tree, or has none.
 pub fn is_tree_superuser(group: &GroupEntry, credentials: &Credentials) -> Option<bool> {
-    let config = &tree_of(group)?.options().server;
+    is_superuser_under(&tree_of(group)?.options().server, credentials)
+}
+
+/// A node's options for all trees, including those that it does not host.
+#[derive(Debug)]
+pub struct ConfiguredTrees(pub TreeKind);
+
+impl ConfiguredSuperusers for ConfiguredTrees {
+    fn is_superuser(&self, kind: &str, namespace: &str, credentials: &Credentials) -> Option<bool> {
+        if kind != concur_tree::KIND {
+            return None;
+        }
+        is_superuser_under(&self.0.trees.get(namespace).unwrap_or(&self.0.other_trees).server, credentials)
+    }
+}
+
+fn is_superuser_under(config: &ServerConfig, credentials: &Credentials) -> Option<bool> {
     let has_superuser = config.super_digest.is_some()
         || config.x509_super_user.is_some()
         || config.sasl_users.0.keys().any(|user| config.sasl_super_users.contains(user));

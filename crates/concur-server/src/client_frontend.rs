@@ -10,9 +10,9 @@ use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
-use concur_kv_grpc::{AccessControl, Namespaces};
+use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces};
 use concur_kv_service::auth::Authenticator;
-use concur_native_api::{NativeContext, NativeService};
+use concur_native_api::{ConfiguredTrees, NativeContext, NativeService};
 use concur_node::{AuthSetupError, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -35,6 +35,8 @@ pub struct ClientFrontend {
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that are not restricted to particular members or regions. `concur member add` adds a member to these.
     pub unrestricted_namespaces: BTreeSet<String>,
+    /// The options of the trees, whose superusers guard an open cluster.
+    pub trees: Option<ConfiguredTrees>,
     authenticator: Arc<Authenticator>,
     rules: HttpRules,
     limits: ServeLimits,
@@ -55,6 +57,7 @@ impl ClientFrontend {
             admin_listeners: Listeners::default(),
             default_read_levels: BTreeMap::new(),
             unrestricted_namespaces: BTreeSet::new(),
+            trees: None,
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
             limits: options.serve.clone(),
@@ -78,8 +81,10 @@ impl Frontend for ClientFrontend {
         let FrontendContext { config, identity, name, groups, directory, monitor, tasks, close_signal, .. } = context;
         let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
         let (authenticator, is_superuser) = (self.authenticator.clone(), concur_native_api::is_tree_superuser);
-        let access = Arc::new(AccessControl { namespaces, authenticator, timeout: config.request_timeout, is_superuser });
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
+        let configured_superusers = self.trees.map(|trees| Box::new(trees) as Box<dyn ConfiguredSuperusers>);
+        let timeout = config.request_timeout;
+        let access = Arc::new(AccessControl { namespaces, authenticator, timeout, is_superuser, configured_superusers });
         let etcd =
             Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, monitor.clone(), self.rules, request_budget.clone()));
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {

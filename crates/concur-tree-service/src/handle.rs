@@ -6,7 +6,7 @@ use concur_node::handle::Handle;
 use concur_node::{DirectoryHandle, GroupEntry};
 use concur_tree::Tree;
 use concur_zookeeper::ConnectionId;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
@@ -24,6 +24,7 @@ struct Shared {
     availability: watch::Sender<Availability>,
     changes: watch::Sender<()>,
     port_state: Mutex<PortState>,
+    is_disk_full: AtomicBool,
 }
 
 /// How far this node can serve a tree.
@@ -65,8 +66,9 @@ pub(crate) struct Hosting {
 impl TreeHandle {
     pub(crate) fn new(handle: Handle<Tree>, options: TreeOptions) -> (Self, mpsc::UnboundedReceiver<(ConnectionId, Input)>) {
         let ((inputs, receiver), (output_bytes, availability, changes, port_state)) = (mpsc::unbounded_channel(), Default::default());
-        let next_connection_id = AtomicU64::new(1);
-        (Self(Arc::new(Shared { handle, options, inputs, next_connection_id, output_bytes, availability, changes, port_state })), receiver)
+        let (next_connection_id, is_disk_full) = (AtomicU64::new(1), AtomicBool::new(false));
+        let shared = Shared { handle, options, inputs, next_connection_id, output_bytes, availability, changes, port_state, is_disk_full };
+        (Self(Arc::new(shared)), receiver)
     }
 
     /// The group's handle. It trusts the identities in a command or a query, so a frontend must attach them itself.
@@ -89,6 +91,15 @@ impl TreeHandle {
     /// Returns a receiver that is notified when the tree's journal has grown, the tree was replaced by a snapshot, or the group stops.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
+    }
+
+    /// Whether this node rejects commands that need space, because its disk is full or has failed.
+    pub fn is_disk_full(&self) -> bool {
+        self.0.is_disk_full.load(Relaxed)
+    }
+
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
+        self.0.is_disk_full.store(is_full, Relaxed);
     }
 
     pub(crate) fn notify_subscribers(&self) {

@@ -13,7 +13,6 @@ use concur_node::handle::{Answer, GroupStatus};
 use concur_node::{GroupContext, GroupTasks, LocalReplica, Urgency};
 use concur_tree::{Command, JournalPosition, Tree};
 use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, ProposalId, ReconfigError, Reconfiguration, Server};
-use std::cell::Cell;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -49,7 +48,6 @@ pub(crate) struct TreeTasks {
     started_at: Instant,
     warned_at: Option<Instant>,
     request_timeout: Duration,
-    is_disk_full: Cell<bool>,
     is_closed: bool,
 }
 
@@ -78,7 +76,6 @@ impl TreeTasks {
             started_at: Instant::now(),
             warned_at: None,
             request_timeout,
-            is_disk_full: Cell::new(false),
             is_closed: false,
         }
     }
@@ -156,7 +153,7 @@ impl TreeTasks {
                 self.effects = effects;
             }
         }
-        self.proposals.submit_held(self.is_disk_full.get(), local);
+        self.proposals.submit_held(self.tree.is_disk_full(), local);
     }
 
     fn perform(&mut self, effect: Effect, now: Time, local: &mut LocalReplica<Tree>) {
@@ -317,7 +314,7 @@ impl GroupTasks<Tree> for TreeTasks {
     }
 
     fn set_disk_full(&self, is_full: bool) {
-        self.is_disk_full.set(is_full);
+        self.tree.set_disk_full(is_full);
     }
 
     fn close(&mut self) {

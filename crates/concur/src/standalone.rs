@@ -13,7 +13,7 @@ use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::{InProcessTransport, Node, NodeConfig, NodeError, PeerTransport, StreamProtocol};
 use concur_server::SPLIT_TXN_OPS_MAX;
 use concur_server::offline::{self, Backup, FileOptions, RestoredBackup, RestoredNamespace};
-use concur_server::{ClientFrontend, NodeOptions};
+use concur_server::{ClientFrontend, ConfiguredTrees, NodeOptions};
 use concur_tls::Dialer;
 use concur_tree_service::{TreeKind, TreeOptions, ZooKeeperFrontend, with_trees};
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,9 @@ impl System {
             ..options.node_config()
         };
         let (quota_bytes, other_trees) = (self.limits.quota_bytes, TreeOptions { listen: Vec::new(), ..serve_options.other_trees.clone() });
-        let kinds = with_trees(options.store_kinds(quota_bytes), TreeKind { trees: serve_options.trees.clone(), other_trees, quota_bytes });
+        let tree_kind = TreeKind { trees: serve_options.trees.clone(), other_trees, quota_bytes };
+        frontend.trees = Some(ConfiguredTrees(tree_kind.clone()));
+        let kinds = with_trees(options.store_kinds(quota_bytes), tree_kind);
         let node = Node::open(config, kinds, transport).map_err(node_error)?.with_frontend(frontend).with_frontend(zookeeper);
         let node = node.with_frontend(crate::observers::ObserverRegistration(serve_options.observers.clone()));
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());

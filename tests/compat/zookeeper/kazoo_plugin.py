@@ -1,5 +1,6 @@
 """A pytest plugin that gives kazoo's own tests an `Ensemble` instead of the cluster that they would start."""
 
+import importlib
 import os
 import subprocess
 import sys
@@ -60,6 +61,4 @@ def pytest_configure() -> None:
     launcher = types.ModuleType("kazoo.testing.common")
     launcher.__dict__["ZookeeperCluster"] = KazooEnsemble
     sys.modules[launcher.__name__] = launcher
-    import kazoo.testing.harness
-
-    kazoo.testing.harness.get_global_cluster = get_ensemble
+    importlib.import_module("kazoo.testing.harness").__dict__["get_global_cluster"] = get_ensemble

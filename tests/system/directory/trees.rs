@@ -62,6 +62,23 @@ async fn created_tree_keeps_its_sessions_through_a_crash_a_switch_and_a_move() {
     wait_until!(fleet.cluster, addresses.iter().all(|address| TcpStream::connect(address).is_err()));
 }
 
+#[test]
+fn node_without_the_tree_requires_its_super_user() {
+    let mut fleet = Fleet::in_regions("tree-guard", &["frankfurt", "paris"], "");
+    fleet.founders = [0, 1, 1];
+    for i in 0..2 {
+        // The digest of `super:pw`.
+        fleet.cluster.set_env(i, "CONCUR_ZOOKEEPER_SUPER_DIGEST", "super:0bX78nEegDzJM3ju0iLBEJdWzjg=");
+        fleet.cluster.start(i);
+    }
+    fleet.retry("status");
+    fleet.run("namespace create app --kind tree --members n1 --digest super:pw");
+    // This read brings n0's copy of the directory up to date.
+    let at_n0 = |words: &str| fleet.command(&format!("{words} --endpoints {}", fleet.endpoints()[0]));
+    fleet.assert_success(&mut at_n0("namespace list --digest super:pw"));
+    at_n0("namespace set app --members n0").assert_fails_with(1, &["needs the super user"]);
+}
+
 #[tokio::test]
 async fn restore_and_recovery_raise_the_zxid_and_expire_sessions() {
     let (mut fleet, address) = (Fleet::of(cluster("tree-backup", 1).with_args(&SHORT_TIMEOUTS).start_all()), free_address());

@@ -100,9 +100,30 @@ impl ConnectArgs {
         Ok(names)
     }
 
-    /// Like [`connect_to_namespace`](Self::connect_to_namespace), but without a user it needs neither a quorum nor a key-value store.
+    /// Like [`connect_to_namespace`](Self::connect_to_namespace), but it needs no key-value store, and without a user no quorum.
     pub(crate) async fn connect_for_snapshot(&self, name: &str) -> CliResult<Connection> {
-        if self.user.is_some() { self.connect_to_namespace(Some(name)).await } else { self.addressing(name).await?.connect().await }
+        let args = self.addressing(name).await?;
+        if self.user.is_none() {
+            return args.connect().await;
+        }
+        let probe_result = args.without_token().connect_to_member().await;
+        match probe_result {
+            Ok(_) => return self.connect_to_namespace(Some(name)).await,
+            // The etcd API does not serve a tree.
+            Err(failure) if failure.has_status(ExitStatus::InvalidInput) => {}
+            Err(failure) => return Err(failure),
+        }
+        if self.digest.is_some() {
+            let as_superuser = Self { user: None, ..args };
+            return as_superuser.connect().await;
+        }
+        // Only a member of both namespaces can verify the primary one's token.
+        let primary_voters = self.locate_voters(PRIMARY_NAMESPACE).await.unwrap_or_default();
+        let mut voters = self.locate_voters(name).await.unwrap_or_default();
+        voters.retain(|voter| primary_voters.contains(voter));
+        let token = Some(self.authenticate_at_primary().await?);
+        let as_operator = Self { token, ..args.preferring(voters.into_iter()) };
+        as_operator.connect().await
     }
 
     /// Returns the auth token for the native calls to a namespace's data, or an empty string without `--user` and `--digest`.
@@ -113,6 +134,8 @@ impl ConnectArgs {
         match self.addressing(name).await?.connect().await.map(|connection| connection.interceptor.token) {
             Ok(Some(token)) => Ok(token.to_str().unwrap_or_default().to_owned()),
             Err(failure) if !failure.has_status(ExitStatus::Unreachable) && !failure.has_status(ExitStatus::NoQuorum) => Err(failure),
+            // A tree has no login.
+            Err(_) if self.digest.is_some() => Ok(self.digest_token()),
             // An open namespace serves some reads without a quorum, which a login needs.
             Ok(None) | Err(_) => self.auth_token().await,
         }

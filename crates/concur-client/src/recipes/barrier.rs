@@ -4,6 +4,7 @@
 //! full count increments the counter, which wakes the others. In a double barrier, the arrivals then stay as the set of those inside.
 
 use super::{Keys, POLL_INTERVAL, always, answers, counter_value, key_stem, needs_new_lease, require_total_order, retry, when};
+use crate::lease::send_revoke;
 use crate::{ClientError, Lease, Level, Store};
 use bytes::Bytes;
 use concur_kv::{Compare, LeaseId, Op, RangeAnswer, Revision, Target, Txn};
@@ -44,6 +45,7 @@ pub struct DoubleBarrier {
 pub struct BarrierGuard {
     store: Store,
     participants: Keys,
+    lease_id: LeaseId,
     lease: Option<Lease>,
 }
 
@@ -230,7 +232,8 @@ impl DoubleBarrier {
         if state.own_lease != Some(lease.id()) {
             return Err(BarrierError::MissedGeneration { requested: generation, current: state.generation });
         }
-        Ok(BarrierGuard { store: self.barrier.store.clone(), participants: self.barrier.arrivals(generation), lease: Some(lease) })
+        let participants = self.barrier.arrivals(generation);
+        Ok(BarrierGuard { store: self.barrier.store.clone(), participants, lease_id: lease.id(), lease: Some(lease) })
     }
 }
 
@@ -246,8 +249,10 @@ impl BarrierGuard {
     ///
     /// As for [`Store::execute`].
     pub async fn leave(&mut self) -> Result<(), ClientError> {
-        if let Some(lease) = self.lease.take() {
-            lease.revoke().await?;
+        match self.lease.take() {
+            Some(lease) => lease.revoke().await?,
+            // An earlier call's revocation may have failed, and everybody would wait for the lease to expire.
+            None => send_revoke(&self.store, self.lease_id).await?,
         }
         loop {
             let reply = retry(|| self.store.txn(always(vec![self.participants.read_first()]))).await?.value;

@@ -71,7 +71,8 @@ impl Service {
     pub async fn discover(&self, stale_after: Duration) -> Result<Discovery, ClientError> {
         let (sender, last_good) = watch::channel(self.read().await?);
         let read_interval = (stale_after / READS_PER_STALE_TIME).max(POLL_INTERVAL);
-        Ok(Discovery { last_good, stale_after, task: tokio::spawn(self.clone().follow(sender, read_interval)) })
+        let (error_sender, last_error) = watch::channel(None);
+        Ok(Discovery { last_good, last_error, stale_after, task: tokio::spawn(self.clone().follow(sender, error_sender, read_interval)) })
     }
 
     async fn read(&self) -> Result<Reading, ClientError> {
@@ -80,11 +81,13 @@ impl Service {
         Ok(Reading { instances: Arc::new(self.instances.values_by_id(&answer.kvs)), revision: answer.revision, sent_at })
     }
 
-    async fn follow(self, last_good: watch::Sender<Reading>, read_interval: Duration) {
+    async fn follow(self, last_good: watch::Sender<Reading>, last_error: watch::Sender<Option<ClientError>>, read_interval: Duration) {
         loop {
             let revision = last_good.borrow().revision;
             let _ = tokio::time::timeout(read_interval, self.instances.wait_for_change(&self.store, revision)).await;
-            match self.read().await {
+            let result = self.read().await;
+            last_error.send_replace(result.as_ref().err().cloned());
+            match result {
                 Ok(reading) => drop(last_good.send_replace(reading)),
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
@@ -96,6 +99,7 @@ impl Service {
 #[derive(Debug)]
 pub struct Discovery {
     last_good: watch::Receiver<Reading>,
+    last_error: watch::Receiver<Option<ClientError>>,
     stale_after: Duration,
     task: JoinHandle<()>,
 }
@@ -122,6 +126,11 @@ impl Discovery {
     /// Whether the [age](Self::age) exceeds the `stale_after` of [`Service::discover`].
     pub fn is_stale(&self) -> bool {
         self.age() > self.stale_after
+    }
+
+    /// Why the last read has failed; `None` if it succeeded. The reads continue.
+    pub fn last_error(&self) -> Option<ClientError> {
+        self.last_error.borrow().clone()
     }
 
     /// Waits until the set differs from `seen`, and returns it. A slow caller skips sets.

@@ -95,7 +95,8 @@ impl Group {
         Ok(self.read_view().await?.0)
     }
 
-    /// Waits until the number or the members differ from `seen`, and returns the current view. A slow caller skips views.
+    /// Waits until the view differs from `seen`, and returns it. A slow caller skips views. A change of the epoch alone may take ten
+    /// seconds to be noticed.
     ///
     /// # Errors
     ///
@@ -104,7 +105,8 @@ impl Group {
         require_total_order(&self.store, &self.join_counter, "group").await?;
         loop {
             let (view, revision) = self.read_view().await?;
-            if (view.number, &view.members) != (seen.number, &seen.members) {
+            // The epoch counts too, or the caller's `(epoch, number)` would stay below that of every later reader.
+            if view != *seen {
                 return Ok(view);
             }
             self.members.wait_for_change(&self.store, revision).await;

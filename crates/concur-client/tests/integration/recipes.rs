@@ -1,5 +1,6 @@
 //! The rules of each recipe, and its cancellation at each await. `cargo xtask full recipes` adds faults, on real processes.
 
+use concur::membership::Change;
 use concur::{Cluster, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Kv, LeaseId, RangeQuery};
 use concur_client::recipes::{BarrierError, DocumentVersion, View};
@@ -180,7 +181,14 @@ async fn registration_returns_and_discovery_keeps_the_last_good_set() {
         for store in [&store, &per_key] {
             before_stop.push(store.service("s").discover(Duration::from_millis(600)).await.unwrap());
         }
+        let address = cluster.members()[0].client_addresses()[0].to_string();
+        let impatient = Store::open(Options { retries_max: 0, timeout: TIMEOUT, ..Options::new([address]) }).unwrap();
+        let failing = impatient.service("s").discover(Duration::from_millis(600)).await.unwrap();
+        assert_eq!(failing.last_error(), None);
         cluster.members()[0].request_stop();
+        while failing.last_error().is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         for discovery in before_stop {
             while !discovery.is_stale() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -218,6 +226,20 @@ async fn view_number_counts_joins_and_departures_across_a_compaction() {
             per_key.double_barrier("b", ONE).enter("a", 0, TTL).await.unwrap_err().to_string(),
         ];
         assert!(refusals.iter().all(|message| message.contains("ordered per key")), "{refusals:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn changed_returns_the_same_members_in_a_new_epoch() {
+    run(async |cluster, store, _| {
+        let group = store.group("g");
+        let _membership = group.join("a", "", TTL).await.unwrap();
+        let old_view = group.view().await.unwrap();
+        let switch = Change::Switch { strategy: "multipaxos".into() };
+        cluster.members()[0].handle("default").unwrap().reconfigure(switch, TIMEOUT).await.unwrap();
+        let view = group.changed(&old_view).await.unwrap();
+        assert!(view.epoch > old_view.epoch && view.number == old_view.number, "{view:?}");
     })
     .await;
 }
@@ -294,6 +316,20 @@ async fn barriers_count_each_live_participant_once_per_generation() {
         expire(&store, "d#double-barrier/0/").await;
         a.leave().await.unwrap();
         next.await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn repeated_leave_revokes_the_lease_that_the_first_call_left() {
+    run(async |_, store, _| {
+        let mut inside = store.double_barrier("d", ONE).enter("a", 0, TTL).await.unwrap();
+        let mut first_call = Box::pin(inside.leave());
+        assert!(std::future::poll_fn(|context| Poll::Ready(first_call.as_mut().poll(context).is_pending())).await);
+        // Outside the runtime, nothing is revoked in the background, as during an outage.
+        std::thread::scope(|scope| drop(scope.spawn(move || drop(first_call))));
+        inside.leave().await.unwrap();
+        assert_eq!(leases(&store, "d#").await, []);
     })
     .await;
 }
