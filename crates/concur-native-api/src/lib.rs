@@ -27,6 +27,7 @@
 
 mod access;
 mod directory;
+mod frontend;
 mod large_range;
 mod measurements;
 mod probe;
@@ -38,14 +39,16 @@ mod tree_access;
 mod tree_watch;
 mod watch;
 
+pub use frontend::NativeContext;
 pub use service::NativeService;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
 use access::{Requirement, is_auth_enabled, store_of};
+use frontend::{NativeFrontend, Shared};
 
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{connection_id, is_overdue, record_success};
-use concur_kv_grpc::{AccessControl, AdminScope, Protection, RequestMeter, paced, planned_members_message, token_rejection_status};
+use concur_kv_grpc::{AdminScope, Protection, RequestMeter, paced, planned_members_message, token_rejection_status};
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
@@ -68,57 +71,6 @@ const LEVEL_HEADER: &str = "concur-level";
 
 /// How long a node tries to catch up before it sends a snapshot of its current state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The native API of one node.
-#[derive(Clone)]
-pub(crate) struct NativeFrontend {
-    shared: Arc<Shared>,
-}
-
-/// The groups that the native API serves, and the node that serves them.
-#[derive(Debug)]
-pub struct NativeContext {
-    /// The client-visible ids at startup.
-    pub identity: Identity,
-    /// The node's namespaces and their access rules.
-    pub access: Arc<AccessControl>,
-    /// The cluster's directory.
-    pub directory: concur_node::DirectoryHandle,
-    /// Gathers the cluster's measurements.
-    pub surveyor: concur_node::Surveyor,
-    /// The member's name.
-    pub name: String,
-    /// The member's region, or empty.
-    pub region: String,
-    /// The request timeout, unless the client's deadline is shorter.
-    pub request_timeout: Duration,
-    /// The largest command.
-    pub request_bytes_max: usize,
-    /// The default read level, by namespace, unless the namespace's settings have one. Unlisted namespaces use `strong`.
-    pub default_read_levels: BTreeMap<String, Freshness>,
-    /// The namespaces that any member may host.
-    pub unrestricted_namespaces: BTreeSet<String>,
-}
-
-struct Shared {
-    context: NativeContext,
-    /// Allows one snapshot at a time, because each is a copy of the state.
-    snapshot_permits: Arc<Semaphore>,
-}
-
-impl std::ops::Deref for Shared {
-    type Target = NativeContext;
-
-    fn deref(&self) -> &NativeContext {
-        &self.context
-    }
-}
-
-impl std::fmt::Debug for NativeFrontend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Native({})", self.shared.name)
-    }
-}
 
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {

@@ -15,6 +15,8 @@
 //! records; ordinary runs cover its codec and the faults of disks.
 
 mod client;
+mod client_state;
+mod connection;
 mod driver;
 mod engine;
 mod faults;
@@ -23,6 +25,7 @@ mod ledger;
 mod machine;
 mod model;
 mod network;
+mod node;
 mod ordering;
 mod report;
 mod request;

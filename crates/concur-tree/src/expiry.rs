@@ -4,48 +4,9 @@
 //! are checked at each tick. Containers and TTL nodes are checked in a *sweep*, once per container interval.
 
 use crate::Tree;
-use crate::nodes::{Lifetime, Node};
-use std::collections::BTreeSet;
 
 /// The number of sessions and nodes after which a tick leaves the rest to the next tick. A session's nodes are always deleted together.
 pub(crate) const EXPIRIES_PER_TICK_MAX: usize = 2048;
-
-/// The nodes that a sweep may delete. It is derived from the nodes, and must be updated around each change to one.
-#[derive(Debug, Default)]
-pub(crate) struct SweepIndex {
-    by_deadline: BTreeSet<(u64, Box<str>)>,
-    /// A TTL node with children is no candidate, but its time must pass.
-    ttl_count: usize,
-}
-
-impl SweepIndex {
-    pub(crate) fn insert(&mut self, path: &str, node: &Node) {
-        self.ttl_count += usize::from(matches!(node.lifetime, Lifetime::Ttl(_)));
-        if let Some(deadline_ms) = sweep_deadline_ms(node) {
-            self.by_deadline.insert((deadline_ms, path.into()));
-        }
-    }
-
-    pub(crate) fn remove(&mut self, path: &str, node: &Node) {
-        self.ttl_count -= usize::from(matches!(node.lifetime, Lifetime::Ttl(_)));
-        if let Some(deadline_ms) = sweep_deadline_ms(node) {
-            self.by_deadline.remove(&(deadline_ms, path.into()));
-        }
-    }
-
-    pub(crate) fn awaits_time(&self) -> bool {
-        self.ttl_count > 0 || !self.by_deadline.is_empty()
-    }
-}
-
-/// The group time from which a sweep deletes the node. A container that never had a child stays.
-fn sweep_deadline_ms(node: &Node) -> Option<u64> {
-    match &node.lifetime {
-        Lifetime::Container if node.child_count() == 0 && node.metadata.created_count > 0 => Some(0),
-        Lifetime::Ttl(ttl) if node.child_count() == 0 => Some(ttl.deadline_ms),
-        _ => None,
-    }
-}
 
 impl Tree {
     /// The group time by which at least `duration_ms` of real time will have passed.

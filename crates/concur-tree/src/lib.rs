@@ -26,8 +26,10 @@ mod quota;
 mod read;
 mod reply;
 mod session;
+mod session_commands;
 mod state_machine;
 mod stored_state;
+mod sweep_index;
 mod tree;
 mod validation;
 

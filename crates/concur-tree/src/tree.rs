@@ -1,10 +1,10 @@
 //! `Tree` is the state machine: its state, its accessors, and the dispatch of commands.
 
-use crate::expiry::SweepIndex;
 use crate::journal::Journal;
 use crate::nodes::{Lifetime, Metadata, NewNode, NodeId, Nodes};
 use crate::path::{BUILT_IN_PATHS, split_path};
 use crate::session::Sessions;
+use crate::sweep_index::SweepIndex;
 use crate::validation::Validator;
 use crate::{
     Acl, CONFIG_PATH, Command, Identity, JournalEntry, JournalPosition, Operation, Outcome, Permissions, Reply, SessionId, SessionInfo,

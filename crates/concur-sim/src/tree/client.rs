@@ -4,63 +4,14 @@
 //! fails its outstanding requests, resumes the session at another member, and sets its watches again.
 
 use crate::checkers::ledger::Violation;
-use crate::tree::network::ClientMessage;
+use crate::tree::client_state::{Client, ClientState};
+use crate::tree::connection::ClientMessage;
 use crate::tree::request::{Reply, Request, Response, Session};
-use crate::tree::watches::WatchSet;
 use crate::tree::wire::reserved_xid;
 use crate::tree::workload::LOCK_PATH;
 use crate::tree::world::{Event, Phase, World, node_name};
 use concur_core::Time;
-use concur_tree::{Outcome, TreeError, Write, Zxid};
-use std::collections::VecDeque;
-
-#[derive(Debug, Default)]
-pub(super) struct Client {
-    pub(super) knows_password: bool,
-    pub(super) session: Option<Session>,
-    seen_zxid: Zxid,
-    pub(super) watches: WatchSet,
-    pub(super) holds_lock: bool,
-    pub(super) state: ClientState,
-    pub(super) pending_requests: VecDeque<Request>,
-    last_xid: i32,
-    sent_at: Time,
-    received_at: Time,
-    /// When it next connects or sends requests.
-    acts_at: Time,
-    wake_at: Option<Time>,
-    pub(super) paused_until: Time,
-    /// Whether this connection has had a transaction answered since the faults ended.
-    pub(super) has_recovered: bool,
-}
-
-/// The state of a client, with the id of its connection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum ClientState {
-    #[default]
-    Disconnected,
-    Connecting(usize),
-    Connected(usize),
-}
-
-impl Client {
-    pub(super) fn new(index: usize) -> Self {
-        Self { knows_password: index != 1, ..Self::default() }
-    }
-
-    fn connection(&self) -> Option<usize> {
-        match self.state {
-            ClientState::Disconnected => None,
-            ClientState::Connecting(connection) | ClientState::Connected(connection) => Some(connection),
-        }
-    }
-
-    /// Like a new `ZooKeeper` object. Some libraries carry the last zxid over.
-    pub(super) fn forget_session(&mut self, keeps_zxid: bool) {
-        (self.session, self.watches, self.holds_lock) = (None, WatchSet::default(), false);
-        self.seen_zxid = if keeps_zxid { self.seen_zxid } else { Zxid(0) };
-    }
-}
+use concur_tree::{Outcome, TreeError, Write};
 
 impl World {
     pub(super) fn wake_client(&mut self, index: usize) -> Result<(), Violation> {

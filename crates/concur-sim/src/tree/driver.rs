@@ -1,17 +1,13 @@
 //! Drives a node's replica, and passes what it applies to the ledger.
 
 use crate::checkers::chains::MachineRecords;
-use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::Violation;
-use crate::tree::engine::{Engine, StateEntries};
-use crate::tree::frontend::Frontend;
 use crate::tree::machine::ObservedTree;
+use crate::tree::node::{Disk, Engine, Frontend, Node, Process, StateEntries};
 use crate::tree::world::{Event, ProcessEvent, World, node_index, node_name};
-use bytes::Bytes;
 use concur_core::{BootCount, Config, GroupId, ReplicaId, ReplicaSet, Ticket, Time};
 use concur_peers::Configuration;
 use concur_replica::{Event as ReplicaEvent, Output, RecoveredState, Replica, Settings};
-use concur_tree::Tree;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,50 +21,6 @@ const BUNDLE_COMMANDS_MIN: usize = 16;
 /// The time from an input to the step that handles it.
 const STEP_DELAY: Duration = Duration::from_micros(100);
 const NEVER: Time = Time(u64::MAX);
-
-#[derive(Default)]
-pub(super) struct Node {
-    /// `None` until it is a member.
-    pub(super) disk: Option<Disk>,
-    pub(super) process: Option<Process>,
-    /// Its side of the partition between members.
-    pub(super) is_cut_off: bool,
-    pub(super) unreachable_for_clients_until: Time,
-}
-
-pub(super) struct Disk {
-    /// The configuration with which it was initialised.
-    pub(super) configuration: Arc<Configuration>,
-    pub(super) has_joined: bool,
-    /// The time at which it is complete.
-    pub(super) ready_at: Time,
-    pub(super) records: Vec<Bytes>,
-    pub(super) state: StateEntries,
-}
-
-pub(super) struct Process {
-    /// Distinguishes it from the node's other processes.
-    pub(super) run: u64,
-    pub(super) replica: Replica<InstrumentedMachine>,
-    pub(super) frontend: Frontend,
-    pub(super) engine: Engine,
-    pub(super) paused_until: Time,
-    /// The peers that it believes it reaches.
-    pub(super) connected_peers: ReplicaSet,
-    pub(super) unsynced_records: Vec<Bytes>,
-    last_ticket: Ticket,
-    /// The number of records in the running sync, and the ticket of the last.
-    running_sync: Option<(usize, Ticket)>,
-    step_at: Time,
-    /// The times of its queued `Wake` events, latest first.
-    wake_times: Vec<Time>,
-}
-
-impl Process {
-    pub(super) fn tree(&self) -> &Tree {
-        &ObservedTree::of(self.replica.machine()).tree
-    }
-}
 
 impl World {
     /// Gives the members of a configuration new disks with this state, and starts them after `delay`.

@@ -1,22 +1,9 @@
 //! A node's engine, which stores the replica's changes after a delay and serves views of them.
 
-use crate::tree::driver::Node;
+use crate::tree::node::Node;
 use crate::tree::world::{Event, ProcessEvent, World};
-use bytes::Bytes;
-use concur_core::{Change, Time};
-use concur_replica::{Event as ReplicaEvent, Output, SnapshotCollector, ViewChunk, ViewRequest, WriteBatch};
-use std::collections::{BTreeMap, VecDeque};
-
-pub(super) type StateEntries = BTreeMap<Bytes, Bytes>;
-
-/// The part of an engine that a crash loses.
-#[derive(Default)]
-pub(super) struct Engine {
-    unstored_batches: Vec<WriteBatch>,
-    store_at: Option<Time>,
-    snapshot_chunks: SnapshotCollector,
-    views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
-}
+use concur_core::Change;
+use concur_replica::{Event as ReplicaEvent, Output, ViewChunk, ViewRequest};
 
 impl World {
     /// Queues a step's changes, and reads the views that it requests.

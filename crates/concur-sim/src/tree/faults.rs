@@ -1,13 +1,12 @@
 //! The faults that last for a while, and the operator's changes. `network` and `frontend` inject those that strike one message.
 
 use crate::fault::Fault;
-use crate::tree::engine::StateEntries;
 use crate::tree::frontend::REQUEST_TIMEOUT;
+use crate::tree::node::Backup;
 use crate::tree::world::{Event, World, node_name};
 use concur_core::Epoch;
 use concur_peers::{Change, Configuration, Newcomer};
 use concur_replica::{Event as ReplicaEvent, Request, RequestId};
-use concur_tree::Zxid;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,13 +30,6 @@ pub(super) const CONTINUOUS_FAULTS: [Fault; 4] = [Fault::Loss, Fault::Duplicate,
 const RESTORE_EPOCH_GAP: u64 = 1000;
 /// If one backup is restored twice, the tree's zxids rise only if the restores are in different seconds.
 const RESTORE_DURATION: Duration = Duration::from_millis(1100);
-
-/// One member's applied state.
-pub(super) struct Backup {
-    state: StateEntries,
-    zxid: Zxid,
-    command_count: u64,
-}
 
 impl World {
     pub(super) fn begin_fault(&mut self, fault: Fault) {

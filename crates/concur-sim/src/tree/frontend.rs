@@ -3,50 +3,22 @@
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::hash::mix;
+use crate::tree::connection::ClientMessage;
 use crate::tree::machine::ObservedTree;
-use crate::tree::network::ClientMessage;
+use crate::tree::node::Frontend;
 use crate::tree::wire;
-use crate::tree::world::{Event, Parameters, ProcessEvent, World};
+use crate::tree::world::{Event, ProcessEvent, World};
 use bytes::Bytes;
 use concur_core::Time;
 use concur_replica::{ClientId, CommandOptions, Event as ReplicaEvent, MemberState, Output, Priority, Refused, Request, RequestId};
 use concur_tree::{Command, Tree};
-use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, Server, ServerConfig, TICK_INTERVAL};
-use std::collections::BTreeMap;
+use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, TICK_INTERVAL};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONTAINER_INTERVAL_MS: u64 = 1000;
 const REFUSALS_PER_MILLION: u32 = 15_000;
-
-pub(super) struct Frontend {
-    server: Server,
-    /// What the server was last told: whether the member serves, and its epoch.
-    member: Option<(bool, u64)>,
-    proposals: BTreeMap<RequestId, ProposalId>,
-    /// The proposals that the next step refuses, as a node does whose disk is slow.
-    refused_proposals: Vec<ProposalId>,
-    is_ticking: bool,
-}
-
-impl Frontend {
-    pub(super) fn new(parameters: &Parameters, tree: &Tree) -> Self {
-        let config =
-            ServerConfig { tick_ms: 500, outstanding_requests_max: parameters.outstanding_requests_max, ..ServerConfig::default() };
-        Self {
-            server: Server::new(config, tree),
-            member: None,
-            proposals: BTreeMap::new(),
-            refused_proposals: Vec::new(),
-            is_ticking: false,
-        }
-    }
-
-    pub(super) fn is_serving(&self) -> bool {
-        self.member.is_some_and(|(is_serving, _)| is_serving)
-    }
-}
 
 impl World {
     /// Passes the replies and the changes of a replica's step to the server.

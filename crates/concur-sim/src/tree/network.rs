@@ -2,39 +2,18 @@
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
+use crate::tree::connection::{ClientMessage, Connection};
 use crate::tree::ordering::ConnectionHistory;
-use crate::tree::request::{Request, Response, Session};
+use crate::tree::request::Response;
 use crate::tree::world::{Event, ProcessEvent, World};
 use concur_core::{Health, ReplicaId, Time};
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage};
-use concur_tree::Zxid;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 const LOSSES_PER_MILLION: u32 = 20_000;
 const DUPLICATES_PER_MILLION: u32 = 10_000;
 const STALE_MESSAGES_PER_MILLION: u32 = 5_000;
-
-/// A TCP connection. Each direction delivers a prefix of what was sent, in order.
-pub(super) struct Connection {
-    pub(super) client: usize,
-    pub(super) node: usize,
-    latency: Duration,
-    /// Whether it has stopped delivering, without telling either end.
-    pub(super) is_cut: bool,
-    pub(super) is_reading_paused: bool,
-    to_server: VecDeque<(Time, ClientMessage)>,
-    /// `None` is the end of the stream.
-    to_client: VecDeque<(Time, Option<Response>)>,
-}
-
-#[derive(Debug)]
-pub(super) enum ClientMessage {
-    /// The connect request, with the last zxid that the client has seen.
-    Connect(Option<Session>, Zxid),
-    Request(i32, Request),
-    Disconnect,
-}
 
 impl World {
     pub(super) fn send_message(&mut self, (node, from): (usize, ReplicaId), OutgoingMessage { to, bytes, .. }: OutgoingMessage) {

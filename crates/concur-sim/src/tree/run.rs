@@ -5,7 +5,7 @@ use crate::fault::Fault;
 use crate::outcome::{Outcome, Verdict};
 use crate::panic_guard::catch_panic;
 use crate::schedule::Options;
-use crate::tree::client::ClientState;
+use crate::tree::client_state::ClientState;
 use crate::tree::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::tree::frontend::ensemble_text;
 use crate::tree::request::Request;

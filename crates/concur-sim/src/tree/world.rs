@@ -3,11 +3,10 @@
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::hash::mix_u64;
-use crate::tree::client::Client;
-use crate::tree::driver::Node;
-use crate::tree::faults::Backup;
+use crate::tree::client_state::Client;
+use crate::tree::connection::Connection;
 use crate::tree::ledger::Ledger;
-use crate::tree::network::Connection;
+use crate::tree::node::{Backup, Node};
 use crate::world::events::Queue;
 use bytes::Bytes;
 use concur_core::{ReplicaId, Rng, Strategy, Time};

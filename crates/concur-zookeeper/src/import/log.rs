@@ -3,8 +3,9 @@
 //! After the header, each record is an Adler-32 checksum in 8 bytes, a length, a transaction and the byte `B`. The rest of the file is
 //! preallocated with zeros. A transaction states the result of a write, so replaying it needs no checks.
 
+use super::ImportError;
 use super::database::{CONTAINER_OWNER, TTL_OWNER};
-use super::{DIGEST_VERSION, FILE_HEADER_BYTES, ImportError, check_file_header};
+use super::header::{DIGEST_VERSION, FILE_HEADER_BYTES, check_file_header};
 use crate::codec::jute::Reader;
 use crate::codec::{DecodeError, opcode};
 use bytes::Bytes;

@@ -4,57 +4,18 @@
 //! server, it fails on a damaged file, a gap between zxids or a wrong digest.
 
 mod database;
+mod error;
+mod header;
 mod log;
 mod snapshot;
 
-use crate::codec::DecodeError;
+pub use error::ImportError;
+
 use bytes::Bytes;
 use concur_tree::{Tree, Zxid};
 use database::Database;
 use log::{LogReader, Transaction};
 use std::collections::BTreeSet;
-
-/// The reason why ZooKeeper's files cannot be imported. The caller adds the file's name.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ImportError {
-    /// The magic number or the version is wrong.
-    #[error("it does not start with the header of ZooKeeper's format 2")]
-    UnknownFormat,
-    /// A record cannot be decoded, or its checksum is wrong.
-    #[error("it is damaged or truncated at byte {offset}: {reason}")]
-    Damaged {
-        /// The position in the uncompressed file.
-        offset: usize,
-        /// The fault.
-        reason: String,
-    },
-    /// The last record of a log is incomplete, as after a crash. All earlier records are replayed, so the import can continue.
-    #[error("it ends inside the record at byte {offset}, because ZooKeeper crashed or the file is truncated")]
-    TornTail {
-        /// The position of the record.
-        offset: usize,
-    },
-    /// Transactions are missing or out of order.
-    #[error("the log has a gap: zxid {next:#x} follows {previous:#x}")]
-    Gap {
-        /// The zxid before the gap.
-        previous: u64,
-        /// The zxid after it.
-        next: u64,
-    },
-    /// The snapshot was taken under writes, and the log lacks some of them.
-    #[error("the snapshot has changes up to zxid {needed:#x}, but the log ends at {last:#x}")]
-    LogTooShort {
-        /// The latest zxid in the snapshot.
-        needed: u64,
-        /// The last replayed zxid.
-        last: u64,
-    },
-    /// The nodes do not form a tree.
-    #[error("{0}")]
-    Inconsistent(String),
-}
 
 /// The result of comparing the nodes with the digest that ZooKeeper stores from release 3.6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,29 +130,5 @@ impl Import {
         let unknown_schemes = self.database.unknown_schemes();
         let tree = self.database.into_tree(Zxid(self.last_zxid))?;
         Ok(ImportedTree { tree, transaction_count: self.transaction_count, digest, unknown_schemes })
-    }
-}
-
-/// The size of a file's magic number, version and database id.
-const FILE_HEADER_BYTES: usize = 16;
-
-/// The version of the digest that releases 3.6 to 3.9 compute.
-const DIGEST_VERSION: i32 = 2;
-
-fn check_file_header(contents: &[u8], magic: &[u8; 4]) -> Result<(), ImportError> {
-    let is_known = contents.len() >= FILE_HEADER_BYTES && contents.starts_with(magic) && contents[4..8] == [0, 0, 0, 2];
-    if is_known { Ok(()) } else { Err(ImportError::UnknownFormat) }
-}
-
-impl ImportError {
-    fn damaged(offset: usize, reason: &str) -> Self {
-        Self::Damaged { offset, reason: reason.to_owned() }
-    }
-
-    fn undecodable(offset: usize, error: DecodeError) -> Self {
-        match error {
-            DecodeError::Truncated => Self::damaged(offset, "a field extends beyond the end"),
-            error => Self::damaged(offset, &error.to_string()),
-        }
     }
 }

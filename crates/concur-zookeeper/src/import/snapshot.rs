@@ -3,8 +3,9 @@
 //! After the header come the sessions, a table of ACLs, and the nodes up to the path `/`. A *seal* follows: the Adler-32 checksum of all
 //! earlier bytes, and another `/`. Release 3.6 appends a sealed digest, and 3.9 the sealed last zxid; either can be switched off.
 
+use super::ImportError;
 use super::database::{Database, Node};
-use super::{DIGEST_VERSION, FILE_HEADER_BYTES, ImportError, check_file_header};
+use super::header::{DIGEST_VERSION, FILE_HEADER_BYTES, check_file_header};
 use crate::codec::DecodeError;
 use crate::codec::jute::Reader;
 use bytes::Bytes;

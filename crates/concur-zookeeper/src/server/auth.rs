@@ -3,12 +3,13 @@
 use super::connection::Connection;
 use super::context::Context;
 use super::digest_md5;
-use super::handshake::PASSWORD_BYTES;
 use crate::codec::{ReplyHeader, Response, code};
 use crate::{CloseReason, Peer, ServerConfig};
 use concur_tree::Identity;
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
+
+pub(super) const PASSWORD_BYTES: usize = 16;
 
 /// The size of `user:password`. The user's name is logged with every write.
 const CREDENTIAL_BYTES_MAX: usize = 4096;

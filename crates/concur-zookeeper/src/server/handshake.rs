@@ -3,6 +3,7 @@
 //! Resuming raises the session's generation, so no command of an earlier connection can be applied afterwards. It also brings this member
 //! up to date with everything that the client has seen. Only the tree decides that a session has expired.
 
+use super::auth::PASSWORD_BYTES;
 use super::connection::{Connection, Phase, Session};
 use super::context::Context;
 use crate::codec::{ConnectRequest, ConnectResponse};
@@ -11,8 +12,6 @@ use bytes::Bytes;
 use concur_core::Time;
 use concur_tree::{Command, Operation, Outcome, Reply, SessionId, Tree, TreeError};
 use sha2::{Digest, Sha256};
-
-pub(super) const PASSWORD_BYTES: usize = 16;
 
 /// The form in which the tree stores a session's password: its SHA-256.
 pub fn password_hash(password: &[u8]) -> Bytes {

@@ -24,6 +24,7 @@ mod liveness;
 mod local;
 mod maintenance;
 mod pipeline;
+mod renewal;
 mod statistics;
 mod translation;
 mod watches;

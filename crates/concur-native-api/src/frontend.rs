@@ -1,0 +1,60 @@
+//! `NativeFrontend` is the state that all calls of the native API share.
+
+use concur_core::Freshness;
+use concur_kv_grpc::AccessControl;
+use concur_node::Identity;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// The native API of one node.
+#[derive(Clone)]
+pub(crate) struct NativeFrontend {
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The groups that the native API serves, and the node that serves them.
+#[derive(Debug)]
+pub struct NativeContext {
+    /// The client-visible ids at startup.
+    pub identity: Identity,
+    /// The node's namespaces and their access rules.
+    pub access: Arc<AccessControl>,
+    /// The cluster's directory.
+    pub directory: concur_node::DirectoryHandle,
+    /// Gathers the cluster's measurements.
+    pub surveyor: concur_node::Surveyor,
+    /// The member's name.
+    pub name: String,
+    /// The member's region, or empty.
+    pub region: String,
+    /// The request timeout, unless the client's deadline is shorter.
+    pub request_timeout: Duration,
+    /// The largest command.
+    pub request_bytes_max: usize,
+    /// The default read level, by namespace, unless the namespace's settings have one. Unlisted namespaces use `strong`.
+    pub default_read_levels: BTreeMap<String, Freshness>,
+    /// The namespaces that any member may host.
+    pub unrestricted_namespaces: BTreeSet<String>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) context: NativeContext,
+    /// Allows one snapshot at a time, because each is a copy of the state.
+    pub(crate) snapshot_permits: Arc<Semaphore>,
+}
+
+impl std::ops::Deref for Shared {
+    type Target = NativeContext;
+
+    fn deref(&self) -> &NativeContext {
+        &self.context
+    }
+}
+
+impl std::fmt::Debug for NativeFrontend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Native({})", self.shared.name)
+    }
+}
