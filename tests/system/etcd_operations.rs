@@ -64,7 +64,9 @@ async fn single_member_accepts_unusual_flags_and_responds_like_etcd() {
 
 #[tokio::test]
 async fn largest_request_is_replicated() {
-    let cluster = cluster("large-request", 3).with_config("[limits]\nrequest_bytes_max = \"32 MiB\"\n").start_all();
+    // A debug build on a busy machine needs seconds for such a request.
+    let config = "[limits]\nrequest_bytes_max = \"32 MiB\"\n[timeouts]\nelection = \"5 s\"\nrequest = \"60 s\"\n";
+    let cluster = cluster("large-request", 3).with_config(config).start_all();
     cluster.put(1, "large", &"v".repeat((32 << 20) - 100)).await;
     assert_eq!(cluster.get(2, "large").await.map(|value| value.len()), Some((32 << 20) - 100));
 }

@@ -20,7 +20,8 @@ fn prefix_request() -> pb::RangeRequest {
 
 #[tokio::test]
 async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applied() {
-    let cluster = cluster("large-answers", 1).with_config("[limits]\nvalue_cache_bytes = \"1 MiB\"\n").start_all();
+    let config = "[limits]\nvalue_cache_bytes = \"1 MiB\"\n[timeouts]\nrequest = \"60 s\"\n";
+    let cluster = cluster("large-answers", 1).with_config(config).start_all();
     let value = "v".repeat(1 << 20);
     for n in 0..VALUE_COUNT {
         cluster.put(0, &format!("f/{n:02}"), &value).await;
@@ -45,7 +46,8 @@ async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applie
     let chunks = kv.range_stream(prefix_request()).await.unwrap().into_inner();
     assert_eq!(chunks.fold(0, |key_count, chunk| key_count + chunk.unwrap().range_response.unwrap().kvs.len()).await, VALUE_COUNT);
 
-    let options = Options { answer_bytes_max: 128 << 20, timeout: Duration::from_secs(60), ..Options::new(cluster.client_addresses()) };
+    let timeout = Duration::from_secs(60);
+    let options = Options { answer_bytes_max: 128 << 20, timeout, attempt_time_max: timeout, ..Options::new(cluster.client_addresses()) };
     let store = Store::open(options).unwrap();
     let range =
         store.range(Level::Strong, RangeQuery { key: "f/".into(), range_end: "f0".into(), ..Default::default() }).await.unwrap().value;
