@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from ensemble import Ensemble, Server
+
 from testkit import wait_for
 
 MIB = 1 << 20
@@ -121,8 +122,8 @@ def bench(options: argparse.Namespace, ensemble: Ensemble, flags: str) -> Report
 
 
 def paired_cell(pairs: Sequence[Sequence[Report]], metric: Callable[[Report], float], template: str) -> str:
-    ours, theirs = ([metric(report) for report in reports] for reports in zip(*pairs))
-    ratios = [our / their for our, their in zip(ours, theirs)]
+    ours, theirs = ([metric(report) for report in reports] for reports in zip(*pairs, strict=False))
+    ratios = [our / their for our, their in zip(ours, theirs, strict=False)]
     medians = " / ".join(template.format(statistics.median(values)) for values in (ours, theirs))
     return f"{medians} · **{statistics.median(ratios):.2f}×** ({min(ratios):.2f}–{max(ratios):.2f})"
 
@@ -158,7 +159,7 @@ def compare_memory(options: argparse.Namespace, *systems: System) -> None:
             # ZooKeeper keeps its last 500 transactions in memory. The sets displace the large ones that created the nodes.
             bench(options, ensemble, f"--workload set --keys {options.nodes} --warm-up 0s -n 2000")
             for server in ensemble:
-                wait_for("all nodes", lambda: read_number(r"Node count: (\d+)", server.send_word("srvr")) > options.nodes)
+                wait_for("all nodes", lambda: read_number(r"Node count: (\d+)", server.send_word("srvr")) > options.nodes)  # noqa: B023 (called before the next iteration)
             rows.append([system.name, f"{options.nodes:,}", *memory_cells(system, ensemble)])
     print_table(["system", "nodes", *MEMORY_HEADER], rows)
 
@@ -260,7 +261,7 @@ def compare_sessions(options: argparse.Namespace, *systems: System) -> None:
     for system in systems:
         with system.start() as ensemble:
 
-            def sample() -> list[float]:
+            def sample(system: System = system, ensemble: Ensemble = ensemble) -> list[float]:
                 disk_bytes = (read_number(r"\nwrite_bytes: (\d+)", read_proc(server, "io")) for server in ensemble)
                 return [time.monotonic(), sum(map(cpu_seconds, ensemble)), log_bytes(system, ensemble[0]), sum(disk_bytes) / 3]
 
@@ -272,7 +273,7 @@ def compare_sessions(options: argparse.Namespace, *systems: System) -> None:
             before = sample()
             sessions.hold(2 * SESSION_TIMEOUT_SECONDS)
             survivors = sessions.count_survivors()
-            seconds, cpu, logged, written = (end - start for start, end in zip(before, sample()))
+            seconds, cpu, logged, written = (end - start for start, end in zip(before, sample(), strict=False))
             if sessions.longest_stall > 1:
                 log(f"warning: this script stalled for {sessions.longest_stall:.1f} s, which can lose sessions; use an idle machine")
             if sessions.losses:

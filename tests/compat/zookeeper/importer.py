@@ -11,6 +11,7 @@ import subprocess
 import sys
 
 from ensemble import HERE, Ensemble
+
 from testkit import Checks
 
 WRITES = 10_000

@@ -11,6 +11,7 @@ import subprocess
 import sys
 
 from ensemble import HERE, Ensemble
+
 from testkit import Checks, free_port, wait_for
 
 RECORDS_PER_ROUND = 100
@@ -37,7 +38,7 @@ def main(concur: str, tools: str) -> None:
     java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", "-cp", f"{tools}/kafka/*"]
     ensemble, checks = Ensemble(), Checks()
     admin_addresses = [f"127.0.0.1:{free_port()}" for _ in ensemble]
-    for server, address in zip(ensemble, admin_addresses):
+    for server, address in zip(ensemble, admin_addresses, strict=True):
         server.arguments += ["--native-address", address]
     ensemble.start()
     brokers = [Broker(broker_id, java, ensemble) for broker_id in (0, 1)]

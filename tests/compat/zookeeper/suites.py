@@ -4,8 +4,8 @@
     suites.py kazoo|curator CONCUR TOOLS_DIR [NAME...]
 
 A test that fails is repeated once, because both suites have races and timeouts of their own; the report lists those. If it fails again, it
-runs against ZooKeeper. The file `known` lists the accepted differences. NAMEs select test files or classes by the end of their names. With an empty CONCUR, the suite
-runs against ZooKeeper alone. `run.sh` installs the tools.
+runs against ZooKeeper. The file `known` lists the accepted differences. NAMEs select test files or classes by the end of their names.
+With an empty CONCUR, the suite runs against ZooKeeper alone. `run.sh` installs the tools.
 """
 
 import os

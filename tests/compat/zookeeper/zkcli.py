@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 from ensemble import Ensemble
+
 from testkit import Checks
 
 SCRIPT = """
@@ -63,7 +64,7 @@ def main(concur: str, tools: str) -> None:
     expected, actual, checks = run_script("", tools), run_script(concur, tools), Checks()
     checks.expect("the script ran", "Created /a/item-0000000000" in expected, "\n".join(expected))
     checks.expect_eq("the number of lines", len(expected), len(actual))
-    for number, (expected_line, actual_line) in enumerate(zip(expected, actual)):
+    for number, (expected_line, actual_line) in enumerate(zip(expected, actual, strict=False)):
         checks.expect_eq(f"line {number}", expected_line, actual_line)
     checks.finish()
 
