@@ -115,14 +115,16 @@ async fn thousand_waiters_write_nothing_and_enter_one_at_a_time() {
     let (cluster, store) = start(1).await;
     let holder = store.lock("n", TTL).await.unwrap();
     let count = env_number("CONCUR_LOCK_WAITERS", 1000);
-    let (mut service, mut calls) = (connect(&cluster, 0), tokio::task::JoinSet::new());
+    // The calls wait for longer than the testkit's channels allow.
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.client_address(0))).unwrap();
+    let (mut service, mut calls) = (LocksClient::new(endpoint.connect_lazy()), tokio::task::JoinSet::new());
     for joined in 1..=count {
         let lease = open_session(&cluster, &service).await;
         let call = acquire(&service, request(lease));
         calls.spawn(async move { (lease, call.await.unwrap().unwrap()) });
         if joined % 100 == 0 || joined == count {
             wait_for_queue(&store, "n", 1 + joined).await;
-            service = connect(&cluster, 0);
+            service = LocksClient::new(endpoint.connect_lazy());
         }
     }
     let revision = async || cluster.range(0, concur_proto::etcdserverpb::RangeRequest { key: "n".into(), ..Default::default() }).await;
