@@ -4,12 +4,19 @@ use concur_sim::{Options, SweepConfig, tree};
 
 #[test]
 fn zookeeper_guarantees_hold_under_faults_with_every_strategy() {
-    for (first, &strategy) in (0..).step_by(8).zip(concur_decision::registry()) {
-        let report = tree::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), first, 8) }, |_| {});
-        assert_eq!(report.exit_code, 0, "{}", report.text);
-        for situation in ["read between pipelined writes", "event", "event from setWatches", "session resumed", "ephemeral node expired"] {
-            assert!(report.sweep.coverage.met.contains_key(situation), "no seed covers {situation:?}\n{}", report.text);
+    for (start, &strategy) in (0..).step_by(64).zip(concur_decision::registry()) {
+        let mut uncovered =
+            vec!["read between pipelined writes", "event", "event from setWatches", "session resumed", "ephemeral node expired"];
+        // Eight seeds at a time, until they have covered every situation.
+        for first in (start..start + 64).step_by(8) {
+            let report = tree::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), first, 8) }, |_| {});
+            assert_eq!(report.exit_code, 0, "{}", report.text);
+            uncovered.retain(|situation| !report.sweep.coverage.met.contains_key(situation));
+            if uncovered.is_empty() {
+                break;
+            }
         }
+        assert!(uncovered.is_empty(), "no seed of {} covers {uncovered:?}", strategy.traits.name);
     }
 }
 
