@@ -108,7 +108,9 @@ impl World {
     /// After a restore, the frames of stopped servers may still be on their way.
     fn believes_connected(&self, client: &Client) -> bool {
         let is_current = |session: &Session| !self.ledger.is_revoked(session.id);
-        let is_running = self.now >= client.paused_until && self.phase != Phase::Abandoned;
+        // After a pause, a client takes the frames in its buffer for signs of life. No server can prevent that.
+        let is_misled = client.paused_until > Time(0) && self.now < client.paused_until + self.parameters.session_timeout * 2 / 3;
+        let is_running = !is_misled && self.phase != Phase::Abandoned;
         let is_connected = matches!(client.state, ClientState::Connected(_)) && self.now < self.gives_up_at(client);
         is_running && is_connected && client.session.as_ref().is_some_and(is_current)
     }

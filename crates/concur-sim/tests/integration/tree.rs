@@ -26,3 +26,9 @@ fn single_seed_is_deterministic_and_reports_its_frames() {
     assert_eq!(report.exit_code, 0, "{}", report.text);
     assert!(report.text.contains("→ Connect(None") && report.text.contains("← Reply("), "{}", report.text);
 }
+
+#[test]
+fn session_of_a_paused_client_may_expire_while_it_reads_old_frames() {
+    let report = tree::report_seed(&Options::new(concur_decision::find("mencius").unwrap()), 246);
+    assert_eq!(report.exit_code, 0, "{}", report.text);
+}
