@@ -175,8 +175,8 @@ impl World {
         self.note(|_| format!("the connection of c{index} {reason}"));
         self.disconnect(index);
         match self.phase {
-            Phase::Calm { settled_at } if self.now < settled_at => self.phase = Phase::Recovery,
-            Phase::Calm { .. } => {
+            Phase::Idle { settled_at } if self.now < settled_at => self.phase = Phase::Recovery,
+            Phase::Idle { .. } => {
                 return Err(Violation::new("stability", format!("without any fault, the connection of c{index} {reason}")));
             }
             _ => {}

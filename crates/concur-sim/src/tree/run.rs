@@ -99,7 +99,7 @@ impl World {
     fn check_idle_sessions(&mut self) -> Result<(), Violation> {
         let settled_at = self.now + SETTLING_TIME;
         loop {
-            self.phase = Phase::Calm { settled_at };
+            self.phase = Phase::Idle { settled_at };
             self.run_for(self.parameters.session_timeout + EXPIRY_DELAY_MAX / 2)?;
             if self.phase != Phase::Recovery {
                 self.cover("idle sessions kept");

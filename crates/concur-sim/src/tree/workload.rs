@@ -26,7 +26,7 @@ impl World {
                 self.send_request(index, Request::Write(write));
             }
             // This client never needs to ping, so its local reads must keep the session alive.
-            Phase::Calm { .. } if is_idle && index == 0 => {
+            Phase::Idle { .. } if is_idle && index == 0 => {
                 let read = self.random_read();
                 self.send_request(index, read);
             }

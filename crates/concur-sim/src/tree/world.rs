@@ -40,7 +40,7 @@ pub(super) enum Phase {
     /// The faults have ended, and every client completes a write.
     Recovery,
     /// Clients only ping or read, and must keep their connections. Before `settled_at`, a loss only returns the run to `Recovery`.
-    Calm { settled_at: Time },
+    Idle { settled_at: Time },
     /// The clients are gone.
     Abandoned,
 }
