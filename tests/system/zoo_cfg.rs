@@ -67,6 +67,20 @@ fn tree_commands_create_list_and_delete_nodes() {
     server.command("tree rm -R /zookeeper").assert_fails_with(3, &["reserved"]);
     server.command("get k -n zookeeper").assert_fails_with(3, &["is a tree"]);
     server.command("ls -n default").assert_fails_with(3, &["not a tree"]);
+    server.command("watch /app -n zookeeper").assert_fails_with(3, &["is a tree"]);
+}
+
+#[test]
+fn status_warns_before_the_quota_rejects_writes() {
+    let mut server = Server::start(1, "concur.quotaBytes=100000\n", free_address());
+    server.process.wait_until_ready();
+    server.run(&format!("tree create /a {}", "x".repeat(70_000)));
+    assert!(!server.run("status").contains("quota"));
+    server.run(&format!("tree create /b {}", "x".repeat(20_000)));
+    assert!(server.run("status").contains("warning in namespace zookeeper: the tree uses over 80% of its quota of 100000 bytes"));
+    server.command(&format!("tree create /c {}", "x".repeat(20_000))).assert_fails_with(1, &["quota"]);
+    server.run("tree rm /a");
+    assert!(!server.run("status").contains("quota"));
 }
 
 #[test]

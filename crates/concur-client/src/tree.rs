@@ -3,7 +3,7 @@
 //! A native client has no ZooKeeper session, so it cannot create ephemeral nodes. It gets the identities that the member verifies: its IP
 //! address, its certificate, and the credential of a [`digest_token`] in [`Options::token`].
 
-use crate::{Client, ClientError, Options, ReadOptions, Stamped, Watch, Watcher};
+use crate::{Client, ClientError, Options, ReadOptions, Stamped, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Wire};
 use concur_tree::native::{CREATED_EVENT, encode_request};
@@ -181,7 +181,7 @@ impl Tree {
     ///
     /// [`Error::Client`] if the path is invalid, or no member serves the watch.
     pub async fn watch(&self, path: &str) -> Result<TreeWatcher, Error> {
-        Ok(TreeWatcher(Watcher::open(self.client.clone(), Watch { key: path.to_owned().into(), ..Watch::default() }).await?))
+        Ok(TreeWatcher(Watcher::open_subtree(self.client.clone(), path).await?))
     }
 
     async fn execute(&self, operation: &Operation) -> Result<Stamped<Outcome>, Error> {

@@ -44,6 +44,8 @@ pub struct Change {
 pub struct Watcher {
     client: Client,
     watch: Watch,
+    /// Whether the key is the path of a tree's node.
+    is_subtree: bool,
     /// The id of the namespace in which the watch began; 0 until a member has reported it.
     namespace_id: u64,
     stream: Option<WatchStream>,
@@ -65,7 +67,15 @@ struct WatchStream {
 
 impl Watcher {
     pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        let mut watcher = Self { client, watch, namespace_id: 0, stream: None, buffered_changes: Vec::new() };
+        Self::start(client, watch, false).await
+    }
+
+    pub(crate) async fn open_subtree(client: Client, path: &str) -> Result<Self, ClientError> {
+        Self::start(client, Watch { key: path.to_owned().into(), ..Watch::default() }, true).await
+    }
+
+    async fn start(client: Client, watch: Watch, is_subtree: bool) -> Result<Self, ClientError> {
+        let mut watcher = Self { client, watch, is_subtree, namespace_id: 0, stream: None, buffered_changes: Vec::new() };
         watcher.resume().await?;
         Ok(watcher)
     }
@@ -138,8 +148,8 @@ impl Watcher {
         let options = &self.client.inner.options;
         let mut member = retry_state.begin_attempt().0.member_client();
         let Watch { key, range_end, revision, previous } = self.watch.clone();
-        let (namespace, namespace_id) = (options.namespace.clone(), self.namespace_id);
-        let create_request = pb::WatchCreate { id: WATCH_ID, namespace, key, range_end, revision, previous, namespace_id };
+        let (namespace, namespace_id, subtree) = (options.namespace.clone(), self.namespace_id, self.is_subtree);
+        let create_request = pb::WatchCreate { id: WATCH_ID, namespace, key, range_end, revision, previous, namespace_id, subtree };
         let open_stream = async {
             let (requests, stream) = mpsc::channel(1);
             let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };

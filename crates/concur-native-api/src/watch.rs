@@ -96,6 +96,10 @@ impl WatchSession {
             return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
         let group = self.find_group(&create)?;
+        if create.subtree != tree_of(&group).is_some() {
+            let problem = if create.subtree { "is not a tree; use `concur watch`" } else { "is a tree; use `concur tree watch`" };
+            return Err(EndReason::Final(format!("the namespace `{}` {problem}", group.name)));
+        }
         if let Some(tree) = tree_of(&group) {
             let identities = self.frontend.identify_in_tree(tree, &self.credentials).await.map_err(|status| match status.code() {
                 tonic::Code::Unavailable => EndReason::RetryElsewhere(status.message().to_owned()),

@@ -72,6 +72,19 @@ async fn client_and_library_see_the_same_nodes() {
 }
 
 #[tokio::test]
+async fn watch_of_the_wrong_kind_is_refused() {
+    let cluster = start_cluster(1).await;
+    let options =
+        |namespace: &str| Options { namespace: namespace.into(), ..Options::new([cluster.members()[0].client_addresses()[0].to_string()]) };
+    let watch = concur_client::Watch { key: "/app".into(), ..Default::default() };
+    let error = concur_client::Store::open(options("t")).unwrap().watch(watch).await.unwrap_err();
+    assert!(error.to_string().contains("`t` is a tree"), "{error}");
+    let error = Tree::open(options("default")).unwrap().watch("/app").await.unwrap_err();
+    assert!(error.to_string().contains("`default` is not a tree"), "{error}");
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn only_verified_identities_reach_the_tree() {
     let cluster = start_cluster(1).await;
     let (anonymous, ann) = (open_tree(&cluster, ""), open_tree(&cluster, &digest_token("ann:pw")));

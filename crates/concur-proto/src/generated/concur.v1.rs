@@ -184,6 +184,9 @@ pub struct WatchCreate {
     /// To resume a watch, the `namespace_id` of its replies. The watch then ends instead of continuing in another namespace of that name.
     #[prost(uint64, tag = "7")]
     pub namespace_id: u64,
+    /// Whether `key` is the path of a subtree. It must be set for a tree and only there, because the events of the two kinds differ.
+    #[prost(bool, tag = "8")]
+    pub subtree: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchCancel {
