@@ -26,6 +26,7 @@ const FRAMES_PER_TURN_MAX: usize = 64;
 /// How often the member's information is rebuilt, for the settings and addresses that change without a step.
 const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const QUOTA_WARNING_PERCENT: u64 = 80;
 
 pub(crate) struct TreeTasks {
     tree: TreeHandle,
@@ -286,7 +287,7 @@ impl GroupTasks<Tree> for TreeTasks {
     }
 
     fn fill_status(&self, machine: &Tree, status: &mut GroupStatus) {
-        let statistics = machine.statistics();
+        let (statistics, quota_bytes) = (machine.statistics(), machine.settings().quota_bytes);
         (status.revision, status.storage_used_bytes) = (machine.zxid().0, statistics.used_bytes);
         // Applied changes may not have reached the file yet.
         status.storage_bytes = self.member.state_file_bytes().max(status.storage_used_bytes);
@@ -296,6 +297,7 @@ impl GroupTasks<Tree> for TreeTasks {
             ("tree_ephemeral_nodes", statistics.ephemeral_count),
             ("tree_sessions", statistics.session_count),
             ("tree_used_bytes", statistics.used_bytes),
+            ("tree_quota_bytes", quota_bytes),
             ("tree_soft_quota_violations", machine.soft_quota_violations()),
             ("zookeeper_connections", self.connections.len() as u64),
             ("zookeeper_watches", self.server.statistics().watch_count as u64),
@@ -303,6 +305,10 @@ impl GroupTasks<Tree> for TreeTasks {
             ("zookeeper_unsent_bytes", self.tree.output_bytes() as u64),
         ]);
         status.warnings.extend(self.tree.port_state().error.clone());
+        if statistics.used_bytes > quota_bytes / 100 * QUOTA_WARNING_PERCENT {
+            let usage = format!("the tree uses over {QUOTA_WARNING_PERCENT}% of its quota of {quota_bytes} bytes");
+            status.warnings.push(format!("{usage}, above which it rejects writes; delete nodes or raise the quota"));
+        }
     }
 
     fn needs_space(&self, command: &Bytes) -> bool {
