@@ -38,6 +38,11 @@ impl ClientUsage {
         matches!(self.quarters_of_mean(client), Some(0..2))
     }
 
+    /// Whether a client uses at least twice the mean.
+    pub(super) fn is_heavy(&self, client: ClientId) -> bool {
+        matches!(self.quarters_of_mean(client), Some(8..))
+    }
+
     /// Charges a client for a command.
     pub(super) fn charge(&mut self, client: ClientId, bytes: usize, now: Time) {
         self.counters.resize(1 << COUNTER_BITS, 0);

@@ -6,7 +6,7 @@
 //! As in CoDel (Nichols and Jacobson 2012), a burst may exceed the target delay, but a standing queue may not. Unlike CoDel, the shedder
 //! rejects at the entrance: accepted commands keep their order, and a rejected client learns of it immediately. Clients that use more than
 //! their share are rejected at a shorter delay than the others ([`ClientUsage`]). One large command can exceed every limit, so a
-//! part of the drain rate is also reserved for the clients that offer little.
+//! part of the drain rate is also reserved for the clients that offer little, and for commands that are far smaller than the queued ones.
 
 use super::client_usage::ClientUsage;
 use super::command_queue::{CommandQueue, QueuedCommand};
@@ -19,6 +19,8 @@ const BURST_INTERVAL: Duration = Duration::from_secs(1);
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 /// One drained byte in this many is reserved for light clients.
 const RESERVE_DIVISOR: usize = 8;
+/// A command is small if the queued ones are on average this many times as large.
+const SMALL_COMMAND_DIVISOR: usize = 16;
 
 /// Why a command is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,11 +70,11 @@ impl LoadShedder {
         self.above_target_since = (now.since(oldest_queued_at) > target).then(|| self.above_target_since.unwrap_or(now));
     }
 
-    /// Decides whether to reject a command that arrives behind `queued_bytes`, with `time_left` for waiting.
+    /// Decides whether to reject a command that arrives behind `queue`, with `time_left` for waiting.
     pub(super) fn check(
         &mut self,
         command: &QueuedCommand,
-        queued_bytes: usize,
+        queue: &CommandQueue,
         time_left: Duration,
         target: Duration,
         now: Time,
@@ -80,12 +82,16 @@ impl LoadShedder {
         if self.full_batch.is_none() && now >= self.sheds_until {
             return None;
         }
-        let (wait, size_bytes) = (self.predicted_wait(queued_bytes), command.item.size_bytes());
+        let (wait, size_bytes) = (self.predicted_wait(queue.bytes()), command.item.size_bytes());
         self.offered_usage.charge(command.client, size_bytes, now);
         let has_standing_queue = self.above_target_since.is_some_and(|since| now.since(since) >= BURST_INTERVAL);
         if wait > self.admitted_usage.delay_limit(command.client, target) && (has_standing_queue || now < self.sheds_until) {
             self.sheds_until = now + BURST_INTERVAL;
-            if size_bytes > self.reserve_bytes || !self.offered_usage.is_light(command.client) {
+            // Many clients that each send a rare large command have a low mean usage, although they cause the whole backlog.
+            let is_small = size_bytes * SMALL_COMMAND_DIVISOR * queue.total_len() <= queue.bytes();
+            let usage = &self.offered_usage;
+            let may_use_reserve = usage.is_light(command.client) || (is_small && !usage.is_heavy(command.client));
+            if size_bytes > self.reserve_bytes || !may_use_reserve {
                 return Some(Overload::Delay);
             }
             self.reserve_bytes -= size_bytes;

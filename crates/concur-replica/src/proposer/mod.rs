@@ -88,7 +88,7 @@ impl Proposer {
         }
         let target = cx.settings.queue_delay_target.filter(|_| command.priority == Priority::Normal)?;
         let time_left = command.deadline.since(cx.now).saturating_sub(self.pacer.min_latency());
-        match self.load_shedder.check(command, queue.bytes(), time_left, target, cx.now)? {
+        match self.load_shedder.check(command, queue, time_left, target, cx.now)? {
             Overload::Delay => self.load_status.rejected_by_delay += 1,
             Overload::Deadline => self.load_status.rejected_by_deadline += 1,
         }

@@ -180,6 +180,11 @@ fn goodput_survives_lost_slots_when_all_members_are_flooded() {
 }
 
 #[test]
+fn small_writes_pass_a_flood_from_many_slow_clients() {
+    assert!(run_seed("raft", 1_000_039).1.quiet_success_percent >= Some(90));
+}
+
+#[test]
 fn same_seed_gives_same_overload_run() {
     let schedule = OverloadSchedule::generate(&Options::new(concur_decision::registry()[0]), 4);
     let [(first, first_measurements), (second, second_measurements)] = [(); 2].map(|()| overload::run(&schedule));
