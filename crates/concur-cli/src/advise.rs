@@ -22,9 +22,11 @@ use crate::output::{OutputArgs, Table};
 use advisor::before_and_after_ms;
 use autopilot::{Autopilot, Decision, Observation};
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use steps::{Step, preferring};
 
@@ -32,7 +34,7 @@ use steps::{Step, preferring};
 #[derive(Debug, Args)]
 pub(crate) struct AdviseArgs {
     /// Advise only this namespace [default: all]
-    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     namespace: Option<String>,
     /// Period of the measurements, from 2s to 15min
     #[arg(long, env = "CONCUR_WINDOW", value_parser = parse_window, default_value = "5min", value_name = "DURATION")]
@@ -81,6 +83,10 @@ impl AdviseArgs {
 
     async fn run_once(&self, measurer: &mut Measurer) -> CliResult {
         let measurements = self.gather(measurer).await?;
+        // A path that cannot be written must fail before anything changes. An earlier report is kept until the new one is ready.
+        if let Some(file) = self.report.as_ref().filter(|_| self.apply) {
+            File::options().append(true).create(true).open(file).map_err(|error| write_failure(file, &error))?;
+        }
         let advice = advise(&measurements, Scope::default());
         let (mut value, mut text, mut submitted, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
         for namespace in advice.namespaces.iter().filter(|_| self.apply) {
@@ -142,8 +148,7 @@ impl AdviseArgs {
             let subject = advice.namespaces.iter().find(|namespace| namespace.verdict == Verdict::Change).or(advice.namespaces.first());
             let subject = subject.ok_or_else(|| Failure::new(ExitStatus::Failure, "no namespace to report on has responded"))?;
             let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change).map_or(&[][..], |it| &it.regions);
-            std::fs::write(file, report::render(&measurements, subject, after))
-                .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display())))?;
+            std::fs::write(file, report::render(&measurements, subject, after)).map_err(|error| write_failure(file, &error))?;
         }
         result
     }
@@ -209,6 +214,10 @@ impl AdviseArgs {
             Err(failure) => format!("cannot move the leader to {leader}: {}", failure.into_message()),
         }
     }
+}
+
+fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display()))
 }
 
 /// Advice on leaders only, with a note wherever the autopilot will not follow it.

@@ -26,6 +26,8 @@ pub(crate) struct ClusterMeasurements {
     pub(crate) has_directory: bool,
     /// The nodes that may take further namespaces.
     pub(crate) active_nodes: Vec<String>,
+    /// The nodes that are being drained or removed.
+    pub(crate) draining_nodes: Vec<String>,
     /// The rules of each namespace. A namespace has none if the directory could not be listed.
     pub(crate) rules: BTreeMap<String, NamespaceRules>,
 }
@@ -64,6 +66,8 @@ impl ClusterMeasurements {
             let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
             measurements.has_directory = view.has_directory;
             measurements.active_nodes = active_nodes.map(|node| node.name.clone()).collect();
+            measurements.draining_nodes =
+                view.nodes.iter().filter(|node| node.state != NodeState::Active).map(|node| node.name.clone()).collect();
             measurements.rules = namespaces.map(|namespace| (namespace.name.clone(), NamespaceRules::of(view, namespace))).collect();
         }
         measurements

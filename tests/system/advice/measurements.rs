@@ -79,3 +79,15 @@ async fn protected_cluster_is_measured_only_by_root_at_a_member_of_the_primary_n
     assert!(measure(&cluster, 0).await.unwrap_err().message().contains("user name is empty"));
     assert_eq!(measure(&cluster, 1).await.unwrap_err().code(), Code::FailedPrecondition);
 }
+
+#[tokio::test]
+async fn bad_arguments_are_rejected_before_anything_is_applied() {
+    let cluster = start_cluster(["virginia"], [[0]], "");
+    cluster.put(0, "ready", "").await;
+    let advise = |flag: &str, value: &str| {
+        concur().args(["advise", "--apply", flag, value, "--endpoints", cluster.client_address(0)]).output().unwrap()
+    };
+    assert_eq!(advise("--namespace", "").status.code(), Some(64));
+    let output = advise("--report", cluster.dir().join("missing/report.html").to_str().unwrap());
+    assert!(output.stdout.is_empty() && String::from_utf8_lossy(&output.stderr).starts_with("error: cannot write"), "{output:?}");
+}

@@ -22,7 +22,7 @@ impl Model<'_> {
     pub(super) fn other_leaders(&self) -> Vec<Setup> {
         let present = &self.profile.setup;
         let site = |setup: &Setup| setup.leader.as_ref().and_then(|leader| self.topology.site_of(leader));
-        let mut setups: Vec<Setup> = with_each_leader(present).filter(|setup| site(setup) != site(present)).collect();
+        let mut setups: Vec<Setup> = self.with_each_leader(present).filter(|setup| site(setup) != site(present)).collect();
         setups.sort_by_key(site);
         setups.dedup_by_key(|setup| site(setup));
         setups
@@ -35,7 +35,7 @@ impl Model<'_> {
         let sizes = (2..=count / 2).map(|accept| Some((count + 1 - accept, accept, count)));
         let setups = sizes.chain([None]).map(|quorum_sizes| Setup { quorum_sizes, quorums_by_region: false, ..present.clone() });
         let setups: Vec<Setup> = setups.filter(|setup| setup != present && self.survives_as_much(setup)).collect();
-        self.best(setups.iter().flat_map(with_each_leader))
+        self.best(setups.iter().flat_map(|setup| self.with_each_leader(setup)))
     }
 
     /// Each other leaderless strategy. Strategies with a leader wait for the same messages, so the default one represents them.
@@ -46,8 +46,9 @@ impl Model<'_> {
             concur::strategies().iter().filter(|strategy| !strategy.traits.has_leader && strategy.traits.name != present.strategy);
         let mut setups: Vec<Setup> = leaderless.map(|strategy| with_strategy(strategy.traits.name, None)).collect();
         if present.leader.is_none() {
-            setups
-                .extend(self.best(with_each_leader(&with_strategy(System::default().decision_making.0.traits.name, Some(String::new())))));
+            setups.extend(
+                self.best(self.with_each_leader(&with_strategy(System::default().decision_making.0.traits.name, Some(String::new())))),
+            );
         }
         setups.retain(|setup| !setup.quorums_by_region && self.survives_as_much(setup));
         setups
@@ -64,7 +65,7 @@ impl Model<'_> {
         });
         spares.sort_by_key(|node| (self.topology.site_of(&node.name), node.namespaces.len()));
         spares.dedup_by_key(|node| self.topology.site_of(&node.name));
-        let mut best = self.best(with_each_leader(present).chain([present.clone()]))?;
+        let mut best = self.best(self.with_each_leader(present).chain([present.clone()]))?;
         for _ in 0..present.voters.len() {
             let replace = |index: usize, name: &String| {
                 let mut setup = best.clone();
@@ -74,7 +75,8 @@ impl Model<'_> {
             };
             let unused = spares.iter().filter(|node| !best.voters.contains(&node.name));
             let swaps: Vec<Setup> = unused.flat_map(|node| (0..best.voters.len()).map(|index| replace(index, &node.name))).collect();
-            let mut better: Vec<(f64, Setup)> = swaps.iter().flat_map(with_each_leader).map(|setup| (self.score(&setup), setup)).collect();
+            let mut better: Vec<(f64, Setup)> =
+                swaps.iter().flat_map(|setup| self.with_each_leader(setup)).map(|setup| (self.score(&setup), setup)).collect();
             let best_score = self.score(&best);
             better.retain(|(score, _)| *score < best_score - 1.0);
             better.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -90,6 +92,13 @@ impl Model<'_> {
         (best.voters != present.voters).then_some(best)
     }
 
+    /// A setup with each voter that is not draining as its leader; a leaderless one as it is.
+    fn with_each_leader(&self, setup: &Setup) -> impl Iterator<Item = Setup> {
+        let leaders = setup.voters.iter().filter(|voter| setup.leader.is_none() || !self.topology.draining_nodes.contains(voter));
+        let leaders = leaders.take(if setup.leader.is_some() { usize::MAX } else { 1 });
+        leaders.map(|voter| Setup { leader: setup.leader.as_ref().map(|_| voter.clone()), ..setup.clone() })
+    }
+
     fn best(&self, setups: impl Iterator<Item = Setup>) -> Option<Setup> {
         setups.map(|setup| (self.score(&setup), setup)).min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, setup)| setup)
     }
@@ -99,10 +108,4 @@ impl Model<'_> {
         self.closed_form_ms(setup)
             .map_or(f64::INFINITY, |latencies| self.profile.means(|index, _| latencies[index]).iter().sum::<f64>() / 2.0)
     }
-}
-
-/// A setup with each voter as its leader; a leaderless one as it is.
-fn with_each_leader(setup: &Setup) -> impl Iterator<Item = Setup> {
-    let leaders = setup.voters.iter().take(if setup.leader.is_some() { usize::MAX } else { 1 });
-    leaders.map(|voter| Setup { leader: setup.leader.as_ref().map(|_| voter.clone()), ..setup.clone() })
 }

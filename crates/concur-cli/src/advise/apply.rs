@@ -46,6 +46,9 @@ pub(super) async fn perform(
         let reason = if state.present.is_none() { &state.summary } else { "it has changed since the advice was computed" };
         return Err(Failure::new(ExitStatus::Failure, format!("{name} was not changed: {reason}")));
     }
+    if let Some(node) = steps.iter().filter_map(new_leader).find(|node| current.draining_nodes.contains(node)) {
+        return Err(Failure::new(ExitStatus::Failure, format!("{name} was not changed: {node} is being drained")));
+    }
     let (mut epoch, namespaces) = (advice.epoch, current.namespaces());
     for step in steps {
         let (mut update, mut members) =
@@ -75,6 +78,14 @@ pub(super) async fn perform(
         result.map_err(|failure| failure.with_context(&format!("`{}` failed", step.command(name))))?;
     }
     Ok(())
+}
+
+fn new_leader(step: &Step) -> Option<&String> {
+    match step {
+        Step::MoveLeader(leader) => Some(leader),
+        Step::PreferLeaders(leaders) => leaders.first(),
+        _ => None,
+    }
 }
 
 /// The wait for submitted changes. Its limits are shared by all namespaces.

@@ -125,6 +125,15 @@ fn placement_uses_only_active_healthy_nodes_in_the_allowed_regions() {
 }
 
 #[test]
+fn draining_node_never_becomes_the_leader() {
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo", "montreal"], 3, "n2", 300);
+    assert_eq!(advice_for(&measurements).alternatives[0].setup.leader.as_deref(), Some("n0"));
+    measurements.draining_nodes.push(measurements.active_nodes.remove(0));
+    let alternatives = advice_for(&measurements).alternatives;
+    assert!(!alternatives.is_empty() && alternatives.iter().all(|alternative| alternative.setup.leader.as_deref() != Some("n0")));
+}
+
+#[test]
 fn placement_never_puts_a_majority_into_one_region() {
     let advice = advice_for(&cluster_with_spare("virginia"));
     assert_eq!(advice.verdict, Verdict::NothingToGain);

@@ -19,6 +19,8 @@ const UNMEASURED_MS: f64 = 2_000.0;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Topology {
     pub(super) sites: Vec<String>,
+    /// The nodes that must not become leaders, because they are being drained or removed.
+    pub(super) draining_nodes: Vec<String>,
     node_sites: BTreeMap<String, usize>,
     round_trips_ms: Vec<Vec<Option<f64>>>,
 }
@@ -48,6 +50,7 @@ impl Topology {
         };
         Self {
             sites: sites.iter().map(|site| if site[0].region.is_empty() { &site[0].name } else { &site[0].region }.clone()).collect(),
+            draining_nodes: measurements.draining_nodes.clone(),
             node_sites: sites
                 .iter()
                 .enumerate()
