@@ -96,6 +96,16 @@ def check_layouts(tab, checks, shots, write):
             tab.save(shots / f"small-{view}-{width}-{scheme}.png", width)
 
 
+def check_hung_node(tab, member):
+    """While the node that answers for the cluster hangs, the page says that its figures are old."""
+    member.process.send_signal(signal.SIGSTOP)
+    try:
+        tab.wait_for_text("Waiting for the cluster")
+    finally:
+        member.process.send_signal(signal.SIGCONT)
+    wait_for("the notice to end", lambda: tab.evaluate("document.getElementById('notice').hidden"))
+
+
 def check_killed_node(tab, checks, member):
     tab.resize(1200, height=400)
     tab.show("cluster")
@@ -143,6 +153,7 @@ def run(concur, shots, directory, tab, checks):
     overfill = [concur, "put", "large", "x" * 10_000, "--namespace", "orders", *endpoints]
     wait_for("the quota to fill", lambda: b"space exceeded" in subprocess.run(overfill, capture_output=True).stderr)
     tab.wait_for_text("Namespace orders: has exceeded its quota")
+    check_hung_node(tab, members[0])
     check_killed_node(tab, checks, members[0])
     problems = browser_problems(tab.browser.events, url)
     checks.expect_eq("errors in the browser", [], problems["error"])

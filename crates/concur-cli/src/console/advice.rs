@@ -15,7 +15,8 @@ pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String
         format!("<li>{} {command}</li>", text(&finding.text))
     });
     let heading = match advice.namespaces.iter().filter(|namespace| namespace.verdict == Verdict::Change).count() as u64 {
-        0 => "No change is advised".into(),
+        0 if advice.namespaces.iter().any(|namespace| namespace.verdict == Verdict::NothingToGain) => "No change is advised".into(),
+        0 => "No advice is possible now".into(),
         changed_count => format!("{} could be faster", count(changed_count, "namespace")),
     };
     let mut namespaces: Vec<_> = advice.namespaces.iter().filter(|it| selection.matches([it.namespace.as_str()])).collect();

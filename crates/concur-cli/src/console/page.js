@@ -1,7 +1,7 @@
 // Fetches the chosen view every second, and merges it into the document so that focus, selection and scroll position survive.
 'use strict';
 
-const POLL_MS = 1000, TIMEOUT_MS = 5000, STALE_MS = 8000;
+const POLL_MS = 1000, TIMEOUT_MS = 5000;
 const [view, filter, notice, cause, detail] = ['view', 'filter', 'notice', 'cause', 'detail'].map(id => document.getElementById(id));
 const tabs = [...document.querySelectorAll('nav button')];
 let timer, latestRequest = 0, measuredAt = null;
@@ -65,7 +65,7 @@ async function refresh() {
     merge(view, template.content);
     measuredAt = reply.age_ms === null ? null : Date.now() - reply.age_ms;
     if (reply.error) showNotice('The console has lost the cluster, and keeps trying.', `Cause: ${reply.error}`);
-    else showNotice(reply.age_ms === null || reply.age_ms > STALE_MS ? 'Waiting for the cluster.' : '');
+    else showNotice(reply.is_stale ? 'Waiting for the cluster.' : '');
   } else if (status === 401) {
     showNotice('The token is missing or wrong.', 'Open the whole address that concur console printed; it changes with every start.');
   } else {

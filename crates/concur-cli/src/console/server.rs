@@ -127,6 +127,7 @@ impl Server {
 
     fn render(&self, name: &str, selection: &Selection) -> Option<Value> {
         let (measurements, listing) = (self.sources.measurements.read(), self.sources.listing.read());
+        let (age_ms, is_stale) = (measurements.age.map(|age| age.as_millis() as u64), measurements.is_stale());
         let html = if name == "residency" {
             residency::render(&self.sources.audit.read(), selection)
         } else if name == "advice" {
@@ -138,7 +139,7 @@ impl Server {
             let render = |measured: Rc<_>| view(&Overview::new(&measured, &listed, listing_error), selection);
             measurements.value.map(render).unwrap_or_default()
         };
-        Some(json!({ "html": html, "age_ms": measurements.age.map(|age| age.as_millis() as u64), "error": measurements.error }))
+        Some(json!({ "html": html, "age_ms": age_ms, "is_stale": is_stale, "error": measurements.error }))
     }
 }
 

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A survey waits three seconds for a node that does not respond.
+const SURVEY_TIME_MAX: Duration = Duration::from_millis(3200);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
 const ADVICE_INTERVAL: Duration = Duration::from_secs(10);
 const ADVICE_WINDOW: Duration = Duration::from_secs(60);
@@ -43,8 +45,6 @@ impl Sources {
     pub(super) fn start(connect_args: &ConnectArgs) -> Self {
         let (mut measurer, mut advice_measurer) = (Measurer::new(connect_args), Measurer::new(connect_args));
         let (mut lister, mut auditor) = (RenewingSession::new(connect_args), RenewingSession::new(connect_args));
-        // A survey costs more with every namespace, so a large cluster is asked less often.
-        let survey_interval = |measurements: &ClusterMeasurements| Duration::from_millis(800 + measurements.rules.len().min(4096) as u64);
         Self {
             measurements: Source::start(async move || measurer.gather(WINDOW, None).await, survey_interval),
             listing: Source::start(
@@ -60,6 +60,18 @@ impl Sources {
             ),
             advice: Source::start(async move || compute_advice(&mut advice_measurer).await, |_| ADVICE_INTERVAL),
         }
+    }
+}
+
+/// A survey costs more with every namespace, so a large cluster is asked less often.
+fn survey_interval(measurements: &ClusterMeasurements) -> Duration {
+    Duration::from_millis(800 + measurements.rules.len().min(4096) as u64)
+}
+
+impl Reading<ClusterMeasurements> {
+    /// Whether the next survey is overdue, as when the node that answers for the cluster hangs.
+    pub(super) fn is_stale(&self) -> bool {
+        self.value.as_ref().zip(self.age).is_none_or(|(value, age)| age > survey_interval(value) + SURVEY_TIME_MAX)
     }
 }
 

@@ -33,7 +33,9 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
     );
     let row = |node: &&Node| {
         let hosted = node.measured.map(|measured| format!("{}, leads {}", measured.namespaces.len(), node.led_count));
-        let nearest = node.measured.and_then(|measured| measured.round_trips.iter().min_by_key(|(_, trip)| trip.median_us));
+        let round_trips = node.measured.iter().flat_map(|measured| &measured.round_trips);
+        let is_up = |peer: &str| overview.nodes.iter().any(|other| other.name == peer && other.measured.is_some());
+        let nearest = round_trips.filter(|(peer, _)| is_up(peer)).min_by_key(|(_, trip)| trip.median_us);
         let nearest = nearest.map(|(peer, trip)| format!("{peer}, {}", Unit::Milliseconds.text(trip.median_us as f64 / 1e3)));
         let action = match node.measured {
             Some(_) => [element("span", "muted", "to retire it: "), command("node drain", node.name)],

@@ -100,7 +100,8 @@ fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
         Origin::Restored => "It was restored or recovered, and this log began to cover it.",
         _ => "This log began to cover it.",
     };
-    let mut events = vec![(namespace.added_ms, beginning.to_owned())];
+    // A cluster without a directory has no log, and so no times.
+    let mut events = Vec::from_iter((namespace.added_ms != 0).then(|| (namespace.added_ms, beginning.to_owned())));
     events.extend(namespace.rules.iter().map(|(time_ms, rule)| (*time_ms, format!("Its rule became: {}.", rule_text(rule)))));
     events.extend(namespace.removed_ms.map(|time_ms| (time_ms, "It was removed.".into())));
     for stay in &namespace.stays {
