@@ -82,7 +82,7 @@ async fn protected_cluster_is_measured_only_by_root_at_a_member_of_the_primary_n
 
 #[tokio::test]
 async fn bad_arguments_are_rejected_before_anything_is_applied() {
-    let cluster = start_cluster(["virginia"], [[0]], "");
+    let cluster = start_cluster(["virginia", "ohio"], [[0, 12], [12, 0]], "");
     cluster.put(0, "ready", "").await;
     let advise = |flag: &str, value: &str| {
         concur().args(["advise", "--apply", flag, value, "--endpoints", cluster.client_address(0)]).output().unwrap()
