@@ -155,9 +155,10 @@ fn summary_of(advice: &Value) -> &str {
 /// Whether an entry of `applied` measured faster, and a sentence on it.
 fn describe_outcome(outcome: &Value) -> (bool, String) {
     match ["measured_ms", "measured_gain_ms", "predicted_ms"].map(|key| outcome[key].as_f64()) {
-        [Some(after_ms), Some(gain_ms), Some(predicted_ms)] => {
-            (gain_ms > 0.0, format!("writes take {after_ms:.0} ms (predicted: {predicted_ms:.0} ms), {}", describe_gain(gain_ms)))
-        }
+        [Some(after_ms), Some(gain_ms), Some(predicted_ms)] => (
+            gain_ms > 0.0,
+            format!("writes take {after_ms:.0} ms instead of {:.0} ms (predicted: {predicted_ms:.0} ms)", after_ms + gain_ms),
+        ),
         _ => (false, "the result could not be measured".into()),
     }
 }
