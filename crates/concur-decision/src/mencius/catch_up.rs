@@ -52,9 +52,10 @@ impl Mencius {
             cx.note(LEARNED_BY_CATCH_UP, Some(Instance::slot(*slot)));
             self.deliver_decision(*slot, value, cx);
         }
-        let response = outcome
-            .response
-            .or(is_request.then_some(CatchUp::Summary { decided_below: self.slots.decided_below(), known_below: self.used_below }));
+        // A lagging peer whose request is deferred would answer a summary with the same request, once per round trip.
+        let needs_summary = is_request && decided_below >= self.slots.decided_below();
+        let summary = CatchUp::Summary { decided_below: self.slots.decided_below(), known_below: self.used_below };
+        let response = outcome.response.or(needs_summary.then_some(summary));
         if let Some(catch_up) = response {
             self.send_catch_up(ReplicaSet::one(from), catch_up, cx);
         }
