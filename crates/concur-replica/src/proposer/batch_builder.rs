@@ -22,9 +22,9 @@ impl Proposer {
         cx: &Context,
         out: &mut Output,
     ) {
-        let (spare_commands, spare_bytes) = self.spare_capacity(lane).unwrap_or((usize::MAX, usize::MAX));
+        let (spare_commands, spare_bytes) = self.spare_capacity(lane, cx.now).unwrap_or((usize::MAX, usize::MAX));
         let commands_max = cx.settings.batch_commands_max.min(spare_commands).max(1);
-        let bytes_max = cx.settings.batch_bytes_max.min(spare_bytes).min(self.window_batch_bytes(lane).unwrap_or(usize::MAX));
+        let bytes_max = cx.settings.batch_bytes_max.min(spare_bytes).min(self.window_batch_bytes(lane, cx).unwrap_or(usize::MAX));
         let queue = &mut self.queues[lane as usize];
         let queued_bytes = queue.bytes();
         let mut commands = Vec::with_capacity(queued_bytes.min(bytes_max));
@@ -47,7 +47,9 @@ impl Proposer {
             command.item.put(&mut commands);
             waiting_clients.push(command.request_id.map(|request_id| (request_id, command.deadline)));
         }
-        if let (Lane::Normal, Some(target)) = (lane, cx.settings.queue_delay_target) {
+        // A batch that slow start cut short says nothing about the rate at which a backlog drains.
+        let is_slow_start_bound = self.window.bytes_max().is_none() && spare_bytes < queued_bytes.min(cx.settings.batch_bytes_max);
+        if let (Lane::Normal, false, Some(target)) = (lane, is_slow_start_bound, cx.settings.queue_delay_target) {
             self.load_shedder.record_batch(queued_bytes - queue.bytes(), queue, target, cx.now);
         }
         if waiting_clients.is_empty() {
@@ -67,6 +69,9 @@ impl Proposer {
         batch.bytes_in_flight = bytes_in_flight;
         self.inflight.by_number.insert(number, batch);
         self.pacer.record_proposal(lane, cx.now);
+        if lane == Lane::Normal {
+            self.window.record_proposal(value.size_bytes(), cx.now);
+        }
         replication.push_input(AnyInput::Submit(value));
     }
 }

@@ -1,38 +1,44 @@
 //! `CongestionWindow` limits the bytes of a replica's uncommitted batches while a link or a disk is saturated.
 //!
 //! Whatever is proposed delays all later commands, including lease renewals, and cannot be rejected any more. The window keeps that backlog
-//! in the proposer's queue instead, where the [shedder](super::load_shedder) sees it. It shrinks multiplicatively when a batch commits late,
-//! and otherwise grows in proportion to the group's share. Members therefore converge to equal rates, and groups to the ratio of their
-//! shares (Chiu and Jain 1989).
+//! in the proposer's queue instead, where the [shedder](super::load_shedder) sees it. It shrinks multiplicatively on congestion, and
+//! otherwise grows in proportion to the group's share. Members therefore converge to equal rates, and groups to the ratio of their shares
+//! (Chiu and Jain 1989).
 //!
-//! Latency alone never limits the window: smaller batches do not help against a busy processor or a disk that is slow for any size.
+//! The congestion signal is a member's report of saturation, which all members receive, together with a late commit. Latency is a poor
+//! signal by itself: a large value is late on idle links, and without a leader the member whose link is full sees less delay than the others,
+//! who would yield to it. Only a far higher latency shrinks the window without a report. Latency alone never limits an unlimited window:
+//! smaller batches do not help against a busy processor or a disk that is slow for any size.
 //!
-//! An outage is the exception. Commands pile up while idle links report no saturation, and would all be proposed after the first commit. So
-//! the window restarts small, as TCP's does after a timeout.
+//! Batches are paced over the commit latency. Sent together, they would leave each link and disk idle while they cross the others.
 
 use concur_core::Time;
 use std::time::Duration;
 
 /// The smallest window. A larger command is proposed alone.
 const WINDOW_BYTES_MIN: usize = 8 << 10;
-/// The growth per round trip and unit of share.
-const GROWTH_BYTES: usize = 2 << 10;
-/// The number of batches into which a window is divided. A single batch would leave each hop idle while it crosses the others.
-const BATCHES_PER_WINDOW: usize = 4;
+/// The additive increase per round trip and unit of share.
+const GROWTH_BYTES: usize = 8 << 10;
+/// The multiplicative decrease, as the percentage of the window that remains.
+const DECREASE_PERCENT: usize = 80;
+/// The number of batches into which a window is divided.
+const BATCHES_PER_WINDOW: usize = 16;
+/// A window is paced over this share of the commit latency, so that pacing itself does not limit the rate.
+const PACING_PERCENT: u32 = 90;
 /// A batch is late if it takes longer than an unloaded one by this much, and twice as long.
-const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(50);
+const LATE_MARGIN: Duration = Duration::from_millis(50);
+/// With this margin it is overdue, which shrinks the window even if no saturation is reported.
+const OVERDUE_MARGIN: Duration = Duration::from_millis(250);
+/// The window grows multiplicatively while the latency is within this margin, and nothing has been saturated for [`FAST_GROWTH_DELAY`].
+const FAST_GROWTH_MARGIN: Duration = Duration::from_millis(100);
+/// It exceeds the time between two decreases in a steady flood, where multiplicative growth would preserve unequal windows.
+const FAST_GROWTH_DELAY: Duration = Duration::from_secs(1);
 /// No commit takes longer without load. A higher sample spans an outage, and would allow a window of many seconds.
 const BASE_LATENCY_MAX: Duration = Duration::from_millis(400);
 /// The window is lifted once nothing has been saturated for this long.
-const HOLD_TIME: Duration = Duration::from_secs(30);
-/// It is lifted after this shorter time if even the smallest window commits late.
+pub(crate) const HOLD_TIME: Duration = Duration::from_secs(30);
+/// It is lifted after this shorter time if even the smallest window is overdue.
 const FUTILE_TIME: Duration = Duration::from_secs(2);
-/// A resubmitted batch that takes this long has waited for an outage.
-const OUTAGE_LATENCY_MIN: Duration = Duration::from_secs(1);
-/// The window after an outage.
-const RESTART_BYTES: usize = 64 << 10;
-/// How long that window is kept without any saturation.
-const RESTART_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct CongestionWindow {
@@ -40,8 +46,9 @@ pub(super) struct CongestionWindow {
     saturated_at: Option<Time>,
     /// The lowest recent commit latency before the saturation. A new leader clears the pacer's, which then measures the queues.
     unloaded_latency: Option<Duration>,
-    /// Until when the window is kept after an outage.
-    restarts_until: Time,
+    /// A moving average of the commit latency.
+    smoothed_latency: Duration,
+    paced_until: Time,
 }
 
 #[derive(Debug)]
@@ -64,57 +71,65 @@ pub(super) struct CommitSample {
 }
 
 impl CongestionWindow {
-    /// The bytes that may be in flight.
-    pub(super) fn bytes_max(&self) -> usize {
-        self.limit.as_ref().map_or(usize::MAX, |limit| limit.bytes)
+    /// The bytes that may be in flight, if the window is limited.
+    pub(super) fn bytes_max(&self) -> Option<usize> {
+        self.limit.as_ref().map(|limit| limit.bytes)
     }
 
     /// The size of a batch, if the window is limited. A queue that fills one is proposed without waiting for a commit.
-    pub(super) fn batch_bytes(&self) -> Option<usize> {
-        self.limit.as_ref().map(|limit| limit.bytes / BATCHES_PER_WINDOW)
+    pub(super) fn batch_bytes(&self, batches_in_flight_max: usize) -> Option<usize> {
+        self.bytes_max().map(|bytes| bytes / batches_in_flight_max.clamp(1, BATCHES_PER_WINDOW))
+    }
+
+    /// The earliest time at which a batch may join those in flight.
+    pub(super) fn paced_until(&self) -> Time {
+        self.paced_until
     }
 
     pub(super) fn record_saturation(&mut self, saturated_at: Option<Time>) {
         self.saturated_at = saturated_at;
     }
 
+    pub(super) fn record_proposal(&mut self, bytes: usize, now: Time) {
+        if let Some(limit) = &self.limit {
+            let window_time = self.smoothed_latency.min(BASE_LATENCY_MAX) * PACING_PERCENT / 100;
+            let interval_ns = window_time.as_nanos() * bytes.min(limit.bytes) as u128 / limit.bytes as u128;
+            self.paced_until = now + Duration::from_nanos(u64::try_from(interval_ns).unwrap_or_default());
+        }
+    }
+
     pub(super) fn record_commit(&mut self, sample: CommitSample, share: u32, now: Time) {
         let (latency, unsaturated_for) = (now.since(sample.proposed_at), self.unsaturated_for(now));
+        self.smoothed_latency = (self.smoothed_latency * 3 + latency) / 4;
         if self.limit.is_none() && unsaturated_for >= FUTILE_TIME {
             return self.unloaded_latency = Some(sample.min_latency);
         }
         let base_latency = self.base_latency().min(sample.min_latency);
-        let latency_max = latency_max(base_latency);
-        let is_late = latency > latency_max;
+        let [late_latency, overdue_latency] = [LATE_MARGIN, OVERDUE_MARGIN].map(|margin| latency_threshold(base_latency, margin));
+        let (is_late, is_overdue) = (latency > late_latency, latency > overdue_latency);
+        let has_spare_capacity = unsaturated_for >= FAST_GROWTH_DELAY && latency < base_latency + FAST_GROWTH_MARGIN.max(base_latency / 2);
         let bytes = match &self.limit {
-            None if is_late => shrink(sample.bytes_in_flight, latency_max, latency),
+            None if is_late => shrink_to_fit(sample.bytes_in_flight, late_latency, latency),
             None => return,
             Some(limit) if sample.proposed_at < limit.changed_at => return,
-            Some(_) if unsaturated_for >= HOLD_TIME && now >= self.restarts_until => return self.limit = None,
-            Some(limit) if is_late && limit.bytes == WINDOW_BYTES_MIN && unsaturated_for >= FUTILE_TIME => return self.limit = None,
-            Some(limit) if is_late => shrink(limit.bytes, latency_max, latency),
+            Some(_) if unsaturated_for >= HOLD_TIME => return self.limit = None,
+            Some(limit) if is_overdue && limit.bytes == WINDOW_BYTES_MIN && unsaturated_for >= FUTILE_TIME => return self.limit = None,
+            Some(limit) if is_overdue => shrink_to_fit(limit.bytes, overdue_latency, latency),
+            Some(limit) if is_late && self.saturated_at >= Some(limit.changed_at) => shrink(limit.bytes),
             // An unused window is no evidence of spare capacity.
             Some(limit) if sample.bytes_in_flight < limit.bytes / 2 => return,
-            Some(limit) if latency < base_latency + (latency_max - base_latency) / 2 => limit.bytes + limit.bytes / 4 + growth(share),
-            Some(limit) => limit.bytes + growth(share),
+            Some(limit) if has_spare_capacity => grow(limit.bytes, share) + limit.bytes / 4,
+            Some(limit) => grow(limit.bytes, share),
         };
         self.limit = Some(Limit { bytes, base_latency, changed_at: now });
-    }
-
-    /// Restarts the window if a resubmitted batch took as long as an outage.
-    pub(super) fn record_retried_commit(&mut self, latency: Duration, now: Time) {
-        if self.limit.is_none() && latency >= OUTAGE_LATENCY_MIN {
-            self.limit = Some(Limit { bytes: RESTART_BYTES, base_latency: self.base_latency(), changed_at: now });
-            self.restarts_until = now + RESTART_TIME;
-        }
     }
 
     /// Limits the window as soon as the oldest batch in flight is late. Until it commits, many more could join it.
     pub(super) fn record_uncommitted(&mut self, proposed_at: Time, bytes_in_flight: usize, now: Time) {
         let base_latency = self.base_latency();
-        let (latency, latency_max) = (now.since(proposed_at), latency_max(base_latency));
-        if self.limit.is_none() && latency > latency_max && self.unsaturated_for(now) < FUTILE_TIME {
-            self.limit = Some(Limit { bytes: shrink(bytes_in_flight, latency_max, latency), base_latency, changed_at: now });
+        let (latency, late_latency) = (now.since(proposed_at), latency_threshold(base_latency, LATE_MARGIN));
+        if self.limit.is_none() && latency > late_latency && self.unsaturated_for(now) < FUTILE_TIME {
+            self.limit = Some(Limit { bytes: shrink_to_fit(bytes_in_flight, late_latency, latency), base_latency, changed_at: now });
         }
     }
 
@@ -128,19 +143,24 @@ impl CongestionWindow {
     }
 }
 
-/// The latency above which a batch is late.
-fn latency_max(base_latency: Duration) -> Duration {
-    base_latency + base_latency.max(EXCESS_LATENCY_MAX)
+/// The latency that exceeds the base by the margin, and is at least twice as high.
+fn latency_threshold(base_latency: Duration, margin: Duration) -> Duration {
+    base_latency + base_latency.max(margin)
 }
 
-/// Scales a window to the size that would have committed in time, and by at least a quarter.
-fn shrink(bytes: usize, latency_max: Duration, latency: Duration) -> usize {
+fn shrink(bytes: usize) -> usize {
+    (bytes / 100 * DECREASE_PERCENT).max(WINDOW_BYTES_MIN)
+}
+
+/// Scales a window to the size that would have committed in time, and by at least one decrease.
+fn shrink_to_fit(bytes: usize, latency_max: Duration, latency: Duration) -> usize {
     let scaled_bytes = bytes as u128 * latency_max.as_nanos() / latency.as_nanos();
-    usize::try_from(scaled_bytes).unwrap_or(bytes).min(bytes / 4 * 3).max(WINDOW_BYTES_MIN)
+    usize::try_from(scaled_bytes).unwrap_or(bytes).clamp(WINDOW_BYTES_MIN, shrink(bytes))
 }
 
-fn growth(share: u32) -> usize {
-    GROWTH_BYTES * share as usize
+/// Adds the increase. A large share at most doubles the window.
+fn grow(bytes: usize, share: u32) -> usize {
+    bytes + (GROWTH_BYTES * share as usize).min(bytes)
 }
 
 #[cfg(test)]
@@ -150,38 +170,52 @@ mod tests {
     const BASE_LATENCY: Duration = Duration::from_millis(2);
     const BYTES_PER_MS: usize = 10_000;
 
-    /// Runs windows with these shares over one link for 20 s. Returns the bytes that each sent after the first batch, and the last latency.
-    fn share_link(shares: [u32; 2], extra_latency: Duration, is_saturated: bool) -> ([usize; 2], Duration) {
-        let (mut windows, mut now) = (shares.map(|_| CongestionWindow::default()), Time::from_millis(1000));
-        let (mut sent_bytes, mut latency) = ([0; 2], Duration::ZERO);
-        for round in 0.. {
-            let batches = [0, 1].map(|index| windows[index].bytes_max().min(1 << 20));
-            let proposed_at = now;
-            latency = BASE_LATENCY + extra_latency + Duration::from_millis((batches.iter().sum::<usize>() / BYTES_PER_MS) as u64);
-            now = now + latency;
-            for (index, window) in windows.iter_mut().enumerate() {
-                if round == 0 {
-                    window.record_saturation(is_saturated.then_some(now));
+    /// Two windows that send over one link for 20 s, or 1 MiB each while they are unlimited.
+    struct SharedLink {
+        shares: [u32; 2],
+        /// The latency that each window sees beyond the link's queue.
+        extra_latencies: [Duration; 2],
+        /// The number of rounds in which a queue is reported as saturation.
+        reporting_rounds: usize,
+    }
+
+    impl SharedLink {
+        const EQUAL: Self = Self { shares: [1, 1], extra_latencies: [Duration::ZERO; 2], reporting_rounds: usize::MAX };
+
+        /// Returns the bytes that each window sent in the last 10 s, and the last queueing delay.
+        fn run(self) -> ([usize; 2], Duration) {
+            let (mut windows, mut now) = (self.shares.map(|_| CongestionWindow::default()), Time::from_millis(1000));
+            let (mut sent_bytes, mut queue_delay, mut round) = ([0; 2], Duration::ZERO, 0);
+            while now < Time::from_millis(21_000) {
+                let (batches, round_start) = ([0, 1].map(|index| windows[index].bytes_max().unwrap_or(1 << 20).min(1 << 20)), now);
+                queue_delay = Duration::from_millis((batches.iter().sum::<usize>() / BYTES_PER_MS) as u64);
+                now = now + BASE_LATENCY + queue_delay + self.extra_latencies[0].max(self.extra_latencies[1]);
+                for (index, window) in windows.iter_mut().enumerate() {
+                    if round < self.reporting_rounds && queue_delay > LATE_MARGIN {
+                        window.record_saturation(Some(round_start + BASE_LATENCY));
+                    }
+                    let sample = CommitSample { proposed_at: round_start, bytes_in_flight: batches[index], min_latency: BASE_LATENCY };
+                    let committed_at = round_start + BASE_LATENCY + queue_delay + self.extra_latencies[index];
+                    window.record_commit(sample, self.shares[index], committed_at);
+                    sent_bytes[index] = if now < Time::from_millis(11_000) { 0 } else { sent_bytes[index] + batches[index] };
                 }
-                window.record_commit(
-                    CommitSample { proposed_at, bytes_in_flight: batches[index], min_latency: BASE_LATENCY },
-                    shares[index],
-                    now,
-                );
-                sent_bytes[index] = if now < Time::from_millis(11_000) { 0 } else { sent_bytes[index] + batches[index] };
+                round += 1;
             }
-            if now >= Time::from_millis(21_000) {
-                break;
-            }
+            (sent_bytes, queue_delay)
         }
-        (sent_bytes, latency)
     }
 
     #[test]
     fn saturated_link_is_divided_by_share_at_low_latency() {
-        let ([low, high], latency) = share_link([1, 3], Duration::ZERO, true);
+        let ([low, high], delay) = SharedLink { shares: [1, 3], ..SharedLink::EQUAL }.run();
         assert!((25..=35).contains(&(10 * high / low)), "{low} and {high} bytes");
-        assert!(low + high >= 9_000 * BYTES_PER_MS && latency < 2 * EXCESS_LATENCY_MAX, "{low} and {high} bytes at {latency:?}");
+        assert!(low + high >= 9_000 * BYTES_PER_MS && delay < 2 * LATE_MARGIN, "{low} and {high} bytes at {delay:?}");
+    }
+
+    #[test]
+    fn member_with_a_higher_latency_keeps_its_share() {
+        let ([near, far], _) = SharedLink { extra_latencies: [Duration::ZERO, LATE_MARGIN], ..SharedLink::EQUAL }.run();
+        assert!((9..=11).contains(&(10 * far / near)), "{near} and {far} bytes");
     }
 
     #[test]
@@ -189,34 +223,31 @@ mod tests {
         let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
         window.record_commit(CommitSample { proposed_at: at(0), bytes_in_flight: 100, min_latency: BASE_LATENCY }, 1, at(2));
         window.record_uncommitted(at(1000), 1 << 20, at(1200));
-        assert_eq!(window.batch_bytes(), None, "nothing is saturated");
+        assert_eq!(window.bytes_max(), None, "nothing is saturated");
         window.record_saturation(Some(at(1200)));
         window.record_uncommitted(at(1000), 1 << 20, at(1208));
-        assert_eq!(window.bytes_max(), 1 << 18);
+        assert_eq!(window.bytes_max(), Some(1 << 18));
+        assert_eq!([1, 4, 64].map(|batches_max| window.batch_bytes(batches_max)), [1 << 18, 1 << 16, 1 << 14].map(Some));
     }
 
     #[test]
-    fn window_restarts_small_after_an_outage_and_is_lifted_without_saturation() {
-        let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
-        let sample = |at_ms| CommitSample { proposed_at: at(at_ms), bytes_in_flight: RESTART_BYTES, min_latency: BASE_LATENCY };
-        window.record_retried_commit(BASE_LATENCY, at(1000));
-        assert_eq!(window.batch_bytes(), None, "a quick retry is no outage");
-        window.record_retried_commit(OUTAGE_LATENCY_MIN, at(5000));
-        assert_eq!(window.bytes_max(), RESTART_BYTES);
-        window.record_commit(sample(5000), 1, at(5002));
-        assert!((RESTART_BYTES + 1..2 * RESTART_BYTES).contains(&window.bytes_max()));
-        window.record_commit(sample(7000), 1, at(7002));
-        assert_eq!(window.batch_bytes(), None);
+    fn only_a_limited_window_is_paced() {
+        let (mut window, at) = (CongestionWindow { smoothed_latency: Duration::from_millis(200), ..Default::default() }, Time::from_millis);
+        window.record_proposal(1 << 20, at(1000));
+        assert!(window.paced_until() <= at(1000));
+        window.limit = Some(Limit { bytes: 40_000, base_latency: BASE_LATENCY, changed_at: at(0) });
+        window.record_proposal(10_000, at(1000));
+        assert_eq!(window.paced_until(), at(1045));
     }
 
     #[test]
     fn latency_without_saturation_does_not_limit_batches() {
-        assert!(share_link([1, 1], Duration::ZERO, false).1 > 4 * EXCESS_LATENCY_MAX);
+        assert!(SharedLink { reporting_rounds: 0, ..SharedLink::EQUAL }.run().1 > 4 * LATE_MARGIN);
     }
 
     #[test]
     fn window_is_lifted_if_shrinking_does_not_help() {
-        let extra_latency = 2 * EXCESS_LATENCY_MAX;
-        assert!(share_link([1, 1], extra_latency, true).1 > extra_latency + 4 * EXCESS_LATENCY_MAX);
+        let link = SharedLink { extra_latencies: [OVERDUE_MARGIN + LATE_MARGIN; 2], reporting_rounds: 1, ..SharedLink::EQUAL };
+        assert!(link.run().1 > 4 * LATE_MARGIN);
     }
 }

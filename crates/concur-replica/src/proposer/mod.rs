@@ -6,7 +6,7 @@
 //! flight at a time, because smaller batches would cost more and gain nothing. A busy leader proposes its own batch together with batches
 //! that are about to be forwarded ([`BatchBundler`]).
 //!
-//! Under overload, [`CongestionWindow`] limits the bytes in flight, and [`LoadShedder`] keeps the queue short.
+//! Under overload, [`SlowStart`] and then [`CongestionWindow`] limit the bytes in flight, and [`LoadShedder`] keeps the queue short.
 //! Time ticks and lease renewals have a [`Lane`] of their own. Otherwise the leader's
 //! ticks would advance while an overloaded follower queues renewals, and a lease would expire although its holder is alive.
 
@@ -15,12 +15,13 @@ mod batch_order;
 mod bundler;
 mod client_usage;
 pub(crate) mod command_queue;
-mod congestion_window;
+pub(crate) mod congestion_window;
 mod forwarding;
 mod inflight;
 mod lane;
 mod load_shedder;
 mod pipeline_pacer;
+mod slow_start;
 mod windowed_min;
 
 use crate::api::{LoadStatus, Output, Priority, Refused, Reply, RequestId, Settings};
@@ -38,6 +39,7 @@ use inflight::{InflightBatch, InflightBatches, retry_timeout};
 use lane::Lane;
 use load_shedder::{LoadShedder, Overload};
 use pipeline_pacer::PipelinePacer;
+use slow_start::SlowStart;
 use std::time::Duration;
 
 const COMMAND_SHED: &str = "command rejected: overload";
@@ -54,6 +56,7 @@ pub(crate) struct Proposer {
     last_completion_at: Time,
     inflight: InflightBatches,
     window: CongestionWindow,
+    slow_start: SlowStart,
     /// The driver's limit for the normal commands in flight, while groups compete for its thread.
     commands_in_flight_max: Option<usize>,
     /// The lowest commit latency since it was last taken.
@@ -158,7 +161,7 @@ impl Proposer {
             }
         }
         self.inflight.postpone_timeouts(cx);
-        for number in self.inflight.take_overdue(self.window.bytes_max(), cx) {
+        for number in self.inflight.take_overdue(self.window.bytes_max().unwrap_or(usize::MAX), cx) {
             self.resubmit_batch(number, replication, cx);
         }
     }
@@ -172,36 +175,37 @@ impl Proposer {
         if in_flight_count == 0 {
             return Some(self.bundler.wait_deadline().filter(|_| lane == Lane::Normal).unwrap_or(cx.now));
         }
-        let Settings { batches_in_flight_max, config, configuration, .. } = &cx.settings;
-        let limit = batches_in_flight_max.min(&config.window_max);
+        let limit = batches_in_flight_max(&cx.settings);
         // Stop pipelining during a retry: later batches would commit first and be skipped.
-        if configuration.level < BATCH_ORDER_LEVEL || in_flight_count >= *limit || self.inflight.has_retrying_batch(lane) {
+        if in_flight_count >= limit || self.inflight.has_retrying_batch(lane) {
             return None;
         }
-        let has_room = || self.spare_capacity(lane).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
-        let is_batch_full = self.window_batch_bytes(lane).is_some_and(|bytes| self.queues[lane as usize].bytes() >= bytes);
-        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, cx.settings.batch_spacing, *limit) };
-        at.filter(|_| has_room())
+        let has_room = || self.spare_capacity(lane, cx.now).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
+        let is_batch_full = self.window_batch_bytes(lane, cx).is_some_and(|bytes| self.queues[lane as usize].bytes() >= bytes);
+        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, cx.settings.batch_spacing, limit) };
+        at.filter(|_| has_room()).map(|at| if lane == Lane::Normal { at.max(self.window.paced_until()) } else { at })
     }
 
     /// The size of a lane's batches, if the congestion window limits it.
-    fn window_batch_bytes(&self, lane: Lane) -> Option<usize> {
-        self.window.batch_bytes().filter(|_| lane == Lane::Normal)
+    fn window_batch_bytes(&self, lane: Lane, cx: &Context) -> Option<usize> {
+        self.window.batch_bytes(batches_in_flight_max(&cx.settings)).filter(|_| lane == Lane::Normal)
     }
 
     /// The further commands and bytes that a lane may have in flight; `None` if there is no limit.
-    fn spare_capacity(&self, lane: Lane) -> Option<(usize, usize)> {
-        let (commands_max, bytes_max) = (self.commands_in_flight_max.unwrap_or(usize::MAX), self.window.bytes_max());
-        if lane == Lane::High || commands_max.min(bytes_max) == usize::MAX {
+    fn spare_capacity(&self, lane: Lane, now: Time) -> Option<(usize, usize)> {
+        if lane == Lane::High {
             return None;
         }
+        let commands_max = self.commands_in_flight_max.unwrap_or(usize::MAX);
+        let bytes_max = self.window.bytes_max().unwrap_or_else(|| self.slow_start.bytes_max(now));
         let command_count: usize = self.inflight.batches(lane).map(|(_, batch)| batch.waiting_clients.len()).sum();
         Some((commands_max.saturating_sub(command_count), bytes_max.saturating_sub(self.inflight.bytes(lane))))
     }
 
-    /// Whether commands wait because the congestion window is full.
+    /// Whether commands wait because of the congestion window. Pacing often leaves it less than full.
     pub(crate) fn is_window_bound(&self) -> bool {
-        self.queues[Lane::Normal as usize].len() > 0 && self.inflight.bytes(Lane::Normal) >= self.window.bytes_max()
+        let (queue, in_flight_bytes) = (&self.queues[Lane::Normal as usize], self.inflight.bytes(Lane::Normal));
+        queue.len() > 0 && self.window.bytes_max().is_some_and(|bytes| in_flight_bytes + queue.bytes() > bytes)
     }
 
     pub(crate) fn limit_commands_in_flight(&mut self, commands_max: Option<usize>) {
@@ -254,12 +258,10 @@ impl Proposer {
         let latency = now.since(proposed_at);
         self.pacer.record_latency(latency, now);
         self.unreported_latency = Some(self.unreported_latency.map_or(latency, |lowest| lowest.min(latency)));
-        if batch.is_retrying {
-            self.window.record_retried_commit(latency, now);
-        }
         if batch.lane == Lane::Normal {
             let sample = CommitSample { proposed_at, bytes_in_flight, min_latency: self.pacer.min_latency() };
             self.window.record_commit(sample, cx.settings.share, now);
+            self.slow_start.record_commit(bytes_in_flight, now);
         }
         self.last_completion_at = now;
         batch.waiting_clients
@@ -356,4 +358,9 @@ impl Proposer {
     pub(crate) fn awaited_frontiers(&self) -> impl Iterator<Item = &Frontier> {
         self.queues.iter().flat_map(CommandQueue::awaited_frontiers)
     }
+}
+
+/// The most batches that a lane may have in flight. Below [`BATCH_ORDER_LEVEL`], batches cannot name their predecessors.
+fn batches_in_flight_max(settings: &Settings) -> usize {
+    if settings.configuration.level < BATCH_ORDER_LEVEL { 1 } else { settings.batches_in_flight_max.min(settings.config.window_max) }
 }

@@ -1,0 +1,61 @@
+//! `SlowStart` lets the bytes in flight at most double per round trip, as TCP does.
+//!
+//! Saturation is reported only after a heartbeat interval or more. By then a flood, or the backlog of an outage, could have put seconds of
+//! data on the links, where it delays lease renewals and cannot be rejected any more.
+
+use concur_core::Time;
+use std::time::Duration;
+
+/// The limit after an idle period. A larger command is proposed alone.
+const INITIAL_BYTES: usize = 64 << 10;
+/// A peak is retained for between one and two periods of this length.
+const PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct SlowStart {
+    /// The most bytes in flight that were committed, in the current and in the previous period.
+    peak_bytes: [usize; 2],
+    period_start: Time,
+}
+
+impl SlowStart {
+    /// Records the commit of a batch that brought the bytes in flight to this number.
+    pub(super) fn record_commit(&mut self, bytes_in_flight: usize, now: Time) {
+        if now.since(self.period_start) >= PERIOD {
+            (self.peak_bytes, self.period_start) = (self.peak_bytes_at(now), now);
+        }
+        self.peak_bytes[0] = self.peak_bytes[0].max(bytes_in_flight);
+    }
+
+    /// The bytes that may be in flight.
+    pub(super) fn bytes_max(&self, now: Time) -> usize {
+        let [current, previous] = self.peak_bytes_at(now);
+        current.max(previous).saturating_mul(2).max(INITIAL_BYTES)
+    }
+
+    fn peak_bytes_at(&self, now: Time) -> [usize; 2] {
+        match now.since(self.period_start) {
+            age if age < PERIOD => self.peak_bytes,
+            age if age < PERIOD * 2 => [0, self.peak_bytes[0]],
+            _ => [0, 0],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_doubles_with_each_commit_and_restarts_after_a_pause() {
+        let (mut slow_start, at) = (SlowStart::default(), Time::from_millis);
+        for round in 0..8 {
+            let bytes_max = slow_start.bytes_max(at(5_000 + 300 * round));
+            assert_eq!(bytes_max, INITIAL_BYTES << round);
+            slow_start.record_commit(bytes_max, at(5_300 + 300 * round));
+        }
+        slow_start.record_commit(100, at(7_500));
+        assert_eq!(slow_start.bytes_max(at(8_000)), INITIAL_BYTES << 8, "a small batch does not lower the limit");
+        assert_eq!(slow_start.bytes_max(at(9_500)), INITIAL_BYTES);
+    }
+}
