@@ -120,10 +120,12 @@ pub enum Body {
         /// False if only the sender's congestion window keeps its links from saturating.
         is_saturated: bool,
     },
-    /// Measures the sender's links. The receiver responds with [`Body::SpeedProbeAck`], and measures its own.
+    /// Measures the sender's links. The receiver responds with [`Body::SpeedProbeAck`].
     SpeedProbe {
         /// The sender's id for the probe.
         id: u64,
+        /// Whether the receiver is asked to measure its own links too.
+        starts_round: bool,
         /// Bytes without meaning.
         padding: Bytes,
     },
@@ -423,7 +425,7 @@ wire_enum!(Body {
     15 => ConfirmationRequest { id, frontier },
     16 => Confirmation { id },
     17 => Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated },
-    18 => SpeedProbe { id, padding },
+    18 => SpeedProbe { id, starts_round, padding },
     19 => SpeedProbeAck { id },
     20 => Speed(speed),
     21 => LeaderQuery {},

@@ -10,6 +10,7 @@
 use crate::api::{Output, SlowResource};
 use crate::congestion::Congestion;
 use crate::context::{Context, to_millis};
+use crate::proposer::congestion_window::HOLD_TIME;
 use concur_core::{ReplicaId, ReplicaSet, Time};
 use concur_network::{Body, MemberSpeed};
 use std::collections::BTreeMap;
@@ -22,7 +23,11 @@ const PROBE_MARGIN_MS: u32 = 100;
 /// The number of bad rounds that flag a member, and of good rounds that clear it.
 const STRIKES_MAX: u32 = 3;
 /// The size of a probe. It takes 100 ms at 20 Mbit/s.
-const PROBE_BYTES: usize = 256 << 10;
+const PROBE_BYTES_MAX: usize = 256 << 10;
+/// The size of a voter's probes to all others together. They share its network interface, which is blocked meanwhile.
+const ROUND_BYTES_MAX: usize = 512 << 10;
+/// Under a congestion window, commits may take this long although no member has slowed down.
+const CONGESTED_LATENCY_MAX: Duration = Duration::from_millis(400);
 /// A round starts if every write or sync of a whole period took this long.
 const SLOW_LATENCY: Duration = Duration::from_millis(50);
 /// No round starts while data waits this long on the links. Its probes would measure the queues, and delay the recovery.
@@ -118,9 +123,11 @@ impl SlowMembers {
         if cx.link_delays.group >= QUEUE_DELAY_MAX {
             return;
         }
-        let is_saturated = congestion.saturated_at().is_some_and(|at| cx.now.since(at) < PERIOD);
-        let is_slow = is_saturated || self.sync_latency.max(period_latency.unwrap_or_default()) >= SLOW_LATENCY;
-        let has_worsened = self.last_probe.as_ref().is_none_or(|probe| self.latency() >= probe.latency * 2);
+        let was_saturated_within = |time: Duration| congestion.saturated_at().is_some_and(|at| cx.now.since(at) < time);
+        let is_slow = was_saturated_within(PERIOD) || self.sync_latency.max(period_latency.unwrap_or_default()) >= SLOW_LATENCY;
+        let is_only_congested = was_saturated_within(HOLD_TIME) && self.recent_latency < CONGESTED_LATENCY_MAX;
+        let latency = if is_only_congested { self.sync_latency } else { self.latency() };
+        let has_worsened = self.last_probe.as_ref().is_none_or(|probe| latency >= probe.latency * 2);
         // The first report of a round may have had nothing current to be compared with, so each is compared again.
         let is_changing = |(&id, verdict): (&ReplicaId, &Verdict)| match verdict.slow_resource {
             Some(_) => verdict.strikes < STRIKES_MAX,
@@ -133,16 +140,26 @@ impl SlowMembers {
             () => return,
         };
         if self.last_probe.as_ref().is_none_or(|probe| cx.now.since(probe.sent_at) >= interval) {
-            self.send_probe(congestion, cx, out);
+            self.send_probe(true, congestion, cx, out);
         }
     }
 
-    /// Acknowledges a voter's probe, and joins its round.
-    pub(crate) fn handle_probe(&mut self, from: ReplicaId, id: u64, congestion: &Congestion, cx: &Context, out: &mut Output) {
+    /// Acknowledges a voter's probe, and joins the round that it starts. If every probe asked for that, late probes would start one another
+    /// for ever on slow links.
+    pub(crate) fn handle_probe(
+        &mut self,
+        from: ReplicaId,
+        id: u64,
+        starts_round: bool,
+        congestion: &Congestion,
+        cx: &Context,
+        out: &mut Output,
+    ) {
         cx.send_body(ReplicaSet::one(from), true, Body::SpeedProbeAck { id }, out);
-        // A probe of this replica's own round may arrive late.
-        if is_enabled(cx) && self.last_probe.as_ref().is_none_or(|probe| cx.now.since(probe.sent_at) >= ROUND_INTERVAL_MIN * 3 / 4) {
-            self.send_probe(congestion, cx, out);
+        // Several voters may start a round at about the same time.
+        let has_joined = self.last_probe.as_ref().is_some_and(|probe| cx.now.since(probe.sent_at) < ROUND_INTERVAL_MIN * 3 / 4);
+        if starts_round && is_enabled(cx) && !has_joined {
+            self.send_probe(false, congestion, cx, out);
         }
     }
 
@@ -193,13 +210,15 @@ impl SlowMembers {
         self.by_voter.get(&id).map(|verdict| verdict.speed.sync_ms.saturating_add(verdict.speed.probe_ms))
     }
 
-    fn send_probe(&mut self, congestion: &Congestion, cx: &Context, out: &mut Output) {
+    fn send_probe(&mut self, starts_round: bool, congestion: &Congestion, cx: &Context, out: &mut Output) {
         let (queue_delay, latency) = (congestion.quorum_delay(), self.latency());
         self.last_probe = Some(Probe { sent_at: cx.now, queue_delay, acks: Acks::default(), marker_acks: Acks::default(), latency });
         self.backoff = (self.backoff * 2).clamp(ROUND_INTERVAL_STEADY, ROUND_INTERVAL_MAX);
         out.trace_notes.push(("speed probe sent", None));
-        for (id, padding_bytes) in [(marker_id(cx.now), 0), (cx.now.0, PROBE_BYTES)] {
-            cx.send_body(cx.settings.config.others(), false, Body::SpeedProbe { id, padding: vec![0; padding_bytes].into() }, out);
+        let others = cx.settings.config.others();
+        let probe_bytes = PROBE_BYTES_MAX.min(ROUND_BYTES_MAX / others.len().max(1));
+        for (id, starts_round, padding_bytes) in [(marker_id(cx.now), starts_round, 0), (cx.now.0, false, probe_bytes)] {
+            cx.send_body(others, false, Body::SpeedProbe { id, starts_round, padding: vec![0; padding_bytes].into() }, out);
         }
     }
 

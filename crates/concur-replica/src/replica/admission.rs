@@ -157,7 +157,9 @@ impl<M: StateMachine> Replica<M> {
                 self.congestion.handle_report(from, receiver_delay_ms, quorum_delay_ms, is_saturated, &self.cx);
                 self.publish_congestion();
             }
-            Body::SpeedProbe { id, .. } => self.slow_members.handle_probe(from, id, &self.congestion, &self.cx, out),
+            Body::SpeedProbe { id, starts_round, .. } => {
+                self.slow_members.handle_probe(from, id, starts_round, &self.congestion, &self.cx, out)
+            }
             Body::SpeedProbeAck { id } => self.slow_members.handle_probe_ack(from, id, &self.congestion, &self.cx, out),
             Body::DistanceProbe { sent_at } => self.feeds.receiver.handle_distance_probe(from, sent_at, &self.cx, out),
             Body::DistanceEcho { sent_at, is_upstream } => self.feeds.receiver.handle_distance_echo(from, sent_at, is_upstream, &self.cx),

@@ -185,6 +185,31 @@ fn small_writes_pass_a_flood_from_many_slow_clients() {
 }
 
 #[test]
+fn window_fills_links_on_which_one_value_is_already_late() {
+    assert!(run_seed("raft", 1_000_088).1.goodput_percent >= Some(90));
+}
+
+#[test]
+fn paced_batches_keep_a_slow_disk_busy() {
+    assert!(run_seed("epaxos", 1_000_043).1.goodput_percent >= Some(80));
+}
+
+#[test]
+fn onset_of_a_flood_does_not_stall_fast_paxos() {
+    assert!(run_seed("fastpaxos", 124).1.quiet_success_percent >= Some(90));
+}
+
+#[test]
+fn speed_probes_end_on_slow_links() {
+    assert!(run_seed("paxos", 1_000_000).1.recovery_time.is_some_and(|time| time < Duration::from_secs(10)));
+}
+
+#[test]
+fn lagging_mencius_member_does_not_flood_its_peer_with_requests() {
+    assert!(run_seed("mencius", 1_000_063).1.goodput_percent >= Some(80));
+}
+
+#[test]
 fn same_seed_gives_same_overload_run() {
     let schedule = OverloadSchedule::generate(&Options::new(concur_decision::registry()[0]), 4);
     let [(first, first_measurements), (second, second_measurements)] = [(); 2].map(|()| overload::run(&schedule));
