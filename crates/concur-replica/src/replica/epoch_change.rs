@@ -10,7 +10,7 @@
 //!                                   handles buffered messages, and re-proposes its uncommitted batches
 //! ```
 //!
-//! A replica moves to the next epoch only by applying the entry, from its own protocol or from a feed ([`crate::feeds::receiver`]), or by
+//! A replica moves to the next epoch only by applying the entry, from its own protocol or from a feed ([`crate::feed::receiver`]), or by
 //! installing a snapshot of a later state.
 //!
 //! For example, n1, n2 and n3 run Raft in epoch 4, and n1 leads. Then n4 replaces n1: slot 100 commits a reconfiguration entry with the
