@@ -144,6 +144,51 @@ async fn check_quorum_loss_recovery(strategy: &str) {
     }
 }
 
+/// Loses n0 and n1 with their disks, and continues with n2 alone.
+async fn recover_with_one_survivor(label: &str) -> Cluster {
+    let mut cluster = configure_cluster(label, "raft", 3).start_all();
+    write_keys(&cluster, 2, "k", 5).await;
+    (0..3).for_each(|i| cluster.kill(i));
+    for i in [0, 1] {
+        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+        cluster.clear_log(i);
+    }
+    concur().args(["recover", "--force-new-cluster", "--data-dir", &cluster.dir().file("n2"), "--yes"]).json_output();
+    cluster.start(2);
+    write_keys(&cluster, 2, "alone", 1).await;
+    cluster
+}
+
+#[track_caller]
+fn assert_exits_as_removed(cluster: &mut Cluster, i: usize) {
+    cluster.process(i).wait_for_exit();
+    assert!(cluster.log(i).contains("start it with `--initial-cluster-state existing`"), "{}", cluster.log_tails());
+}
+
+#[tokio::test]
+async fn lost_member_does_not_bootstrap_the_old_cluster_again() {
+    let mut cluster = recover_with_one_survivor("bootstrap-again").await;
+    cluster.start(0);
+    assert_exits_as_removed(&mut cluster, 0);
+}
+
+#[tokio::test]
+async fn member_that_bootstraps_instead_of_joining_is_not_promoted() {
+    let mut cluster = recover_with_one_survivor("not-joining").await;
+    let (peer, endpoint) = (cluster.peer_address(0).to_owned(), cluster.endpoints(&[2]));
+    let add = concur().args(["member", "add", "n0", &peer, "--endpoints", &endpoint, "--wait-time", "1ms"]).output().unwrap();
+    assert!(cluster.log(2).contains("n0 (joining)"), "{add:?}");
+    cluster.start(0);
+    assert_exits_as_removed(&mut cluster, 0);
+    assert!(!cluster.log(2).contains("n2 (voter), n0 (voter)"), "{}", cluster.log_tails());
+    write_keys(&cluster, 2, "still-alone", 1).await;
+
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.start_with(0, &JOIN_ARGS);
+    wait_until!(cluster, cluster.log(2).contains("n2 (voter), n0 (voter)"));
+    wait_for_keys(&cluster, 0, "still-alone", 1).await;
+}
+
 test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild);
 
 async fn check_member_rebuild(strategy: &str) {

@@ -187,8 +187,9 @@ impl Peers {
         self.links.sample_loads()
     }
 
-    /// Closes all links once a peer has reported that this node's disk is a stale copy. Returns true only on the call that closes them.
-    pub(crate) fn isolate_if_stale(&mut self) -> bool {
+    /// Closes all links once a peer has reported that this node was removed, or that its disk is a stale copy. Returns true only on the
+    /// call that closes them.
+    pub(crate) fn isolate_if_rejected(&mut self) -> bool {
         let is_new = !self.is_isolated && lock(&self.peer_verdicts).must_isolate();
         if is_new {
             self.is_isolated = true;

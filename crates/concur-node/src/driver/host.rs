@@ -195,7 +195,7 @@ impl Host {
 
     fn poll_peers(&mut self, cx: &mut Context<'_>) -> bool {
         let mut events = std::mem::take(&mut self.peer_events);
-        if self.resources.peers.isolate_if_stale() {
+        if self.resources.peers.isolate_if_rejected() && !self.resources.peers.is_removed() {
             self.has_stale_disk = true;
             self.notify_all_groups(GroupNotice::StaleDisk);
         }

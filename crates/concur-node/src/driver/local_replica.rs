@@ -27,6 +27,7 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
 pub struct LocalReplica<M> {
     pub(crate) id: GroupId,
     pub(crate) name: String,
+    node_name: String,
     pub(crate) replica: Replica<M>,
     /// Maps replica ids to node ids and back. The ids of removed members remain until they are reassigned.
     pub(crate) member_ids: MemberIds,
@@ -111,6 +112,7 @@ impl<M: StateMachine> LocalReplica<M> {
         let mut local = Self {
             id: options.id,
             name: options.name.clone(),
+            node_name: identity.name.clone(),
             member_ids: MemberIds::new(identity.link_cluster_id, &replica.settings().configuration),
             // The configuration may omit this node's client URLs, so take them from the node itself.
             attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),
@@ -213,6 +215,12 @@ impl<M: StateMachine> LocalReplica<M> {
         if configuration.epoch > self.epoch() {
             self.member_ids.add_members(configuration);
         }
+    }
+
+    /// Whether this replica was removed, and its node has been added again under another replica id.
+    pub(super) fn is_superseded(&self) -> bool {
+        let settings = self.replica.settings();
+        settings.configuration.member(settings.config.me).is_none() && settings.configuration.member_by_name(&self.node_name).is_some()
     }
 
     /// Submits a request to the replica on behalf of `waiter`.

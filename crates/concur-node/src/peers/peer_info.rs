@@ -153,9 +153,10 @@ pub(crate) struct PeerVerdicts {
 }
 
 impl PeerVerdicts {
-    /// Whether the node must stop exchanging messages, which it does once it learns that its disk is a stale copy.
+    /// Whether the node must stop exchanging messages, which it does once it learns that its disk is a stale copy, or that it was removed.
+    /// Several such nodes could otherwise form a quorum.
     pub(crate) fn must_isolate(&self) -> bool {
-        self.stale_disk_reason.is_some()
+        self.stale_disk_reason.is_some() || self.is_removed
     }
 }
 

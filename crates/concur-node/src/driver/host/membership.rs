@@ -154,7 +154,10 @@ impl Host {
         self.membership.released_at = is_released.then(|| self.membership.released_at.unwrap_or(now));
         match self.membership.removed_at {
             None if is_removed => {
-                tracing::warn!("this node was removed from the cluster and is stopping. To add it again, delete its data directory first");
+                tracing::warn!(
+                    "this node was removed from the cluster and is stopping. To add it again, delete its data directory first, and start it \
+                    with `--initial-cluster-state existing`, or with `--join` for `concur zookeeper`"
+                );
                 self.membership.removed_at = Some(now);
                 self.resources.ready_sender.send_replace(false);
             }

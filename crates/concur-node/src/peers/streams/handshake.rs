@@ -78,7 +78,10 @@ impl PeerDirectory {
         };
         let has_left_directory = hello.memberships.iter().any(|membership| membership.group == directory_id().0 && has_ended(membership));
         let has_left_all = !is_leaving && (has_left_directory || !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended));
-        if !is_own_cluster || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
+        // A former member with an empty disk would otherwise bootstrap the old cluster again, together with others like it.
+        let was_member = || self.groups.iter().flat_map(|group| &group.configuration.removed_members).any(|(name, _)| is_sender(name));
+        let is_bootstrapping_again = hello.memberships.is_empty() && !is_listed && was_member();
+        if !is_own_cluster || !(has_left_all || is_bootstrapping_again || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
         let reason = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
