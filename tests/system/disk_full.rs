@@ -79,6 +79,37 @@ async fn full_disk_rejects_writes_and_recovers_automatically() {
 }
 
 #[tokio::test]
+async fn member_with_space_rejects_writes_while_every_quorum_has_a_full_disk() {
+    let mut cluster = cluster("quorum-full", 3);
+    for i in 0..3 {
+        cluster.spawn(i, &mut cluster.command(i).with_shell_setup("trap '' XFSZ"));
+    }
+    cluster.put(0, "first", "1").await;
+    let mut key_count = 0;
+    for i in [1, 2] {
+        cluster.process(i).limit_file_size(Some(FILE_BYTES_MAX));
+        wait_until!(cluster, {
+            key_count += usize::from(try_large_put(&cluster, &format!("v{key_count}")).await.is_ok());
+            cluster.log(i).contains("too little space")
+        });
+        if i == 1 {
+            cluster.put(0, "one-is-full", "1").await;
+        }
+    }
+    let is_rejected =
+        async |cluster: &Cluster| try_large_put(cluster, "more").await.is_err_and(|status| status.message().contains("space"));
+    wait_until!(cluster, is_rejected(&cluster).await);
+    assert!(cluster.log(0).contains("too many voters have a full disk"), "{}", cluster.log_tails());
+    let delete = DeleteRangeRequest { key: "first".into(), ..DeleteRangeRequest::default() };
+    cluster.retry(async || kv_client(cluster.client_address(0)).delete_range(delete.clone()).await).await;
+
+    cluster.process(2).limit_file_size(None);
+    cluster.put(0, "a-quorum-has-space", "1").await;
+    cluster.kill(2);
+    wait_until!(cluster, is_rejected(&cluster).await);
+}
+
+#[tokio::test]
 async fn interrupted_first_start_is_redone() {
     let mut cluster = cluster("first-start", 1);
     // A directory at the path of the temporary state file makes the first start fail.

@@ -232,9 +232,9 @@ impl Concur for NativeFrontend {
         };
         let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
-                Refused::Busy if lacks_space() => {
-                    Status::resource_exhausted("this member's disk is full or has failed: it rejects writes that need space")
-                }
+                Refused::Busy if lacks_space() => Status::resource_exhausted(
+                    "the disk is full or has failed, on this member or on too many voters: writes that need space are rejected",
+                ),
                 reason => rejection_status(reason),
             })
         });

@@ -164,6 +164,11 @@ pub enum Body {
     },
     /// The receiver is not a member of the sender's epoch, so it gets neither a snapshot nor the entries that it lacks.
     NotAMember {},
+    /// The sender has run out of disk space, or has space again.
+    DiskSpace {
+        /// Whether it rejects commands that need space.
+        is_full: bool,
+    },
 }
 
 /// How fast a voter's disk and links are.
@@ -333,6 +338,7 @@ impl Body {
             | Self::ConfirmationRequest { .. }
             | Self::Confirmation { .. }
             | Self::Congestion { .. }
+            | Self::DiskSpace { .. }
             | Self::SpeedProbe { .. }
             | Self::SpeedProbeAck { .. }
             | Self::Speed(_)
@@ -366,6 +372,7 @@ impl Body {
             | Self::ConfirmationRequest { .. }
             | Self::Confirmation { .. }
             | Self::Congestion { .. }
+            | Self::DiskSpace { .. }
             | Self::SpeedProbeAck { .. }
             | Self::DistanceProbe { .. }
             | Self::DistanceEcho { .. }
@@ -434,6 +441,7 @@ wire_enum!(Body {
     24 => NotAMember {},
     25 => DistanceProbe { sent_at },
     26 => DistanceEcho { sent_at, is_upstream },
+    27 => DiskSpace { is_full },
 });
 
 #[cfg(test)]

@@ -29,6 +29,7 @@
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
 //! | `peers` | tracks the other members' liveness and progress |
 //! | `congestion` | tracks the queueing delays of the members' links |
+//! | `full_disks` | tracks which members have run out of disk space |
 //! | `slow_members` | finds the voters whose disk or links are much slower than the others' |
 //! | `relay` | reaches the leader through another voter |
 //! | `residency` | keeps keys and values inside the group's allowed regions |
@@ -53,6 +54,7 @@ mod confirmations;
 mod congestion;
 mod context;
 mod feed;
+mod full_disks;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;

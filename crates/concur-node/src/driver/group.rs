@@ -141,3 +141,10 @@ pub(crate) struct StorageStatus {
     /// The errors to show in each group's status.
     pub(super) errors: Vec<String>,
 }
+
+impl StorageStatus {
+    /// Whether the disk is full or has failed, as opposed to being slow.
+    pub(super) fn is_out_of_space(&self) -> bool {
+        self.rejects_growth && !self.is_disk_slow
+    }
+}

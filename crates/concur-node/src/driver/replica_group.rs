@@ -44,8 +44,9 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     /// Any visit from this time on is a tick. The group requests such a visit only if `needs_tick` is set.
     next_tick_at: Time,
     needs_tick: bool,
-    /// The engine cannot make changes durable.
-    is_engine_stalled: bool,
+    storage_status: StorageStatus,
+    /// The replica's last verdict on the other voters' disks.
+    is_quorum_out_of_space: bool,
     /// When the group last logged a record or sent data.
     used_resources_at: Option<Instant>,
     /// The host waits for the response to a `Flush` notice.
@@ -100,6 +101,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
             self.local.replica.step(clock.now(), clock.wall_clock_ms(), &mut self.output);
             self.has_changed |= self.output.has_state_changed;
+            self.check_quorum_space();
             // Trace notes about a single instance are not logged: there is one for every command.
             for (note, _) in self.output.trace_notes.iter().filter(|(_, instance)| instance.is_none()) {
                 tracing::debug!(namespace = self.local.name, "{note}");
@@ -142,7 +144,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
 
     fn finish_step(&mut self, io: &mut GroupIo<'_>) {
         self.has_effects = false;
-        if self.is_engine_stalled {
+        if self.storage_status.is_engine_stalled {
             let changes = self.output.write_batch.iter().flat_map(|batch| &batch.changes);
             io.host.report(Report::UnstoredBytes(changes.filter_map(|change| Some(change.key.len() + change.value.as_ref()?.len())).sum()));
         }
@@ -257,7 +259,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
             reported_condition: GroupCondition::default(),
             next_tick_at: Time(0),
             needs_tick: true,
-            is_engine_stalled: false,
+            storage_status: StorageStatus::default(),
+            is_quorum_out_of_space: false,
             used_resources_at: None,
             is_flush_requested: false,
             is_closing: false,
@@ -370,13 +373,32 @@ impl<M: StateMachine> ReplicaGroup<M> {
 
     /// Records whether writes are rejected, and why, so that clients and operators can see it.
     fn handle_storage_status(&mut self, status: StorageStatus) {
-        (self.is_engine_stalled, self.needs_tick) = (status.is_engine_stalled, true);
-        self.local.rejects_growth = status.rejects_growth;
-        if let Some(tasks) = &self.tasks {
-            tasks.set_disk_full(status.rejects_growth && !status.is_disk_slow);
-        }
         self.local.replica.set_engine_out_of_space(status.is_engine_stalled);
-        self.local.cached_status.errors = status.errors;
+        self.local.replica.set_disk_full(status.is_out_of_space());
+        self.local.cached_status.errors.clone_from(&status.errors);
+        self.storage_status = status;
+        self.publish_space_status();
+    }
+
+    fn check_quorum_space(&mut self) {
+        let is_out_of_space = self.local.replica.is_quorum_out_of_space();
+        if std::mem::replace(&mut self.is_quorum_out_of_space, is_out_of_space) == is_out_of_space {
+            return;
+        }
+        if is_out_of_space {
+            tracing::warn!(namespace = self.local.name, "too many voters have a full disk: writes that need space are rejected");
+        } else {
+            tracing::info!(namespace = self.local.name, "other voters' disks no longer prevent writes");
+        }
+        self.publish_space_status();
+    }
+
+    fn publish_space_status(&mut self) {
+        self.needs_tick = true;
+        self.local.rejects_growth = self.storage_status.rejects_growth || self.is_quorum_out_of_space;
+        if let Some(tasks) = &self.tasks {
+            tasks.set_disk_full(self.storage_status.is_out_of_space() || self.is_quorum_out_of_space);
+        }
     }
 
     fn handle_begin_shutdown(&mut self) {
@@ -411,7 +433,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
         with_engine(io, |write_behind| {
             has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
             write_behind.flush()?;
-            replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
+            replica.set_fetch_paused(write_behind.is_backlogged() || self.storage_status.is_engine_stalled);
             Ok(())
         });
         self.needs_tick = has_deferred_writes || replica.is_fetching_snapshot();
@@ -427,7 +449,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
         if !replica.is_fetching_snapshot() {
             write_behind.abort_install(id)?;
         }
-        replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
+        replica.set_fetch_paused(write_behind.is_backlogged() || self.storage_status.is_engine_stalled);
         let Some(batch) = self.output.write_batch.take() else { return Ok(()) };
         let is_urgent = batch.is_urgent;
         write_behind.write(id, batch)?;

@@ -157,6 +157,7 @@ impl<M: StateMachine> Replica<M> {
                 self.congestion.handle_report(from, receiver_delay_ms, quorum_delay_ms, is_saturated, &self.cx);
                 self.publish_congestion();
             }
+            Body::DiskSpace { is_full } => self.full_disks.handle_report(from, is_full, &self.cx),
             Body::SpeedProbe { id, starts_round, .. } => {
                 self.slow_members.handle_probe(from, id, starts_round, &self.congestion, &self.cx, out)
             }

@@ -201,6 +201,16 @@ impl<M: StateMachine> Replica<M> {
         self.storage.set_engine_out_of_space(is_out_of_space);
     }
 
+    /// Reports whether this node rejects commands that need disk space, because its disk is full or has failed. The other members learn it.
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        self.full_disks.set_own_full(is_full, self.cx.now);
+    }
+
+    /// Whether every available quorum includes another member with a full disk. The driver must then reject commands that need space.
+    pub fn is_quorum_out_of_space(&self) -> bool {
+        self.full_disks.is_quorum_out_of_space(&self.cx)
+    }
+
     /// Reports whether the engine is still verifying its file. It cannot start an epoch meanwhile, so this replica proposes no
     /// reconfiguration, and does not count as caught up for another member's.
     pub fn set_engine_verifying(&mut self, is_verifying: bool) {

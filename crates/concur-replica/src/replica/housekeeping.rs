@@ -17,6 +17,7 @@ impl<M: StateMachine> Replica<M> {
             self.congestion.report_window_bound(&self.cx, out);
         }
         self.publish_congestion();
+        self.full_disks.report_if_due(&self.cx, out);
         self.relay.maintain_route(&mut self.cx, out);
         self.feeds.receiver.follow_relay(&self.cx);
         self.feeds.receiver.follow_nearest(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);

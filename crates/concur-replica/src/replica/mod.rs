@@ -16,6 +16,7 @@ use crate::confirmations::Confirmations;
 use crate::congestion::Congestion;
 use crate::context::Context;
 use crate::feed::Feeds;
+use crate::full_disks::FullDisks;
 use crate::group_time::GroupTime;
 use crate::inbox::Inbox;
 use crate::membership::{ChangeComponents, Membership};
@@ -46,6 +47,7 @@ pub struct Replica<M> {
     storage: Storage,
     peers: Peers,
     congestion: Congestion,
+    full_disks: FullDisks,
     slow_members: SlowMembers,
     relay: Relay,
     membership: Membership,

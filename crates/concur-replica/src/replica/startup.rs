@@ -8,6 +8,7 @@ use crate::confirmations::Confirmations;
 use crate::congestion::Congestion;
 use crate::context::Context;
 use crate::feed::Feeds;
+use crate::full_disks::FullDisks;
 use crate::group_time::{GroupTime, enable_group_time};
 use crate::inbox::Inbox;
 use crate::lifecycle::Lifecycle;
@@ -136,6 +137,7 @@ impl<M: StateMachine> Replica<M> {
             storage,
             peers: Peers::new(&cx),
             congestion: Congestion::default(),
+            full_disks: FullDisks::default(),
             slow_members: SlowMembers::default(),
             relay: Relay::default(),
             membership: Membership::new(now),

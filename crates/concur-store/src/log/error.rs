@@ -59,10 +59,7 @@ pub enum LogError {
     Missing,
 
     /// There is no disk space for another segment. Nothing is lost, and the call may be retried.
-    #[error(
-        "the disk is full: the log needs a segment of {needed_bytes} bytes. Free space on the data directory's filesystem; \
-         the node serves reads until then"
-    )]
+    #[error("the disk is full: the log needs a segment of {needed_bytes} bytes. Free space on the data directory's filesystem")]
     Full {
         /// The disk space needed.
         needed_bytes: u64,

@@ -46,6 +46,8 @@ pub(in crate::driver) struct LogState {
     syncing_bytes: Option<usize>,
     /// The last sync took too long to wait for.
     is_slow: bool,
+    /// The buffered records wait for disk space.
+    is_blocked: bool,
     pub(super) is_stalled: bool,
 }
 
@@ -108,7 +110,7 @@ impl Host {
         match writer.log.write() {
             Ok(_) => {
                 writer.log.sync()?;
-                self.log_state.syncing_bytes = Some(frame_bytes);
+                (self.log_state.syncing_bytes, self.log_state.is_blocked) = (Some(frame_bytes), false);
                 std::mem::swap(&mut self.log_state.syncing_waiters, &mut self.log_state.buffered_waiters);
             }
             Err(error) => self.handle_log_error(error)?,
@@ -136,6 +138,12 @@ impl Host {
             LogError::Full { .. } if self.resources.log_writer.log.disk().is_awaiting_spare() => {}
             LogError::Full { .. } => {
                 self.set_log_full(true);
+                if !std::mem::replace(&mut self.log_state.is_blocked, true) {
+                    tracing::error!(
+                        "the log has used up its spare segments: this member cannot vote, follow the other members or restart until its \
+                        disk has free space"
+                    );
+                }
                 // Only tickets wait for space. The other waiters see the full disk, and fail or forbid a restart.
                 for waiter in std::mem::take(&mut self.log_state.buffered_waiters) {
                     match waiter {
