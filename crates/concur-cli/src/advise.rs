@@ -60,6 +60,14 @@ pub(crate) struct AdviseArgs {
     output: OutputArgs,
 }
 
+/// Checks that a file can be written, without leaving an empty one behind.
+fn check_writable(file: &Path) -> std::io::Result<()> {
+    match File::create_new(file) {
+        Ok(_) => std::fs::remove_file(file),
+        Err(_) => File::options().append(true).create(true).open(file).map(drop),
+    }
+}
+
 fn parse_window(text: &str) -> Result<Duration, String> {
     let window = parse_seconds(text).filter(|window| (Duration::from_secs(2)..=concur_measure::WINDOW_MAX).contains(window));
     window.ok_or_else(|| "expected a duration from 2s to 15min".into())
@@ -85,7 +93,7 @@ impl AdviseArgs {
         let measurements = self.gather(measurer).await?;
         // A path that cannot be written must fail before anything changes. An earlier report is kept until the new one is ready.
         if let Some(file) = self.report.as_ref().filter(|_| self.apply) {
-            File::options().append(true).create(true).open(file).map_err(|error| write_failure(file, &error))?;
+            check_writable(file).map_err(|error| write_failure(file, &error))?;
         }
         let advice = advise(&measurements, Scope::default());
         let (mut value, mut text, mut submitted, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
