@@ -468,7 +468,8 @@ fn print_waiting_note(results: &[ChangeResult], name: &str) {
     let region = member.map(|member| format!(" --region {}", member.region)).unwrap_or_default();
     let note = format!(
         "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name}{region} \
-         --initial-cluster-state existing …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
+         --initial-cluster-state existing …, or concur zookeeper --join …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting \
+         but does not cancel the change"
     );
     print_message(MessageKind::Note, &note);
 }

@@ -204,7 +204,7 @@ impl RestoreArgs {
     }
 }
 
-const RESTORE_NEXT_STEPS: &str = "next: restore every other member from the same files, then start all of them with `concur serve` and the same members\n\
+const RESTORE_NEXT_STEPS: &str = "next: restore every other member from the same files, then start all of them with the same members, by `concur serve` or `concur zookeeper`\n\
     note: if the old cluster reached this epoch, as after an earlier restore, locks' fencing tokens go back; restore with --min-epoch above its epoch\n";
 
 /// A member whose data directory has been created.

@@ -469,6 +469,9 @@ impl<'s> RetryState<'s> {
     pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
         let (class, node) = (classify(status), self.node.take().unwrap_or_else(|| self.client.members.current()));
         self.last_error = format!("{}: {}", node.address, root_cause_message(status));
+        if self.may_be_applied && class != ErrorClass::Unknown {
+            self.last_error.insert_str(0, "one attempt had an unknown outcome, and the last one failed: ");
+        }
         self.may_be_applied |= self.has_effect && class == ErrorClass::Unknown;
         // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
         let may_be_elsewhere =

@@ -143,7 +143,8 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
         "concur member add"
     };
     text + &format!(
-        "next: start {name} on {} with `concur serve`, as before; then add members with `{command}`, each with an empty data directory.\n\
+        "next: start {name} on {} with the same command as before; then add members with `{command}`.\n\
+         Start each with an empty data directory and `--initial-cluster-state existing`, or `--join` for `concur zookeeper`.\n\
          Never start the other members on their old data directories: delete or archive them\n",
         data_dir.display()
     )
