@@ -80,7 +80,9 @@ impl PeerDirectory {
         let has_left_all = !is_leaving && (has_left_directory || !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended));
         // A former member with an empty disk would otherwise bootstrap the old cluster again, together with others like it.
         let was_member = || self.groups.iter().flat_map(|group| &group.configuration.removed_members).any(|(name, _)| is_sender(name));
-        let is_bootstrapping_again = hello.memberships.is_empty() && !is_listed && was_member();
+        // A node that has applied its removal reports no membership either, but the remaining voters may still need it.
+        let has_new_disk = hello.incarnation != disk_record.incarnation && !(is_leaving && disk_record.incarnation == 0);
+        let is_bootstrapping_again = hello.memberships.is_empty() && !is_listed && has_new_disk && was_member();
         if !is_own_cluster || !(has_left_all || is_bootstrapping_again || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
@@ -350,7 +352,8 @@ fn check_disk(hello: &Hello, peer: &Peer, memberships: &[&Member], disk_record: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_peers::FEATURE_LEVEL;
+    use concur_core::GroupId;
+    use concur_peers::{Configuration, FEATURE_LEVEL};
 
     #[test]
     fn lost_disk_is_judged_per_group() {
@@ -368,9 +371,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn unknown_peers_and_replaced_or_stale_disks_are_rejected() {
-        let identity = LocalIdentity {
+    fn local_identity() -> LocalIdentity {
+        LocalIdentity {
             link_cluster_id: 7,
             token: String::new(),
             name: "n1".into(),
@@ -381,7 +383,30 @@ mod tests {
             region: String::new(),
             feature_level: FEATURE_LEVEL,
             display_name: String::new(),
+        }
+    }
+
+    #[test]
+    fn former_member_without_memberships_is_rejected_only_with_a_new_disk() {
+        let (old_disk, new_disk, node) = (5, 6, member_id(7, "n2"));
+        let configuration = Arc::new(Configuration { cluster_id: 3, removed_members: vec![("n2".into(), 0)], ..Configuration::default() });
+        let group = GroupListing { id: GroupId(1), namespace: "default".into(), is_per_key: false, configuration, is_bootstrapping: false };
+        let is_rejected = |incarnation, known_disk, is_leaving: bool| {
+            let peers = is_leaving.then(|| (node, Peer::new(node, "n2", ""))).into_iter().collect();
+            let hello = Hello { cluster: 7, cluster_id: 3, node, to: 10, incarnation, ..Hello::default() };
+            let disk_record = DiskRecord { incarnation: known_disk, ..DiskRecord::default() };
+            PeerDirectory { peers, groups: vec![group.clone()] }.check_removed(&local_identity(), &hello, &disk_record).is_err()
         };
+        for is_leaving in [false, true] {
+            assert!(is_rejected(new_disk, old_disk, is_leaving));
+            assert!(!is_rejected(old_disk, old_disk, is_leaving));
+            assert_eq!(is_rejected(old_disk, 0, is_leaving), !is_leaving);
+        }
+    }
+
+    #[test]
+    fn unknown_peers_and_replaced_or_stale_disks_are_rejected() {
+        let identity = local_identity();
         let peer = Peer { is_voter: true, ..Peer::new(11, "n2", "") };
         let known_entry = DiskRecord { incarnation: 5, boot_count: 3, nonce: 8, durable_log_end: 100 };
         let hello = Hello {
