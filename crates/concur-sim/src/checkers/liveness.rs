@@ -165,14 +165,18 @@ impl World<'_> {
         self.groups[group].checker.check_converged(&machines)
     }
 
-    /// Checks that replicas with equal frontiers have equal states, including their sessions.
+    /// Checks that replicas with equal frontiers have equal states, including their sessions. A joining replica without a state reports
+    /// the start of its epoch, although it has applied nothing.
     fn check_states_equal(&self, group: usize) -> Result<(), Violation> {
-        let running = self.nodes.iter().filter_map(|node| node.driver(group));
-        let states: Vec<_> = running.map(|running| (running.replica.status().applied_frontier, running.replica.digest())).collect();
-        for (index, (frontier, digest)) in states.iter().enumerate() {
-            for (other, (other_frontier, other_digest)) in states.iter().enumerate().skip(index + 1) {
+        let replicas = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, &node.driver(group)?.replica)));
+        let states: Vec<_> = replicas
+            .filter(|(_, replica)| replica.has_state())
+            .map(|(index, replica)| (index, replica.status().applied_frontier, replica.digest()))
+            .collect();
+        for (position, (index, frontier, digest)) in states.iter().enumerate() {
+            for (other, other_frontier, other_digest) in &states[position + 1..] {
                 if frontier == other_frontier && digest != other_digest {
-                    let message = format!("running replicas {index} and {other} both applied {frontier:?}, but their states differ");
+                    let message = format!("r{index} and r{other} both applied {frontier:?}, but their states differ");
                     return Err(Violation::new("state", message));
                 }
             }

@@ -41,6 +41,14 @@ fn history_with_many_indeterminate_writes_to_one_key_gets_a_verdict() {
     assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
 }
 
+/// In this run a joining replica is removed before its first snapshot, in the epoch at whose start another removed replica has stopped.
+#[test]
+fn replica_without_a_state_is_not_compared() {
+    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("multipaxos").expect("registered")) };
+    let verdict = run(&Schedule::generate(&options, 1_009_250)).verdict;
+    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
+}
+
 /// In this run a torn write leaves old bytes in a frame's padding, and the fault picks one of them.
 #[test]
 fn flipped_byte_is_never_in_frame_padding() {
