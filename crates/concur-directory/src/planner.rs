@@ -289,8 +289,9 @@ impl<'a> Planner<'a> {
         match phase {
             // A newcomer outside the rule gets no data, so the move can end only without it.
             Phase::BrokenRule if is_moving => replace_any(!group.allowed).or_else(|| {
-                let excluded = nodes_in(group.newcomers & !group.allowed).next().filter(|_| count > 1)?;
-                Some(Step { from: Some(excluded), to: None, reason: Reason::Unfit(excluded) })
+                let excluded = nodes_in(group.newcomers & !group.allowed).next()?;
+                let to = if count > 1 { None } else { Some(self.best_current_voter(group)?) };
+                Some(Step { from: Some(excluded), to, reason: Reason::Unfit(excluded) })
             }),
             Phase::BrokenRule if count > replicas => Some(self.shrink(group, survive)),
             Phase::BrokenRule if count < replicas => {
@@ -346,6 +347,13 @@ impl<'a> Planner<'a> {
     fn best_newcomer(&self, group: &Group<'_>, staying: NodeSet) -> Option<usize> {
         let key = |&node: &usize| (self.count_in_region_of(node, staying), self.loads[node], self.busy & bit(node) != 0);
         nodes_in(self.candidates(group)).min_by_key(key).filter(|&node| self.busy & bit(node) == 0)
+    }
+
+    /// The voter that stays if a namespace's only newcomer is dropped.
+    fn best_current_voter(&self, group: &Group<'_>) -> Option<usize> {
+        let voters = group.namespace.configuration.members.iter().filter(|member| member.role.votes()).map(|member| &member.name);
+        let unfit_sets = [self.absent | self.without_disk, !group.allowed, self.unreachable, self.leaving | self.draining];
+        nodes_in(self.set_of(voters)).min_by_key(|&node| unfit_sets.map(|set| set & bit(node) != 0))
     }
 
     /// Moves a voter with at least `load_min` to a node whose load is lower by more than a tenth, and by more than one namespace.

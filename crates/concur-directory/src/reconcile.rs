@@ -88,6 +88,11 @@ pub fn next_directory_change(
         };
         is_leaving && directory.namespaces_on(&member.name).next().is_none() && !(reachable.contains(&member.name) && has_copies())
     };
+    // A node can be forgotten while the change that adds it is in flight.
+    let is_forgotten = |member: &&Member| member.role == Role::Observer && !directory.nodes.contains_key(&member.name);
+    if let Some(member) = configuration.members.iter().find(is_forgotten).filter(|_| directory.primary_namespace().is_some()) {
+        return Some(Change::Remove { id: member.id });
+    }
     let vote_change = rebalance_votes(directory, configuration, reachable, absent);
     // A departing voter's successor is promoted first.
     let leaver = configuration.members.iter().find(has_left).filter(|_| !matches!(vote_change, Some(Change::Promote { .. })));
