@@ -2,10 +2,10 @@
 
 use crate::checkers::ledger::Violation;
 use crate::namespaces::node::{DIRECTORY_ID, Disk, Node, Process, node_name};
-use crate::namespaces::world::{Event, World};
+use crate::namespaces::world::{Event, PRIMARY_ID, World};
 use concur_core::{GroupId, Time};
 use concur_directory::{AdminRequest, Agent, LocalNode};
-use concur_peers::Configuration;
+use concur_peers::{Configuration, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl World {
         Ok(())
     }
 
-    /// Gives a node an empty disk, if the peers that it reaches list it in the directory's group, and as a voter nowhere.
+    /// Gives a node an empty disk, if the peers that it reaches list it in the directory's group, and as a voter nowhere. During a
+    /// rebuild, only the directory and the primary namespace must have demoted it.
     fn join(&mut self, node: usize, agent: &Agent) -> bool {
         let peers = (0..self.nodes.len()).filter(|&peer| self.are_connected(node, peer)).flat_map(|peer| &self.nodes[peer].process);
         let (name, mut newest) = (node_name(node), BTreeMap::<GroupId, &Configuration>::new());
@@ -45,8 +46,9 @@ impl World {
                 newest.insert(group, local.configuration());
             }
         }
-        let is_voter = |configuration: &&Configuration| configuration.member_by_name(&name).is_some_and(|member| member.role.votes());
-        if newest.values().any(is_voter) {
+        let roles = || newest.iter().filter_map(|(&group, configuration)| Some((group, configuration.member_by_name(&name)?.role)));
+        let is_rebuilding = roles().any(|(_, role)| matches!(role, Role::Promised { .. }));
+        if roles().any(|(group, role)| role.votes() && (!is_rebuilding || [DIRECTORY_ID, PRIMARY_ID].contains(&group))) {
             self.send_request(AdminRequest::RebuildNode(name));
             return false;
         }

@@ -38,6 +38,21 @@ fn member_catches_up_after_all_others_were_replaced() {
 }
 
 #[test]
+fn node_that_is_forgotten_while_it_is_added_leaves_the_directory() {
+    assert_valid("fastpaxos", 1_000_245);
+}
+
+#[test]
+fn only_newcomer_outside_the_rule_is_dropped_from_the_target() {
+    assert_valid("epaxos", 1_001_974);
+}
+
+#[test]
+fn rebuilt_node_joins_although_a_stale_observer_lists_it_as_a_voter() {
+    assert_valid("epaxos", 1_000_362);
+}
+
+#[test]
 fn target_outlasts_the_changes_toward_an_earlier_one() {
     assert_valid("raft", 17);
 }
