@@ -83,7 +83,7 @@ pub enum OfflineError {
     #[error(
         "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). If `concur \
         namespace create` made it, its id is random and no configuration can name it: use `concur backup save` and `concur backup \
-        restore`, as for `concur zookeeper`. Otherwise add the namespace to the configuration, or omit the file",
+        restore`. Use them for the tree of `concur zookeeper` too. Otherwise add the namespace to the configuration, or omit the file",
         path.display()
     )]
     NoNamespace {
