@@ -104,8 +104,9 @@ impl Agent {
         let is_idle = |job| !node.running_jobs.contains(&job);
         let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
         pass.jobs.extend(registration.map(|operations| (JobId::Register, Job::Perform(operations))));
+        let is_registered = directory.nodes.get(&node.identity.name).is_some_and(|listed| listed.incarnation == node.incarnation);
         for (&id, namespace) in directory.namespaces.iter().filter(|(id, _)| is_idle(JobId::Host(**id))) {
-            let action = record_hosting(id, namespace, node, &mut pass.hosting);
+            let action = record_hosting(id, namespace, node, is_registered, &mut pass.hosting);
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
         let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
@@ -162,8 +163,15 @@ impl Agent {
     }
 }
 
-/// Decides the next step for a namespace, and records in `hosting` what must be durable before it.
-fn record_hosting<'a>(id: GroupId, namespace: &'a Namespace, node: &LocalNode, hosting: &mut HostingState) -> Option<HostingAction<'a>> {
+/// Decides the next step for a namespace, and records in `hosting` what must be durable before it. `is_registered` is whether
+/// the node's copy of the directory lists its current disk.
+fn record_hosting<'a>(
+    id: GroupId,
+    namespace: &'a Namespace,
+    node: &LocalNode,
+    is_registered: bool,
+    hosting: &mut HostingState,
+) -> Option<HostingAction<'a>> {
     let local_group = node.groups.get(&id);
     let copy = LocalCopy { configuration: local_group.map(|group| &*group.configuration), tombstone: hosting.tombstones.get(&id).copied() };
     let action = crate::hosting_action(namespace, &node.identity.name, node.incarnation, copy);
@@ -175,6 +183,9 @@ fn record_hosting<'a>(id: GroupId, namespace: &'a Namespace, node: &LocalNode, h
             hosting.hidden.remove(&id);
             return action;
         }
+        // The membership may be that of the node's previous disk, whose tombstones are lost. If that disk has confirmed its erase order,
+        // no other order would follow.
+        Some(HostingAction::Join(_)) if !is_registered => return None,
         // A removed namespace of the same name is erased first.
         Some(HostingAction::Found(_) | HostingAction::Join(_)) if node.groups.values().any(|group| group.name == namespace.name) => {
             return None;

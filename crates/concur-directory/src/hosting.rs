@@ -2,7 +2,7 @@
 //!
 //! A node's copy of the directory may be old, or may go back after a crash. So a node erases only on an explicit order, never because an
 //! entry is missing, and keeps a *tombstone* with the epoch of the order. It never takes part in an earlier epoch again, because it has
-//! forgotten its votes there.
+//! forgotten its votes there. A new disk has no tombstones, so it joins no namespace until its copy of the directory has registered it.
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
 use concur_core::{Epoch, GroupId, wire_struct};

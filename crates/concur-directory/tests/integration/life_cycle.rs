@@ -1,12 +1,13 @@
 //! The commands of a namespace's life, and the hosting rules that follow from them.
 
 use crate::model::{Model, names};
-use concur_core::{Epoch, GroupId, Wire};
+use concur_core::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
-    Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, LocalCopy, NamespaceUpdate, NewNamespace, NodeState,
-    hosting_action, next_change,
+    Agent, Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
+    NamespaceUpdate, NewNamespace, NodeState, hosting_action, next_change,
 };
-use concur_peers::Change;
+use concur_peers::{Change, Newcomer};
+use std::time::Duration;
 
 fn move_to(model: &mut Model, id: GroupId, members: &[&str]) {
     let mut update = NamespaceUpdate::default();
@@ -54,6 +55,24 @@ fn only_the_named_disk_founds_and_only_once() {
     assert_eq!(hosting_action(orders, "n0", 2, LocalCopy::default()), None);
     assert_eq!(hosting_action(orders, "n0", 1, LocalCopy { configuration: None, tombstone: Some(Epoch(3)) }), None);
     assert_eq!(hosting_action(orders, "n3", 1, LocalCopy::default()), None);
+}
+
+#[test]
+fn new_disk_joins_only_after_its_registration() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let id = model.create("orders", |_| {}).unwrap();
+    model.register("n0", 2);
+    let orders = model.namespace("orders");
+    let rebuild = next_change(&model.directory, orders, &Default::default()).unwrap();
+    model.report(id, orders.configuration.next(&rebuild, concur_decision::find).unwrap());
+    let node = LocalNode { identity: Newcomer { name: "n0".into(), ..Newcomer::default() }, incarnation: 3, ..LocalNode::default() };
+    let joins = |directory: &Directory| {
+        let pass = Agent::new(GroupId(99), Duration::MAX).plan_pass(directory, &node, &HostingState::default(), Time(0));
+        pass.hosting.groups.contains_key(&id)
+    };
+    assert!(!joins(&model.directory), "the previous disk may have left the namespace since this version");
+    model.register("n0", 3);
+    assert!(joins(&model.directory));
 }
 
 #[test]

@@ -53,6 +53,11 @@ fn rebuilt_node_joins_although_a_stale_observer_lists_it_as_a_voter() {
 }
 
 #[test]
+fn new_disk_does_not_join_a_namespace_that_its_predecessor_left() {
+    assert_valid("zab", 1_001_096);
+}
+
+#[test]
 fn target_outlasts_the_changes_toward_an_earlier_one() {
     assert_valid("raft", 17);
 }
