@@ -177,7 +177,7 @@ impl Host {
             Err(error) if error.full => {
                 tracing::warn!(
                     "the disk has too little space to rewrite the state engine's file: {error}. Free space on this file system, or delete \
-                    and compact keys and then restart this node"
+                    data, compact any key-value stores, and restart this node"
                 );
                 self.disk_space.rewrite_at = Some(Instant::now() + self.disk_space.rewrite_backoff);
                 self.disk_space.rewrite_backoff = (2 * self.disk_space.rewrite_backoff).min(REWRITE_BACKOFF_MAX);
