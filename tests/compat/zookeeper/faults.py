@@ -197,7 +197,7 @@ def main() -> None:
     parser.add_argument("concur")
     parser.add_argument("tools_dir", help="unused; all suites take it")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rounds", type=int, default=len(FAULTS), help="per strategy")
+    parser.add_argument("--rounds", type=int, default=len(FAULTS) + 1, help="per strategy")
     parser.add_argument("--strategies", nargs="+", default=STRATEGIES)
     options = parser.parse_args()
     counts = sum((run_strategy(options.concur, strategy, options.rounds, options.seed) for strategy in options.strategies), Counter[str]())
