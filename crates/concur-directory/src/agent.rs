@@ -3,6 +3,7 @@
 //! A driver, the node or the simulator, runs a *pass* whenever its copy of the directory, its groups or its connections change. It makes
 //! the pass's [`HostingState`] durable, and only then starts the pass's jobs.
 
+use crate::commands::FINAL_EPOCH;
 use crate::leader::LeaderView;
 use crate::operation::{Operation, RunningGroup};
 use crate::{Availability, Command, DIRECTORY_NAME, Directory, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy, Namespace};
@@ -109,6 +110,12 @@ impl Agent {
             let action = record_hosting(id, namespace, node, is_registered, &mut pass.hosting);
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
+        // An orphan of a removed namespace needs no order, because an id is never used again.
+        let is_holder = |id| directory.namespaces.get(id).is_some_and(|namespace| namespace.holders.contains_key(&node.identity.name));
+        for &id in node.groups.keys().filter(|id| directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id))) {
+            pass.hosting.begin_erase(id, FINAL_EPOCH);
+            pass.jobs.push((JobId::Host(id), Job::Perform(vec![Operation::Stop(id), Operation::Erase(id)])));
+        }
         let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
         pass.jobs.extend(scrub.map(|operations| (JobId::Scrub, Job::Perform(operations))));
         self.voters.retain(|id, _| node.groups.contains_key(id));
@@ -177,12 +184,10 @@ fn record_hosting<'a>(
     let action = crate::hosting_action(namespace, &node.identity.name, node.incarnation, copy);
     match &action {
         Some(HostingAction::Erase(epoch)) => {
-            hosting.tombstones.insert(id, *epoch);
-            hosting.groups.remove(&id);
-            hosting.settings.remove(&id);
-            hosting.hidden.remove(&id);
+            hosting.begin_erase(id, *epoch);
             return action;
         }
+        Some(HostingAction::ReportOrphan(_)) => return action.filter(|_| is_registered),
         // The membership may be that of the node's previous disk, whose tombstones are lost. If that disk has confirmed its erase order,
         // no other order would follow.
         Some(HostingAction::Join(_)) if !is_registered => return None,
@@ -214,5 +219,8 @@ fn hosting_operations(id: GroupId, node: &LocalNode, action: &HostingAction<'_>)
         HostingAction::Found(_) | HostingAction::Join(_) => vec![Operation::Start(id)],
         HostingAction::Erase(epoch) => vec![Operation::Stop(id), Operation::Erase(id), confirmation(epoch)],
         HostingAction::ConfirmOnly(epoch) => vec![confirmation(epoch)],
+        HostingAction::ReportOrphan(epoch) => {
+            vec![Operation::execute(Command::ReportOrphan { id, node: node.identity.name.clone(), epoch })]
+        }
     }
 }

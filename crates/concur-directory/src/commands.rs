@@ -56,6 +56,8 @@ pub enum Command {
     ReportScrubError { node: String, reason: String },
     /// A node is about to send a snapshot of a namespace to a client in this region.
     RecordBackup { id: GroupId, region: String },
+    /// A node runs a replica whose membership had ended by this reported epoch, and has no order to erase it.
+    ReportOrphan { id: GroupId, node: String, epoch: Epoch },
 }
 
 impl Command {
@@ -70,6 +72,7 @@ impl Command {
             | Self::AdoptPlacement { id, .. }
             | Self::ReportProtection { id, .. }
             | Self::Erase { id, .. }
+            | Self::ReportOrphan { id, .. }
             | Self::RecordBackup { id, .. } => Some(*id),
             _ => None,
         }
@@ -155,6 +158,7 @@ impl Directory {
             Command::Remove { id, frees_name } => self.remove(id, frees_name),
             Command::Report(report) => self.record_report(report, author),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch, author),
+            Command::ReportOrphan { id, node, epoch } => self.order_orphan_erased(id, node, epoch)?,
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
             Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
@@ -413,6 +417,19 @@ impl Directory {
         }
     }
 
+    fn order_orphan_erased(&mut self, id: GroupId, node: String, epoch: Epoch) -> Result<(), DirectoryError> {
+        let is_listed = self.nodes.contains_key(&node);
+        let namespace = self.live_namespace_mut(id)?;
+        // The order of a later epoch could erase a replica that the node has started since its report.
+        if !is_listed || namespace.configuration.epoch != epoch {
+            return Err(DirectoryError::Conflict);
+        }
+        if namespace.holders.get(&node).is_none_or(|holder| holder.is_member()) {
+            namespace.holders.insert(node, Holder::Leaver(epoch));
+        }
+        Ok(())
+    }
+
     fn confirm_erase(&mut self, id: GroupId, node: &str, epoch: Epoch, author: &Author) {
         let Some(namespace) = self.namespaces.get_mut(&id).filter(|namespace| namespace.holders.get(node) == Some(&Holder::Leaver(epoch)))
         else {
@@ -497,4 +514,5 @@ wire_enum!(Command {
     16 => ConfirmScrub { node, version, erasures },
     17 => ReportScrubError { node, reason },
     18 => RecordBackup { id, region },
+    19 => ReportOrphan { id, node, epoch },
 });

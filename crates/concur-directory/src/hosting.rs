@@ -3,6 +3,9 @@
 //! A node's copy of the directory may be old, or may go back after a crash. So a node erases only on an explicit order, never because an
 //! entry is missing, and keeps a *tombstone* with the epoch of the order. It never takes part in an earlier epoch again, because it has
 //! forgotten its votes there. A new disk has no tombstones, so it joins no namespace until its copy of the directory has registered it.
+//!
+//! A node can also start a replica without the directory: from its configuration file, or from a lagging member's reply to its join. If
+//! that membership has ended, the replica is an *orphan*, and the node asks for an order to erase it.
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
 use concur_core::{Epoch, GroupId, wire_struct};
@@ -56,11 +59,18 @@ pub enum HostingAction<'a> {
     Erase(Epoch),
     /// Confirm the order of this epoch without erasing, because the replica belongs to a later membership.
     ConfirmOnly(Epoch),
+    /// Request an order to erase the replica, because its membership had ended by this epoch.
+    ReportOrphan(Epoch),
 }
 
 /// The next step of the node `name`, whose disk has this incarnation.
 pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64, copy: LocalCopy<'_>) -> Option<HostingAction<'a>> {
-    let holder = *namespace.holders.get(name)?;
+    let holder = namespace.holders.get(name).copied();
+    let is_orphan = copy.configuration.is_some_and(|local| has_membership_ended(name, local, &namespace.configuration));
+    if is_orphan && namespace.is_live() && holder.is_none_or(Holder::is_member) {
+        return Some(HostingAction::ReportOrphan(namespace.configuration.epoch));
+    }
+    let holder = holder?;
     if let Holder::Leaver(epoch) = holder {
         // A replica that has left a later epoch must wait for that epoch's order.
         let is_later =
@@ -85,7 +95,22 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
     (is_learner && copy.tombstone.is_none_or(|tombstone| configuration.epoch >= tombstone)).then_some(HostingAction::Join(configuration))
 }
 
+/// Whether the reported configuration lacks the member that the local replica is. A copy of another history may have writes that the
+/// namespace lacks, so it is kept.
+fn has_membership_ended(name: &str, local: &Configuration, reported: &Configuration) -> bool {
+    let [local_id, reported_id] = [local, reported].map(|configuration| configuration.member_by_name(name).map(|member| member.member_id));
+    local.history == reported.history && local.epoch <= reported.epoch && (local_id.is_none() || local_id != reported_id)
+}
+
 impl HostingState {
+    /// Records a tombstone, after which the group does not start with the node.
+    pub(crate) fn begin_erase(&mut self, id: GroupId, epoch: Epoch) {
+        self.tombstones.insert(id, epoch);
+        self.groups.remove(&id);
+        self.settings.remove(&id);
+        self.hidden.remove(&id);
+    }
+
     /// Whether a running group may be shown to clients. One that is removed during its creation must stay hidden until it has stopped.
     pub fn may_reveal(&self, id: GroupId) -> bool {
         let is_being_erased = self.tombstones.contains_key(&id) && !self.groups.contains_key(&id);

@@ -86,6 +86,39 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
 }
 
 #[test]
+fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
+    let config = "[[namespace]]\nname = \"filed\"\n";
+    let mut fleet = Fleet::of(cluster("directory-orphans", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
+    fleet.retry("put key value");
+    fleet.retry("namespace create orders");
+    fleet.run("namespace remove filed");
+    fleet.run("namespace set default --members n0,n1");
+    let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
+    fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
+
+    fleet.cluster.kill(2);
+    std::fs::remove_dir_all(fleet.cluster.data_dir(2)).unwrap();
+    fleet.cluster.wait_for("n2 to be unreachable", || (fleet.json("node list")[2]["reachable"] == false).then_some(()));
+    fleet.cluster.start(2);
+    fleet.run(&format!("member replace n2 --endpoints {}", fleet.cluster.endpoints(&[0, 1])));
+    fleet.run("namespace set default --members n0,n1,n2");
+    fleet.run("namespace create filed --members n0,n1,n2");
+    fleet.run("put key value -n filed");
+    ["default", "filed"].iter().for_each(|namespace| assert_stores_key(&fleet, 2, namespace));
+}
+
+#[test]
+fn member_that_left_before_the_directory_existed_can_return() {
+    let config = "[[namespace]]\nname = \"filed\"\n";
+    let fleet = Fleet::of(cluster("directory-early-leaver", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
+    fleet.retry("put key value -n filed");
+    fleet.retry("member remove n2 -n filed");
+    fleet.retry("namespace create orders");
+    fleet.run("namespace set filed --members n0,n1,n2");
+    assert_stores_key(&fleet, 2, "filed");
+}
+
+#[test]
 fn key_commands_follow_the_primary_namespace() {
     let fleet = Fleet::start("directory-follow", 3, [0, 1, 2]);
     let at_leaver = |arguments: &str| format!("{arguments} --endpoints {}", fleet.cluster.client_address(2));

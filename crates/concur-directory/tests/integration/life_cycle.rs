@@ -101,6 +101,29 @@ fn leaver_returns_only_after_it_has_erased_its_copy() {
 }
 
 #[test]
+fn orphan_gets_an_erase_order_only_in_the_reported_epoch() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("orders", |_| {}).unwrap();
+    let first = model.namespace("orders").configuration.clone();
+    move_to(&mut model, id, &["n1", "n2", "n3"]);
+    model.erase_copies(id);
+    let (epoch, copy) = (model.namespace("orders").configuration.epoch, LocalCopy { configuration: Some(&first), tombstone: None });
+    assert_eq!(hosting_action(model.namespace("orders"), "n1", 1, copy), None, "a lagging member is no orphan");
+    assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::ReportOrphan(epoch)));
+    let report = Command::ReportOrphan { id, node: "n0".into(), epoch };
+    model.directory.execute(report.clone()).unwrap();
+    assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::Erase(epoch)));
+
+    model.erase_copies(id);
+    move_to(&mut model, id, &["n0", "n1", "n2"]);
+    assert_eq!(model.directory.execute(report), Err(DirectoryError::Conflict));
+    let mut orders = model.namespace("orders").clone();
+    assert!(matches!(hosting_action(&orders, "n0", 1, copy), Some(HostingAction::ReportOrphan(_))), "n0 is another member now");
+    orders.configuration.history = orders.configuration.epoch;
+    assert_eq!(hosting_action(&orders, "n0", 1, copy), None, "a copy of another history is kept");
+}
+
+#[test]
 fn leaving_node_is_not_forgotten_while_a_target_names_it() {
     let mut model = Model::with_nodes(&["a"; 4]);
     let id = model.create("orders", |_| {}).unwrap();

@@ -72,7 +72,6 @@ impl JoinRecord {
         }
         // The directory tells the node to host its own namespaces.
         groups.retain(|group| !is_created_by_directory(group.id, &group.namespace) && !needs_old_disk(group));
-        let groups = without_disputed_groups(groups, replies);
         if groups.is_empty() {
             return Err(QueryError::Retryable(format!("the cluster's directory does not list {name} yet")));
         }
@@ -169,7 +168,7 @@ impl MembershipQuery<'_> {
         replies.retain(|reply| {
             reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_own_cluster))
         });
-        Ok(without_disputed_groups(newest_groups(&replies).unwrap_or_default(), &replies))
+        Ok(newest_groups(&replies).unwrap_or_default())
     }
 }
 
@@ -185,15 +184,6 @@ fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>> {
         }
     }
     Some(groups)
-}
-
-/// Omits the namespaces in which only some members list this node, if the directory can start them instead. A member that lists the node
-/// may have missed its removal, and then no erase order would follow.
-fn without_disputed_groups(mut groups: Vec<JoinedGroup>, replies: &[ClusterReply]) -> Vec<JoinedGroup> {
-    if groups.iter().any(|group| group.id == directory_id()) {
-        groups.retain(|group| group.id == directory_id() || replies.iter().all(|reply| !reply.other_groups.contains(&group.id.0)));
-    }
-    groups
 }
 
 /// Queries another node of this cluster for its configurations.
@@ -250,42 +240,10 @@ enum QueryError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use concur_peers::{Member, Role};
-
-    /// A reply that lists the observer n2 in some groups, and not in the others.
-    fn reply(listing: &[&str], others: &[&str]) -> ClusterReply {
-        let observer = Member { name: "n2".into(), role: Role::Observer, ..Member::default() };
-        let voter = Member { id: concur_core::ReplicaId(1), name: "n1".into(), weight: 1, ..Member::default() };
-        let configuration = Configuration::initial("raft", vec![observer, voter]).to_bytes();
-        let group =
-            |name: &&str| Group { id: group_id(name).0, namespace: (*name).into(), configuration: configuration.clone(), per_key: false };
-        ClusterReply {
-            cluster: 1,
-            groups: listing.iter().map(group).collect(),
-            other_groups: others.iter().map(|name| group_id(name).0).collect(),
-        }
-    }
-
-    fn joined_namespaces(replies: &[ClusterReply]) -> Vec<String> {
-        let query =
-            MembershipQuery { name: "n2", token: "", own_address: "n2:2380", member_addresses: Vec::new(), dialer: &Dialer::default() };
-        JoinRecord::from_replies(&query, 1, replies).ok().unwrap().groups.into_iter().map(|group| group.namespace).collect()
-    }
-
-    #[test]
-    fn directory_decides_a_membership_on_which_members_disagree() {
-        let listing_both = || reply(&["@directory", "default"], &[]);
-        assert_eq!(joined_namespaces(&[listing_both(), reply(&["@directory"], &["default"])]), ["@directory"]);
-        assert_eq!(joined_namespaces(&[listing_both(), reply(&["default"], &["@directory"])]), ["@directory", "default"]);
-        let without_directory = [reply(&["orders", "default"], &[]), reply(&["orders"], &["default"])];
-        assert_eq!(joined_namespaces(&without_directory), ["orders", "default"]);
-    }
-
     #[test]
     fn localhost_and_loopback_addresses_are_equivalent() {
-        assert_eq!(own_addresses("127.0.0.1:1"), ["127.0.0.1:1", "localhost:1"]);
-        assert_eq!(own_addresses("https://localhost:1"), ["https://localhost:1", "https://127.0.0.1:1"]);
-        assert_eq!(own_addresses("10.0.0.1:1"), ["10.0.0.1:1"]);
+        assert_eq!(super::own_addresses("127.0.0.1:1"), ["127.0.0.1:1", "localhost:1"]);
+        assert_eq!(super::own_addresses("https://localhost:1"), ["https://localhost:1", "https://127.0.0.1:1"]);
+        assert_eq!(super::own_addresses("10.0.0.1:1"), ["10.0.0.1:1"]);
     }
 }
