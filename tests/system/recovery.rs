@@ -189,6 +189,45 @@ async fn member_that_bootstraps_instead_of_joining_is_not_promoted() {
     wait_for_keys(&cluster, 0, "still-alone", 1).await;
 }
 
+test_each_strategy!(rejected_empty_disks_do_not_form_a_quorum, check_empty_disks);
+
+async fn check_empty_disks(strategy: &str) {
+    let mut cluster = configure_cluster("empty-quorum", strategy, 3).start_all();
+    write_keys(&cluster, 0, "k", 5).await;
+    wait_until!(cluster, cluster.log(0).matches("connected to the peer").count() >= 2);
+    for i in [1, 2] {
+        cluster.kill(i);
+        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+    }
+    for i in [1, 2] {
+        cluster.start(i);
+        wait_until!(cluster, cluster.log(i).contains("this node's disk was rejected"));
+    }
+    let put = concur().args(["put", "split", "brain", "--endpoints", &cluster.endpoints(&[1, 2]), "--timeout", "3s"]).output().unwrap();
+    assert!(!put.status.success(), "{}", cluster.log_tails());
+}
+
+#[tokio::test]
+async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
+    let mut cluster = configure_cluster("earlier-cluster", "raft", 3).start_all();
+    let earlier_dir = cluster.dir().join("earlier");
+    let is_connected = |cluster: &Cluster| (0..3).all(|i| cluster.log(i).matches("connected to the peer").count() >= 2);
+    wait_until!(cluster, is_connected(&cluster));
+    (0..3).for_each(|i| cluster.kill(i));
+    copy_dir(&cluster.data_dir(0), &earlier_dir);
+    for i in 0..3 {
+        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+        cluster.clear_log(i);
+        cluster.start(i);
+    }
+    wait_until!(cluster, is_connected(&cluster));
+    cluster.kill(0);
+    restore_dir(&earlier_dir, &cluster.data_dir(0));
+    cluster.start(0);
+    wait_until!(cluster, [1, 2].iter().all(|&i| cluster.log(i).contains("this node's disk was rejected")));
+    write_keys(&cluster, 1, "k", 5).await;
+}
+
 test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild);
 
 async fn check_member_rebuild(strategy: &str) {

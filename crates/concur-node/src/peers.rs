@@ -126,6 +126,11 @@ impl Peers {
         peer_verdicts.stale_disk_reason.as_ref().or_else(|| peer_verdicts.disk_rejections.values().next()).cloned()
     }
 
+    /// See [`PeerVerdicts::has_lost_votes`].
+    pub(crate) fn has_lost_votes(&self) -> bool {
+        lock(&self.peer_verdicts).has_lost_votes()
+    }
+
     /// Whether a peer has reported that this node was removed from all its groups.
     pub(crate) fn is_removed(&self) -> bool {
         lock(&self.peer_verdicts).is_removed

@@ -206,10 +206,14 @@ impl Host {
             (0..=self.resources.threads.len())
                 .for_each(|thread| self.notify_thread(thread, Notice::ConnectedNodes(self.connected_nodes.clone())));
         }
+        let has_lost_votes = has_events && self.resources.peers.has_lost_votes();
         for event in events.drain(..) {
             match event {
                 PeerEvent::Frames(..) if self.log_state.is_stalled => {}
-                PeerEvent::Frames(from, frames) => {
+                PeerEvent::Frames(from, mut frames) => {
+                    if has_lost_votes {
+                        frames.retain(|bytes| !self.could_vote_twice(bytes));
+                    }
                     for bytes in frames {
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
                         match self.groups.get(&group) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use concur_core::{GroupId, Health, wire_struct};
 use concur_peers::{Configuration, DiskReport, Member, StaleDisk};
 use concur_replica::PeerIdentity;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The maximum number of peer messages queued for the driver. Further messages wait in the sockets.
@@ -148,11 +148,25 @@ pub(crate) struct PeerVerdicts {
     pub(crate) stale_disk_reason: Option<String>,
     /// The peers that reject the disk for another reason, with their messages.
     pub(crate) disk_rejections: BTreeMap<u64, String>,
+    /// The peers that have accepted the disk since this node started.
+    pub(crate) accepting_peers: BTreeSet<u64>,
     /// A peer reported that this node was removed.
     pub(crate) is_removed: bool,
 }
 
 impl PeerVerdicts {
+    #[cfg(feature = "serve")]
+    pub(crate) fn record_acceptance(&mut self, peer: u64) {
+        self.disk_rejections.remove(&peer);
+        self.accepting_peers.insert(peer);
+    }
+
+    /// Whether a peer knows that this member has voted with another disk. A peer that first accepted this disk has changed its own data
+    /// directory since, and must not be able to stop a healthy cluster.
+    pub(crate) fn has_lost_votes(&self) -> bool {
+        self.disk_rejections.keys().any(|peer| !self.accepting_peers.contains(peer))
+    }
+
     /// Whether the node must stop exchanging messages, which it does once it learns that its disk is a stale copy, or that it was removed.
     /// Several such nodes could otherwise form a quorum.
     pub(crate) fn must_isolate(&self) -> bool {

@@ -9,7 +9,9 @@ use crate::driver::group::GroupNotice;
 use crate::driver::reports::GroupCondition;
 use crate::ids::member_id;
 use crate::peers::{MembershipReport, Peer};
+use bytes::Bytes;
 use concur_core::GroupId;
+use concur_network::Envelope;
 use concur_peers::{Configuration, OPERATOR_CHANGE_LEVEL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +59,15 @@ impl Host {
     pub(super) fn record_participation(&mut self) {
         self.membership.listings.iter_mut().for_each(|listing| listing.is_bootstrapping = false);
         self.update_peers();
+    }
+
+    /// Whether an envelope belongs to an epoch that lets this member vote with any disk, such as the first. A member that has lost its
+    /// votes drops such envelopes, because several empty disks could otherwise form a quorum. It still follows later epochs to be rebuilt.
+    pub(super) fn could_vote_twice(&self, bytes: &Bytes) -> bool {
+        let Ok(Envelope { group, epoch, .. }) = Envelope::decode(bytes) else { return false };
+        let listing = self.membership.listings.iter().find(|listing| listing.id == group && listing.configuration.epoch == epoch);
+        let own_entry = listing.and_then(|listing| listing.configuration.member_by_name(&self.resources.peers.local_identity().name));
+        own_entry.is_some_and(|member| member.role.votes() && member.incarnation == 0)
     }
 
     /// Queries an unknown peer that connected. If it joined while this node was down, it knows the current membership.

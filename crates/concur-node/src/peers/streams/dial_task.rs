@@ -274,7 +274,7 @@ impl DialTask {
             return Err(format!("expected {} at {}, but another node responded: correct the addresses", peer.name, peer.address));
         }
         let peer_info = self.shared.admit(&hello, Side::Acceptor).await.map_err(|rejection| rejection.reason)?;
-        lock(&self.shared.peer_verdicts).disk_rejections.remove(&peer.node_id);
+        lock(&self.shared.peer_verdicts).record_acceptance(peer.node_id);
         let _ = self.shared.inbox.send(PeerEvent::Hello(peer.node_id, peer_info)).await;
         Ok(hello)
     }

@@ -341,7 +341,8 @@ fn check_disk(hello: &Hello, peer: &Peer, memberships: &[&Member], disk_record: 
             RejectionKind::ReplacedDisk,
             format!(
                 "{0} has another disk than the one it voted with, so its earlier votes are lost: start it with its original data directory, or \
-                rebuild it from its peers with `concur member replace {0}`",
+                rebuild it from its peers with `concur member replace {0}`. If the members that have their data are no quorum, run \
+                `concur recover` on one of them",
                 peer.name
             ),
         );
