@@ -33,7 +33,8 @@ pub enum NodeError {
     /// The data directory was written with different members, strategies or voters.
     #[error(
         "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description are invalid under \
-        another. Correct the configuration, or start with an empty data directory",
+        another. Start with the original configuration, and change the running cluster with `concur member` or `concur strategy switch`. \
+        A new cluster needs empty data directories",
         path.display()
     )]
     OtherSystem {
