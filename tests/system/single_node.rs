@@ -58,7 +58,7 @@ fn data_directory_rejects_a_second_process_and_another_strategy() {
     assert_fails_with(&second_process, 1, &["in use by another concur process"]);
     cluster.kill(0);
     for strategy in concur::strategies().iter().filter(|s| s.traits.name != concur::strategies()[0].traits.name) {
-        cluster.command(0).args(["--strategy", strategy.traits.name]).assert_fails_with(3, &["C061", "strategy", "empty data directory"]);
+        cluster.command(0).args(["--strategy", strategy.traits.name]).assert_fails_with(3, &["C061", "strategy", "original configuration"]);
     }
 }
 
