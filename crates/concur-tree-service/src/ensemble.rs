@@ -45,6 +45,19 @@ impl Ensemble {
         Self { servers: members.iter().map(server).collect(), has_stable_ids }
     }
 
+    /// Records the addresses that a `reconfig` request states for a new server, or for one that `concur member add` has added.
+    pub(crate) fn learn_addresses(&mut self, spec: &ServerSpec) {
+        match self.servers.values_mut().find(|server| server.id == spec.id) {
+            None => drop(self.servers.insert(spec.id.to_string(), server_of(spec))),
+            Some(server) if is_derived(server, spec) => {
+                let requested = server_of(spec);
+                server.quorum_address = requested.quorum_address;
+                server.client_address = server.client_address.take().or(requested.client_address);
+            }
+            Some(_) => {}
+        }
+    }
+
     /// The `server.N=…` lines. They are empty if a member has no peer address.
     pub(crate) fn text(&self, configuration: &Configuration) -> String {
         let entry = |member: &Member| Some((self.servers.get(&member.name).filter(|_| !member.peer.is_empty())?, member.role));
@@ -65,7 +78,17 @@ pub(crate) fn with_version(lines: String, epoch: u64) -> String {
     if lines.is_empty() { lines } else { format!("{lines}\nversion={epoch:x}") }
 }
 
-pub(crate) fn server_of(spec: &ServerSpec) -> EnsembleServer {
+/// Whether `spec` agrees with the server's host, peer port and, if it is known, election port.
+pub(crate) fn has_quorum_address(server: &EnsembleServer, spec: &ServerSpec) -> bool {
+    server.quorum_address == server_of(spec).quorum_address || is_derived(server, spec)
+}
+
+/// Whether the server's entry was derived from the peer address in `spec`. Such an entry repeats the peer port as its election port.
+fn is_derived(server: &EnsembleServer, spec: &ServerSpec) -> bool {
+    server.quorum_address == format!("{}:{1}:{1}", spec.host, spec.peer_port)
+}
+
+fn server_of(spec: &ServerSpec) -> EnsembleServer {
     let ServerSpec { id, host, peer_port, election_port, client_host, client_port, .. } = spec;
     let client_address = client_port.map(|port| format!("{}:{port}", client_host.as_deref().unwrap_or("0.0.0.0")));
     EnsembleServer { id: *id, quorum_address: format!("{host}:{peer_port}:{election_port}"), client_address }

@@ -3,14 +3,14 @@
 //! A request is atomic, and a group changes one member at a time. So a request may add, remove or replace one server, or change one role.
 //! The primary namespace follows if it has the same members, because a node starts and stops with it.
 
-use crate::ensemble::{Ensemble, server_of, with_version};
+use crate::ensemble::{Ensemble, has_quorum_address, with_version};
 use crate::handle::TreeHandle;
 use concur_core::Wire;
 use concur_node::GroupEntry;
 use concur_node::handle::ReconfigureError;
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
 use concur_tree::Command;
-use concur_zookeeper::{ReconfigError, Reconfiguration, ServerSpec};
+use concur_zookeeper::{ReconfigError, Reconfiguration};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,13 +38,13 @@ impl ReconfigJob {
         }
         let change =
             plan(&self.request, &self.ensemble, &self.configuration).map_err(|reason| refuse(ReconfigError::BadArguments, &reason))?;
-        let Some(change) = change else { return Ok(()) };
-        let configuration = self.tree.handle().reconfigure(change, self.timeout).await.map_err(|error| refuse(error_of(&error), &error))?;
-
-        let is_new = |spec: &&ServerSpec| self.ensemble.servers.values().all(|server| server.id != spec.id);
-        let added: Vec<_> = self.request.joining.iter().filter(is_new).map(|spec| (spec.id.to_string(), server_of(spec))).collect();
         let previous_ensemble = self.ensemble.clone();
-        self.ensemble.servers.extend(added);
+        self.request.joining.iter().for_each(|spec| self.ensemble.learn_addresses(spec));
+        let configuration = match change {
+            Some(change) => self.tree.handle().reconfigure(change, self.timeout).await.map_err(|error| refuse(error_of(&error), &error))?,
+            None if self.ensemble == previous_ensemble => return Ok(()),
+            None => Configuration::clone(&self.configuration),
+        };
         // The leader publishes the next version without knowing the request's addresses. This one follows it.
         let epoch = (self.published_epoch + 1).max(configuration.epoch.0) + 1;
         let command = Command::PublishEnsemble { epoch, text: with_version(self.ensemble.text(&configuration), epoch) };
@@ -83,7 +83,6 @@ fn plan(request: &Reconfiguration, ensemble: &Ensemble, configuration: &Configur
     let mut changes: Vec<_> =
         members.clone().filter(|(_, server)| is_leaving(server.id)).map(|(member, _)| Change::Remove { id: member.id }).collect();
     for spec in &request.joining {
-        let requested = server_of(spec);
         let Some((member, server)) = members.clone().find(|(_, server)| server.id == spec.id) else {
             let uses_tls = configuration.members.iter().any(|member| concur_tls::is_tls(&member.peer));
             let peer = format!("{}{}:{}", if uses_tls { concur_tls::HTTPS } else { "" }, spec.host, spec.peer_port);
@@ -95,7 +94,7 @@ fn plan(request: &Reconfiguration, ensemble: &Ensemble, configuration: &Configur
         };
         let has_other_client =
             server.client_address.as_ref().zip(spec.client_port).is_some_and(|(address, port)| !address.ends_with(&format!(":{port}")));
-        if requested.quorum_address != server.quorum_address || has_other_client {
+        if !has_quorum_address(server, spec) || has_other_client {
             return Err(format!("it changes an address of server {}; remove the server, and add it again", spec.id));
         }
         match (member.role == Role::Observer, spec.is_observer) {
@@ -133,6 +132,7 @@ mod tests {
     use super::*;
     use crate::ensemble::tests::ensemble_of;
     use concur_core::ReplicaId;
+    use concur_zookeeper::ServerSpec;
 
     const SERVERS: [&str; 3] = ["server.1=a:1:2;3", "server.2=b:1:2;3", "server.3=c:1:2:observer;3"];
 
@@ -149,6 +149,17 @@ mod tests {
         assert_eq!(plan_of(&["server.4=d:1:2:observer"], &[9], false), Ok(Some(Change::Add { newcomer: newcomer.clone(), votes: false })));
         assert_eq!(plan_of(&["server.4=d:1:2"], &[2], false), Ok(Some(Change::Replace { id: ReplicaId(1), newcomer })));
         assert_eq!(plan_of(&["server.2=b:1:2:observer"], &[], false), Ok(Some(Change::Demote { id: ReplicaId(1) })));
+    }
+
+    #[test]
+    fn request_supplies_the_addresses_of_a_server_that_was_added_natively() {
+        let (mut ensemble, configuration) = ensemble_of(&["server.1=a:1:2;a:3", "server.4=d:1:1"]);
+        let request = |line| Reconfiguration { joining: vec![ServerSpec::parse(line).unwrap()], leaving: vec![], replaces_all: false };
+        assert!(plan(&request("server.4=d:7:2;d:3"), &ensemble, &configuration).is_err());
+        let request = request("server.4=d:1:2;d:3");
+        assert_eq!(plan(&request, &ensemble, &configuration), Ok(None));
+        ensemble.learn_addresses(&request.joining[0]);
+        assert_eq!(ensemble.text(&configuration), "server.1=a:1:2:participant;a:3\nserver.4=d:1:2:participant;d:3");
     }
 
     #[test]
