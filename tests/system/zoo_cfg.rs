@@ -145,6 +145,17 @@ fn ensemble_admits_its_observer_and_can_be_administered() {
 }
 
 #[test]
+fn status_names_an_endpoint_of_another_ensemble() {
+    let config: String = [1, 2, 3].map(|id| format!("server.{id}={}:{}\n", free_address(), port_of(&free_address()))).concat();
+    let (minority, mut standalone) = (Server::start(1, &config, free_address()), Server::start(2, "", free_address()));
+    standalone.process.wait_until_ready();
+    let endpoints = format!("{},{}", minority.native_address, standalone.native_address);
+    let warning = format!("{} is not a member of the cluster that is shown", standalone.native_address);
+    let status_errors = || String::from_utf8(concur().args(["status", "--endpoints", &endpoints]).output().unwrap().stderr).unwrap();
+    wait_for(status_errors, || status_errors().contains(&warning).then_some(()));
+}
+
+#[test]
 #[ignore = "takes seconds of CPU time; `cargo xtask full zookeeper` runs it"]
 fn zookeeper_demo_passes_its_checks() {
     // A demo removes the stale directories of other demos, which another test examines.

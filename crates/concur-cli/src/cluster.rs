@@ -324,6 +324,9 @@ async fn fill_missing_addresses(connect_args: &ConnectArgs, members: &mut [pb::M
         let id = fetch_etcd_status(&connection).await.ok().and_then(|status| status.header).map(|header| header.member_id);
         if let Some(member) = members.iter_mut().find(|member| Some(member.id) == id) {
             member.client_ur_ls = vec![endpoint];
+        } else if id.is_some() {
+            let message = format!("{endpoint} is not a member of the cluster that is shown; pass it alone in --endpoints to see its own");
+            print_message(MessageKind::Warning, &message);
         }
     }
 }

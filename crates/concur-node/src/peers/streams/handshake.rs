@@ -291,7 +291,8 @@ fn check_hello<'p>(identity: &LocalIdentity, hello: &Hello, peer: Option<&'p Pee
     let reject = |kind, reason| Err(HelloRejection { kind, reason });
     if hello.cluster != identity.link_cluster_id {
         let reason = format!(
-            "the node at {:?} belongs to a different cluster from {}: their member lists or tokens differ; correct the list",
+            "the node at {:?} belongs to a different cluster from {}: their member lists or tokens differ; correct the list. \
+             If one of them lost its disk and was started without joining, move its new data directory away and start it to join",
             stated_address(hello),
             identity.name
         );
