@@ -103,15 +103,12 @@ async fn campaign(waiter: &Waiter, request: pb::CampaignRequest) -> Result<pb::C
     let enqueue_txn = Txn {
         compare: vec![create_revision_equals(key.clone(), Revision(0))],
         success: vec![put_op(&key, request.value.clone(), lease)],
-        failure: vec![Op::Range(key_query(&key))],
+        failure: vec![Op::Range(key_query(&key)), put_op(&key, request.value, lease)],
     };
     let (replies, is_new, header) = waiter.execute_txn(enqueue_txn).await?;
     let own_key = first_result(replies.first());
     let create_revision = if is_new { Revision(header.revision) } else { own_key.ok_or_else(unexpected_reply)?.create_revision };
-    let guard = waiter.guard_key(key.clone(), create_revision);
-    if own_key.is_some_and(|own_key| own_key.value != request.value) {
-        proclaim(waiter, key.clone(), create_revision, request.value, lease).await?;
-    }
+    let guard = waiter.guard_key(key.clone(), Revision(header.revision));
     waiter.wait_for_predecessors(&queue, create_revision).await?;
     guard.disarm();
     let leader = pb::LeaderKey { name: request.name, key, rev: create_revision.0, lease: lease.0 };

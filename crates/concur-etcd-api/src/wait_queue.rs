@@ -6,6 +6,9 @@
 //!
 //! Each waiter owns a key in the queue. If the wait fails or the client disconnects, the key's [`KeyGuard`] deletes it on drop. There is no
 //! background task: the call's own future reads the watch stream, so both end together.
+//!
+//! A retry with the same lease uses the same key, and may overtake that deletion. So every call rewrites the key, and a guard deletes only
+//! the revision that its own call wrote. Otherwise a late deletion would release a lock that the retry has acquired.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -51,8 +54,8 @@ pub(super) struct Waiter {
 /// Deletes a key from the queue on drop, unless it is disarmed.
 pub(super) struct KeyGuard {
     waiter: Waiter,
-    pub(super) key: Bytes,
-    pub(super) create_revision: Revision,
+    key: Bytes,
+    mod_revision: Revision,
     is_disarmed: bool,
 }
 
@@ -65,8 +68,8 @@ impl KeyGuard {
 impl Drop for KeyGuard {
     fn drop(&mut self) {
         if let (false, Ok(runtime)) = (self.is_disarmed, tokio::runtime::Handle::try_current()) {
-            let (waiter, key, create_revision) = (self.waiter.clone(), self.key.clone(), self.create_revision);
-            runtime.spawn(async move { waiter.leave_queue(key, create_revision).await });
+            let (waiter, key, mod_revision) = (self.waiter.clone(), self.key.clone(), self.mod_revision);
+            runtime.spawn(async move { waiter.leave_queue(key, mod_revision).await });
         }
     }
 }
@@ -179,19 +182,17 @@ impl Waiter {
         open_watch(&self.etcd, spec).await
     }
 
-    /// Creates the guard for a key that this call has put.
-    pub(super) fn guard_key(&self, key: Bytes, create_revision: Revision) -> KeyGuard {
-        KeyGuard { waiter: self.clone(), key, create_revision, is_disarmed: false }
+    /// Creates the guard for a key that this call has put at `mod_revision`.
+    pub(super) fn guard_key(&self, key: Bytes, mod_revision: Revision) -> KeyGuard {
+        KeyGuard { waiter: self.clone(), key, mod_revision, is_disarmed: false }
     }
 
-    /// Deletes the key, unless it has been recreated since.
-    async fn leave_queue(mut self, key: Bytes, create_revision: Revision) {
+    /// Deletes the key, unless a later call has rewritten it.
+    async fn leave_queue(mut self, key: Bytes, mod_revision: Revision) {
         self.deadline = None;
         let delete = Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() });
-        if let Err(status) = self
-            .execute_txn(Txn { compare: vec![create_revision_equals(key, create_revision)], success: vec![delete], failure: vec![] })
-            .await
-        {
+        let is_unchanged = Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target: Target::Mod(mod_revision) };
+        if let Err(status) = self.execute_txn(Txn { compare: vec![is_unchanged], success: vec![delete], failure: vec![] }).await {
             tracing::debug!(%status, "cannot leave the wait queue; the key will be deleted with its lease");
         }
     }

@@ -114,6 +114,42 @@ async fn cancelled_waiter_leaves_the_queue() {
 }
 
 #[tokio::test]
+async fn cancelled_call_leaves_the_key_of_its_retry() {
+    for is_election in [false, true] {
+        let node = TestNode::start().await;
+        let channel = node.channel().await;
+        for id in [1, 2, 3] {
+            grant_lease(&node, id).await;
+        }
+        let acquire = |lease| {
+            let (channel, campaign) = (channel.clone(), epb::CampaignRequest { name: "m".into(), lease, value: "v".into() });
+            tokio::spawn(async move {
+                match is_election {
+                    true => ElectionClient::new(channel).campaign(campaign).await.map(drop),
+                    false => LockClient::new(channel).lock(lock_request("m", lease)).await.map(drop),
+                }
+            })
+        };
+        acquire(1).await.unwrap().expect("the lock is acquired");
+        let first_call = acquire(2);
+        wait_for_key_count(&node, "m/", 2).await;
+        let retry = acquire(2);
+        let (mut kv, range) = (KvClient::new(channel.clone()), pb::RangeRequest { key: "m/2".into(), ..Default::default() });
+        let poll_version = async { while kv.range(range.clone()).await.unwrap().into_inner().kvs[0].version < 2 {} };
+        timeout(TIMEOUT, poll_version).await.expect("the retry rewrites the key");
+        first_call.abort();
+        // The cleanup of a call that is cancelled later follows that of the first.
+        let later_call = acquire(3);
+        wait_for_key_count(&node, "m/3", 1).await;
+        later_call.abort();
+        wait_for_key_count(&node, "m/3", 0).await;
+        LockClient::new(channel.clone()).unlock(UnlockRequest { key: "m/1".into() }).await.expect("the lock is released");
+        timeout(TIMEOUT, retry).await.expect("the call completes in time").unwrap().expect("the retry acquires the lock");
+        assert_eq!(list_keys(&node, "m/").await, ["m/2"]);
+    }
+}
+
+#[tokio::test]
 async fn waiter_whose_key_is_gone_does_not_get_the_lock() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
