@@ -291,7 +291,8 @@ fn scan_tail<D: Disk>(reader: &mut FrameReader<'_, D>, end: u64, limit: u64, run
             tail_scan.frame_count += 1;
             tail_scan.attested_position = tail_scan.attested_position.max(frame.synced_through);
         }
-        position += frame.disk_bytes();
+        // The body is scanned too: once the new run overwrites this header, a frame inside it would become visible.
+        position += BLOCK_BYTES as u64;
     }
     Ok(tail_scan)
 }

@@ -508,6 +508,16 @@ fn forged_disk(segment: u64, run: u64, synced_through: u64) -> MemDisk {
 }
 
 #[test]
+fn new_run_exceeds_that_of_a_frame_nested_in_the_torn_tail() {
+    let (mut disk, mut tail, seed) = (forged_disk(0, 1, 0), vec![0; 3 * BLOCK_BYTES], ChecksumSeed::new(options().salt, 0));
+    let block_bytes = BLOCK_BYTES as u64;
+    FrameHeader::encode(&mut tail[2 * BLOCK_BYTES..][..FRAME_HEADER_BYTES], seed, 3 * block_bytes, 9, 0, 0);
+    FrameHeader::encode(&mut tail[BLOCK_BYTES..], seed, 2 * block_bytes, 1, 0, 0);
+    disk.write(0, block_bytes, &tail).expect("the write succeeds");
+    assert_eq!(open(disk).0.run_number(), 10);
+}
+
+#[test]
 fn invalid_numbers_with_a_valid_checksum_are_damage() {
     assert_eq!(open(forged_disk(3, 5, 3 * SEGMENT_BYTES)).0.run_number(), 6);
     for segment in [0x0031_0000_0000_0002, u64::MAX / SEGMENT_BYTES] {
