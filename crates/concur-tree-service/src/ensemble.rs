@@ -45,7 +45,7 @@ impl Ensemble {
         Self { servers: members.iter().map(server).collect(), has_stable_ids }
     }
 
-    /// Records the addresses that a `reconfig` request states for a new server, or for one that `concur member add` has added.
+    /// Records a server's addresses from a `reconfig` request, if the server is new or only its peer address is known.
     pub(crate) fn learn_addresses(&mut self, spec: &ServerSpec) {
         match self.servers.values_mut().find(|server| server.id == spec.id) {
             None => drop(self.servers.insert(spec.id.to_string(), server_of(spec))),
