@@ -23,6 +23,7 @@ mod directory;
 mod docs_tests;
 mod etcd;
 mod exit;
+mod flag_sources;
 mod import;
 mod kv;
 mod lab;

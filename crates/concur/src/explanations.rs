@@ -78,8 +78,9 @@ const EXPLANATIONS: &[Explanation] = &[
     ),
     entry(
         "C014",
-        "unknown region",
-        "Every region needs a `[regions.NAME]` table, even an empty one, so that a misspelt name is not treated as a new region.",
+        "unknown or ambiguous region",
+        "A region that the catalog lacks needs a `[regions.NAME]` table, even an empty one, so that a misspelt name is not treated as a \
+         new region. So does a name that could mean places in different countries.",
     ),
     entry(
         "C015",
@@ -101,6 +102,11 @@ const EXPLANATIONS: &[Explanation] = &[
         "C018",
         "unknown or duplicate preferred leader",
         "`lead` lists regions and members by name, in order of preference. Each name must exist and may appear only once.",
+    ),
+    entry(
+        "C019",
+        "jurisdiction inferred from a part of a region's name",
+        "The catalog knows only a part of the name. Providers use the same IDs for different places, so the rest may name another country.",
     ),
     entry(
         "C020",

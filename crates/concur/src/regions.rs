@@ -38,18 +38,24 @@ pub fn all() -> &'static [CloudRegion] {
 
 /// Finds a region by its ID, its city or its name in the provider's console, ignoring case, accents and separators. If several providers
 /// have a region in a city, AWS is preferred, then Google Cloud, unless a prefix such as `azure:` selects the provider.
+///
+/// An [ambiguous](ambiguity) name finds nothing.
 pub fn find(name: &str) -> Option<&'static CloudRegion> {
-    let name = normalize(name);
-    let strip_provider_prefix = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
-    let (name, provider) = PROVIDER_PREFIXES.iter().find_map(strip_provider_prefix).unwrap_or((&name, None));
-    let lookup = |name: &str| lookup(name.trim_matches('-'), provider);
-    lookup(name).or_else(|| {
-        // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
-        let (before, rest) = name.split_once('(')?;
-        let (inside, after) = rest.split_once(')')?;
-        let id = |name: &str| lookup(name).filter(|region| strip_separators(region.id) == strip_separators(name));
-        id(before).or_else(|| id(after)).or_else(|| lookup(inside))
-    })
+    NameMatch::of(name).filter(|found| found.other_meaning().is_none()).map(|found| found.region)
+}
+
+/// Explains why a name could mean regions in different countries, as `eu-west-1 (London)` does. Returns `None` for any other name.
+pub fn ambiguity(name: &str) -> Option<String> {
+    let found = NameMatch::of(name)?;
+    Some(format!("`{name}` is ambiguous: it could be {}, or {}", found.region, found.other_meaning()?))
+}
+
+/// The first word that [`find`] ignores in a name, although it could be a place that the catalog lacks.
+pub(crate) fn ignored_word(name: &str) -> Option<String> {
+    let found = NameMatch::of(name)?;
+    let known_words: Vec<_> = found.label_phrases().filter(|phrase| !countries_of(&phrase.concat()).is_empty()).flatten().collect();
+    let is_known = |word: &&String| known_words.contains(word) || AREA_WORDS.contains(&word.as_str()) || *word == found.region.provider;
+    found.label.iter().find(|word| !is_known(word)).cloned()
 }
 
 /// Returns the catalog name closest to a misspelt name, if one is close enough.
@@ -69,7 +75,7 @@ impl CloudRegion {
         names.into_iter().filter(|name| self.is_in(name)).map(str::to_lowercase).collect()
     }
 
-    /// Returns whether the region is in a jurisdiction: `EU_COUNTRIES`, `EEA`, or a country code.
+    /// Returns whether the region is in a jurisdiction: `EU`, `EEA`, or a country code.
     pub fn is_in(&self, jurisdiction: &str) -> bool {
         match jurisdiction.to_ascii_uppercase().as_str() {
             "EU" => EU_COUNTRIES.contains(&self.country),
@@ -91,6 +97,14 @@ impl CloudRegion {
     }
 }
 
+/// Describes the region, as in `aws eu-west-1 (ireland, IE)`.
+impl std::fmt::Display for CloudRegion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let place = self.aliases.first().map(|alias| format!("{alias}, ")).unwrap_or_default();
+        write!(f, "{} {} ({place}{})", self.provider, self.id, self.country)
+    }
+}
+
 const EU_COUNTRIES: [&str; 27] = [
     "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV", "MT", "NL", "PL",
     "PT", "RO", "SE", "SI", "SK",
@@ -98,6 +112,26 @@ const EU_COUNTRIES: [&str; 27] = [
 
 const PROVIDER_PREFIXES: [(&str, &str); 5] =
     [("aws-", "aws"), ("gcp-", "gcp"), ("google-cloud-", "gcp"), ("google-", "gcp"), ("azure-", "azure")];
+
+/// Providers reuse each other's IDs for other places: Alibaba Cloud's `eu-west-1` is London.
+const PROVIDERS: [&str; 11] = ["alibaba", "alicloud", "aliyun", "aws", "azure", "gcp", "huawei", "ibm", "oci", "oracle", "tencent"];
+
+/// Names of countries that are not aliases in the catalog.
+const COUNTRY_NAMES: [(&str, &[&str]); 6] = [
+    ("CA", &["canada"]),
+    ("CH", &["switzerland"]),
+    ("DE", &["germany"]),
+    ("FR", &["france"]),
+    ("GB", &["uk", "gb", "unitedkingdom", "britain", "england", "northernireland"]),
+    ("US", &["us", "usa", "unitedstates"]),
+];
+
+/// The words with which the providers' consoles group their regions.
+const AREA_WORDS: [&str; 13] =
+    ["africa", "america", "asia", "central", "china", "east", "eu", "europe", "middle", "north", "pacific", "south", "west"];
+
+/// The number of words in the longest name of the catalog.
+const NAME_WORDS_MAX: usize = 4;
 
 static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
     let region = |line: &'static str| {
@@ -119,14 +153,66 @@ static REGIONS_BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = L
     index
 });
 
-fn lookup(name: &str, provider: Option<&str>) -> Option<&'static CloudRegion> {
-    let mut regions = REGIONS_BY_NAME
-        .get(&strip_separators(name))?
-        .iter()
-        .copied()
-        .filter(|region| provider.is_none_or(|provider| region.provider == provider));
-    // AWS's `us-east-1` and Google Cloud's `us-east1` differ only in a separator.
-    regions.clone().find(|region| region.id == name).or_else(|| regions.next())
+/// The region that a part of a name matches, and the rest of the name.
+struct NameMatch {
+    region: &'static CloudRegion,
+    /// A region in another country that matches equally well.
+    rival: Option<&'static CloudRegion>,
+    /// Whether the part is an ID, which means a place only together with its provider.
+    is_id: bool,
+    /// The other words, such as `ireland` in `eu-west-1 (Ireland)`.
+    label: Vec<String>,
+}
+
+impl NameMatch {
+    fn of(name: &str) -> Option<Self> {
+        let name = normalize(name);
+        let strip_provider_prefix = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
+        let (name, provider) = PROVIDER_PREFIXES.iter().find_map(strip_provider_prefix).unwrap_or((&name, None));
+        let lookup = |part: &str, rest: &[&str]| Self::of_part(part.trim_matches('-'), provider, rest);
+        lookup(name, &[]).or_else(|| {
+            // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
+            let (before, rest) = name.split_once('(')?;
+            let (inside, after) = rest.split_once(')')?;
+            let mut outer_matches = [lookup(before, &[inside, after]), lookup(after, &[before, inside])].into_iter().flatten();
+            outer_matches.find(|found| found.is_id).or_else(|| lookup(inside, &[before, after]))
+        })
+    }
+
+    fn of_part(part: &str, provider: Option<&str>, rest: &[&str]) -> Option<Self> {
+        let key = strip_separators(part);
+        let mut regions = REGIONS_BY_NAME.get(&key)?.iter().copied().filter(|region| provider.is_none_or(|name| region.provider == name));
+        // AWS's `me-central-1` and Google Cloud's `me-central1` differ only in a separator.
+        let exact = regions.clone().find(|region| region.id == part);
+        let region = exact.or_else(|| regions.next())?;
+        let rival = regions.find(|other| exact.is_none() && other.country != region.country);
+        let words = rest.iter().flat_map(|text| text.split(|character: char| !character.is_alphanumeric())).filter(|word| !word.is_empty());
+        Some(Self { region, rival, is_id: strip_separators(region.id) == key, label: words.map(str::to_owned).collect() })
+    }
+
+    fn label_phrases(&self) -> impl Iterator<Item = &[String]> {
+        (1..=NAME_WORDS_MAX).flat_map(|length| self.label.windows(length))
+    }
+
+    fn other_meaning(&self) -> Option<String> {
+        let mut is_country_confirmed = false;
+        for phrase in self.label_phrases() {
+            match &countries_of(&phrase.concat())[..] {
+                [] => {}
+                countries if countries.contains(&self.region.country) => is_country_confirmed = true,
+                [country, ..] => return Some(format!("{} ({country})", phrase.join("-"))),
+            }
+        }
+        let is_other_provider = |word: &&String| self.is_id && PROVIDERS.contains(&word.as_str()) && *word != self.region.provider;
+        let other_provider = self.label.iter().find(is_other_provider).map(|provider| format!("a region of {provider}"));
+        other_provider.or(self.rival.map(CloudRegion::to_string)).filter(|_| !is_country_confirmed)
+    }
+}
+
+/// The countries of the places with this name, which has no separators.
+fn countries_of(name: &str) -> Vec<&'static str> {
+    let by_region = REGIONS_BY_NAME.get(name).into_iter().flatten().map(|region| region.country);
+    by_region.chain(COUNTRY_NAMES.iter().filter(|(_, names)| names.contains(&name)).map(|(country, _)| *country)).collect()
 }
 
 /// Lowercases `name`, removes accents and joins its words with `-`.
@@ -183,6 +269,19 @@ mod tests {
         for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a"] {
             assert_eq!(find(name), None, "{name}");
         }
+    }
+
+    #[test]
+    fn names_of_two_countries_are_ambiguous() {
+        let with_id =
+            ["eu-west-1 (London)", "Alibaba London (eu-west-1)", "(United Kingdom) eu-west-1", "eu-west-1 (Aliyun)", "mecentral1"];
+        for name in with_id.into_iter().chain(["US East (Dublin)", "Texas (Paris)", "West Europe (Zürich)", "eu-west-1 (eu-west-2)"]) {
+            assert!(find(name).is_none() && ambiguity(name).is_some(), "{name}");
+        }
+        for name in ["EU (London)", "eu-west-1 (AWS)", "Canada West (Calgary)", "us-east-1 (N. Virginia)", "(Asia Pacific) East Asia"] {
+            assert!(find(name).is_some() && ambiguity(name).is_none() && ignored_word(name).is_none(), "{name}");
+        }
+        assert_eq!(canonical_name("Alibaba Frankfurt (eu-central-1)"), "eu-central-1");
     }
 
     #[test]

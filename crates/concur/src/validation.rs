@@ -213,11 +213,19 @@ fn check_regions(system: &System, findings: &mut Vec<Finding>) {
         }
         let known_regions = system.regions.keys().map(String::as_str);
         let suggestion = closest_match(&member.region, known_regions).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-        let what = format!("{} is in region `{}`, which has no `[regions]` table{suggestion}", member.name, member.region);
+        let what = match crate::regions::ambiguity(&member.region) {
+            Some(ambiguity) => format!("{}'s region {ambiguity}", member.name),
+            None => format!("{} is in region `{}`, which has no `[regions]` table{suggestion}", member.name, member.region),
+        };
         let why = "the jurisdiction and the round trips of an unknown region cannot be checked";
-        let fix = format!("add `[regions.{}]`, or correct the name", member.region);
+        let fix = format!("add `{}`, or correct the name", region_table_header(&member.region));
         findings.push(Finding::error("C014", format!("members[{i}].region"), what, why, fix));
     }
+}
+
+fn region_table_header(region: &str) -> String {
+    let is_bare_key = region.chars().all(|character| character.is_ascii_alphanumeric() || "-_".contains(character));
+    if is_bare_key { format!("[regions.{region}]") } else { format!("[regions.{region:?}]") }
 }
 
 fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
@@ -647,6 +655,13 @@ fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: 
         let why = "every voter has a full copy of the data";
         let fix = format!("list only members in {} under `members`", namespace.jurisdiction);
         findings.push(Finding::error("C031", field, what, why, fix));
+    } else if system.configured_jurisdiction(&member.region).is_none()
+        && let Some((region, word)) = crate::regions::find(&member.region).zip(crate::regions::ignored_word(&member.region))
+    {
+        let what = format!("{}'s region `{}` is taken for {region}, and `{word}` is ignored", member.name, member.region);
+        let why = format!("the data of `{}` must stay in {}", namespace.name, namespace.jurisdiction);
+        let fix = format!("state its `jurisdiction` under `{}`", region_table_header(&member.region));
+        findings.push(Finding::warning("C019", field, what, why, fix));
     }
 }
 

@@ -59,3 +59,21 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     fleet.cluster.wait_for("n2 to get the data", || contains_mark(&fleet.cluster.data_dir(2)).then_some(()));
     assert!(!fleet.retry("members -n patients").contains("warning"));
 }
+
+#[test]
+fn ambiguous_names_and_leftover_variables_change_nothing() {
+    let fleet = Fleet::start("ambiguity", 3, [0, 1, 2]);
+    fleet.retry("namespace create orders");
+    fleet.command("region add mecentral1").assert_fails_with(3, &["ambiguous", "AE", "QA"]);
+    fleet.command("region add london").env("CONCUR_JURISDICTION", "eu").assert_fails_with(64, &["CONCUR_JURISDICTION", "GB"]);
+    let note = fleet.assert_success(&mut fleet.command("region add eu-west-1")).stderr;
+    assert!(concur_testkit::text(&note).contains("aws eu-west-1 (ireland, IE)"));
+    assert_eq!(fleet.json("region add eu-west-1 --jurisdiction uk")["jurisdictions"], serde_json::json!(["uk"]));
+
+    for change in ["set orders --share 2", "move orders --jurisdiction uk"] {
+        fleet.command(&format!("namespace {change}")).env("CONCUR_REPLICAS", "1").assert_fails_with(64, &["CONCUR_REPLICAS"]);
+    }
+    fleet.assert_success(fleet.command("namespace set orders --share 2").env("CONCUR_REPLICAS", "3"));
+    fleet.assert_success(fleet.command("namespace set orders").env("CONCUR_SHARE", "3"));
+    assert_eq!(fleet.voters("orders").len(), 3);
+}

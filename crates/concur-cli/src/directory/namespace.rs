@@ -4,6 +4,7 @@ use super::evidence::{findings, join};
 use super::{DirectorySession, ListArgs, Progress, ProgressArgs, admin_failure, or_dash, scrub_obstacle, with_delays};
 use crate::connection::{block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::flag_sources::FlagSources;
 use crate::output::Table;
 use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
@@ -13,6 +14,7 @@ use concur_client::directory::{
 };
 use concur_core::Freshness;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// Create, list, change and remove the namespaces of a running cluster
 #[derive(Debug, Subcommand)]
@@ -60,6 +62,8 @@ pub(crate) struct DescribeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
+    #[command(flatten)]
+    sources: FlagSources,
     /// Name of the namespace
     name: String,
     #[command(flatten)]
@@ -74,6 +78,8 @@ pub(crate) struct SetArgs {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("destination").args(["regions", "jurisdiction"]).required(true))]
 pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    sources: FlagSources,
     /// Name of the namespace
     name: String,
     #[command(flatten)]
@@ -246,12 +252,13 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
 
 impl SetArgs {
     async fn run(self) -> CliResult {
-        let Self { name, spec, any_region, progress } = self;
+        let Self { sources, name, spec, any_region, progress } = self;
         let session = progress.request.open().await?;
         let view = session.list().await?;
         let current = require_namespace(&view, &name)?;
         let mut update = spec.into_update(&current.spec.placement, current.voters.len());
         update.regions = update.regions.or(any_region.then_some(RegionRule::Anywhere));
+        reject_inherited_changes(&sources, &update, current)?;
         if update == NamespaceUpdate::default() {
             return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
         }
@@ -261,11 +268,12 @@ impl SetArgs {
 
 impl MoveArgs {
     async fn run(self) -> CliResult {
-        let Self { name, spec, progress } = self;
+        let Self { sources, name, spec, progress } = self;
         let session = progress.request.open().await?;
         let view = session.list().await?;
         let current = require_namespace(&view, &name)?;
         let mut update = spec.into_update(&current.spec.placement, current.voters.len());
+        reject_inherited_changes(&sources, &update, current)?;
         if current.spec.placement == Placement::Pinned && update.placement.is_none() && update.members.is_none() {
             print_message(
                 MessageKind::Note,
@@ -281,6 +289,42 @@ impl MoveArgs {
             findings.for_each(|finding| print_message(MessageKind::Warning, &format!("{name}: {}", finding.text)));
         }
         Ok(())
+    }
+}
+
+/// Fails if the command line asks for one change and a variable adds another. The variable is probably left over from another command.
+fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, current: &NamespaceView) -> CliResult {
+    let (spec, new, old) = (&current.spec, &update.settings, &current.spec.settings);
+    let plan = |placement: &Placement| match *placement {
+        Placement::Planned { replicas, survive } => Some((replicas, survive)),
+        _ => None,
+    };
+    let (new_plan, old_plan) = (update.placement.as_ref().and_then(plan).unzip(), plan(&spec.placement).unzip());
+    let as_set = |names: &Option<Vec<String>>| BTreeSet::from_iter(names.iter().flatten().cloned());
+    let changes_rule = update.regions.as_ref() != Some(&spec.regions);
+    let changes = [
+        ("replicas", new_plan.0 != old_plan.0),
+        ("survive", new_plan.1 != old_plan.1),
+        ("members", spec.placement != Placement::Pinned || as_set(&update.members) != current.voters.iter().cloned().collect()),
+        ("regions", changes_rule),
+        ("jurisdiction", changes_rule),
+        ("any_region", changes_rule && update.regions == Some(RegionRule::Anywhere)),
+        ("observers", as_set(&update.observers) != spec.observers.clone().unwrap_or_else(|| current.learners.iter().cloned().collect())),
+        ("lead", new.lead != old.lead),
+        ("quota", new.quota_bytes != old.quota_bytes),
+        ("share", new.share != old.share),
+        ("reads", new.reads != old.reads),
+        ("etcd_port", new.etcd_port != old.etcd_port),
+        ("zookeeper_port", new.zookeeper_port != old.zookeeper_port),
+        ("move_interval", new.move_interval_ms != old.move_interval_ms),
+    ];
+    match changes.iter().find(|(field, is_changed)| *is_changed && sources.is_from_environment(field)) {
+        Some((field, _)) if changes.iter().any(|(field, _)| sources.is_from_command_line(field)) => {
+            let (variable, flag) = (field.to_uppercase(), field.replace('_', "-"));
+            let message = format!("CONCUR_{variable} would also change {}: unset it, or pass --{flag} to confirm that", current.name);
+            Err(Failure::new(ExitStatus::UsageError, message))
+        }
+        _ => Ok(()),
     }
 }
 

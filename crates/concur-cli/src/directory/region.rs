@@ -2,9 +2,11 @@
 
 use super::{ListArgs, RequestArgs, or_dash};
 use crate::connection::block_on;
-use crate::exit::CliResult;
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::flag_sources::FlagSources;
 use crate::output::Table;
 use clap::{Args, Subcommand};
+use concur::regions;
 use concur_client::directory::{ClusterView, DirectoryRequest, RegionView};
 use serde_json::{Value, json};
 
@@ -19,6 +21,8 @@ pub(crate) enum RegionCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
+    #[command(flatten)]
+    sources: FlagSources,
     /// Name of the region
     name: String,
     /// Jurisdictions that the region is in [default: those of the cloud region of that name]
@@ -39,12 +43,19 @@ impl RegionCommand {
 
 impl AddArgs {
     async fn run(self) -> CliResult {
-        let Self { name, jurisdiction: mut jurisdictions, request } = self;
+        let Self { sources, name, jurisdiction: mut jurisdictions, request } = self;
+        if let Some(contradiction) = find_contradiction(&name, &jurisdictions) {
+            if sources.is_from_environment("jurisdiction") {
+                let message = format!("{contradiction}: unset CONCUR_JURISDICTION, or pass --jurisdiction to overrule the catalog");
+                return Err(Failure::new(ExitStatus::UsageError, message));
+            }
+            print_message(MessageKind::Warning, &format!("{contradiction}; --jurisdiction overrules it"));
+        }
         let session = request.open().await?;
         // The catalog must not override jurisdictions that an operator has set.
         let is_declared = |region: &RegionView| region.name == name && !region.jurisdictions.is_empty();
         if jurisdictions.is_empty() && !session.list().await?.regions.iter().any(is_declared) {
-            jurisdictions = concur::regions::find(&name).map(|region| region.jurisdictions()).unwrap_or_default();
+            jurisdictions = infer_jurisdictions(&name)?;
         }
         let view = session.send(request.prepare(DirectoryRequest::add_region(&name, jurisdictions))).await?;
         let region = view.regions.iter().find(|region| region.name == name);
@@ -52,6 +63,30 @@ impl AddArgs {
         let value = region.map_or(Value::Null, |region| region_json(&view, region));
         request.print(&view, value, &format!("region {name}   jurisdictions {jurisdictions}"))
     }
+}
+
+/// Describes a jurisdiction that the catalog knows, and in which it does not place this region.
+fn find_contradiction(name: &str, jurisdictions: &[String]) -> Option<String> {
+    let region = regions::find(name)?;
+    let is_in_catalog = |jurisdiction: &&String| regions::all().iter().any(|other| other.is_in(jurisdiction));
+    let jurisdiction = jurisdictions.iter().filter(is_in_catalog).find(|jurisdiction| !region.is_in(jurisdiction))?;
+    Some(format!("the catalog has {name} as {region}, which is not in {jurisdiction}"))
+}
+
+/// Returns the catalog's jurisdictions, and prints how the name was understood.
+fn infer_jurisdictions(name: &str) -> CliResult<Vec<String>> {
+    if let Some(ambiguity) = regions::ambiguity(name) {
+        return Err(Failure::new(ExitStatus::InvalidInput, format!("the region {ambiguity}; choose another name, or pass --jurisdiction")));
+    }
+    let Some(region) = regions::find(name) else {
+        print_message(
+            MessageKind::Note,
+            &format!("{name} is not a known cloud region, so it is in no jurisdiction; --jurisdiction sets one"),
+        );
+        return Ok(Vec::new());
+    };
+    print_message(MessageKind::Note, &format!("{name} is taken for {region}; if it is elsewhere, repeat the command with --jurisdiction"));
+    Ok(region.jurisdictions())
 }
 
 async fn list(args: ListArgs) -> CliResult {
