@@ -3,7 +3,7 @@
 //! Hidden items count, so a `#[doc(hidden)]` alias keeps an old name. A type that users cannot name but get from a public function or
 //! field is listed under the path of that member, as `concur::Node::status->0`.
 
-use super::{Listing, NAMED_TYPE_PREFIX, PUBLIC_CRATES, STRUCT_LITERAL_FACT};
+use super::{Api, EXHAUSTIVE_FACT, Listing, NAMED_TYPE_PREFIX, PUBLIC_CRATES, STRUCT_LITERAL_FACT, signature};
 use crate::shell::{CommandExt, command_line, read_file};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::path::Path;
 /// The compiler implements these for its own use, and the set changes between toolchains.
 const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
 
-pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Listing> {
+pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Api> {
     let output_dir = build_dir.join("doc");
     // Cargo leaves the output of removed crates behind.
     let _ = std::fs::remove_dir_all(&output_dir);
@@ -34,9 +34,15 @@ pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Listing> {
     list_crates(&crates, &PUBLIC_CRATES.map(|name| name.replace('-', "_")))
 }
 
-fn list_crates(crates: &BTreeMap<String, Value>, roots: &[String]) -> Result<Listing> {
-    let mut walker =
-        Walker { crates, definitions: BTreeMap::new(), public_names: BTreeMap::new(), pending_types: Vec::new(), listing: Listing::new() };
+fn list_crates(crates: &BTreeMap<String, Value>, roots: &[String]) -> Result<Api> {
+    let mut walker = Walker {
+        crates,
+        definitions: BTreeMap::new(),
+        public_paths: BTreeMap::new(),
+        pending_values: Vec::new(),
+        pending_types: Vec::new(),
+        listing: Listing::new(),
+    };
     for (name, json) in crates {
         for (id, summary) in json["paths"].as_object().into_iter().flatten().filter(|(_, summary)| summary["crate_id"] == 0) {
             walker.definitions.insert(definition_key(summary), Item { krate: name, json: &json["index"][id] });
@@ -47,12 +53,17 @@ fn list_crates(crates: &BTreeMap<String, Value>, roots: &[String]) -> Result<Lis
         walker.walk_module(name, Item { krate, json: &json["index"][json["root"].to_string()] }, &mut Vec::new())?;
     }
     walker.list_types()?;
-    Ok(walker.listing)
+    for (path, item) in std::mem::take(&mut walker.pending_values) {
+        walker.add_signature(&path, "type", item, None)?;
+    }
+    let with_canonical_path =
+        |paths: &BTreeSet<String>| paths.iter().cloned().zip(paths.first().cloned().into_iter().cycle()).collect::<Vec<_>>();
+    Ok(Api { canonical_paths: walker.public_paths.values().flat_map(with_canonical_path).collect(), listing: walker.listing })
 }
 
 /// An entry in a crate's `index`.
 #[derive(Clone, Copy)]
-struct Item<'a> {
+pub(super) struct Item<'a> {
     krate: &'a str,
     json: &'a Value,
 }
@@ -60,7 +71,7 @@ struct Item<'a> {
 type ItemId<'a> = (&'a str, Option<u64>);
 
 impl<'a> Item<'a> {
-    fn id(self) -> ItemId<'a> {
+    pub(super) fn id(self) -> ItemId<'a> {
         (self.krate, self.json["id"].as_u64())
     }
 
@@ -69,9 +80,8 @@ impl<'a> Item<'a> {
     }
 
     /// The kind, such as `struct`, and its details.
-    fn inner(self) -> (&'a str, &'a Value) {
-        let inner = self.json["inner"].as_object().and_then(|inner| inner.iter().next());
-        inner.map_or(("", &Value::Null), |(kind, details)| (kind, details))
+    pub(super) fn inner(self) -> (&'a str, &'a Value) {
+        tagged(&self.json["inner"])
     }
 
     fn is_exhaustive(self) -> bool {
@@ -79,14 +89,16 @@ impl<'a> Item<'a> {
     }
 }
 
-struct Walker<'a> {
+pub(super) struct Walker<'a> {
     crates: &'a BTreeMap<String, Value>,
     /// The workspace's items by kind and defining path.
     definitions: BTreeMap<String, Item<'a>>,
-    /// The public names of each type and trait.
-    public_names: BTreeMap<ItemId<'a>, BTreeSet<String>>,
+    /// The public paths of each type and trait.
+    public_paths: BTreeMap<ItemId<'a>, BTreeSet<String>>,
     /// Types and traits whose members are still to be listed.
     pending_types: Vec<(String, Item<'a>)>,
+    /// Functions, constants and aliases of external types, whose types are still to be listed.
+    pending_values: Vec<(String, Item<'a>)>,
     listing: Listing,
 }
 
@@ -122,12 +134,16 @@ impl<'a> Walker<'a> {
             (kind @ ("struct" | "enum" | "union" | "type_alias" | "trait"), _) => {
                 self.add_fact(&path, if kind == "trait" { "trait" } else { "type" });
                 if let Some(definition) = self.follow_aliases(item)? {
-                    self.public_names.entry(definition.id()).or_default().insert(name.to_owned());
+                    self.public_paths.entry(definition.id()).or_default().insert(path.clone());
                     self.pending_types.push((path, definition));
+                } else {
+                    self.pending_values.push((path, item));
                 }
             }
-            ("function", function) => self.add_fact(&path, &format!("fn/{}", parameter_count(function))),
-            (kind, _) => self.add_fact(&path, kind),
+            (kind, details) => {
+                self.add_fact(&path, &if kind == "function" { format!("fn/{}", parameter_count(details)) } else { kind.to_owned() });
+                self.pending_values.push((path, item));
+            }
         }
         Ok(())
     }
@@ -137,17 +153,17 @@ impl<'a> Walker<'a> {
         let cross_crate_impls = self.cross_crate_impls()?;
         while let Some((path, item)) = self.pending_types.pop() {
             let (kind, details) = item.inner();
-            self.list_fields(&path, item)?;
+            self.list_fields(&path, item, item)?;
             if kind == "enum" && item.is_exhaustive() && is_nameable(&path) {
-                self.add_fact(&path, "exhaustive");
+                self.add_fact(&path, EXHAUSTIVE_FACT);
             }
             for variant in self.items(item, &details["variants"]).into_iter().filter(|_| is_nameable(&path)) {
                 let path = format!("{path}::{}", variant.name());
                 self.add_fact(&path, "variant");
-                self.list_fields(&path, variant)?;
+                self.list_fields(&path, variant, item)?;
             }
             for member in self.items(item, &details["items"]) {
-                self.list_member(&path, member)?;
+                self.list_member(&path, member, item)?;
                 let (kind, details) = member.inner();
                 let default = &details[if kind == "assoc_const" { "value" } else { "type" }];
                 if details["has_body"] != true && default.is_null() {
@@ -156,7 +172,7 @@ impl<'a> Walker<'a> {
             }
             let other_impls = cross_crate_impls.iter().filter(|(argument, _)| *argument == item.id()).map(|&(_, block)| block);
             for block in self.items(item, &details["impls"]).into_iter().chain(other_impls) {
-                self.list_impl(&path, block)?;
+                self.list_impl(&path, block, item)?;
             }
         }
         Ok(())
@@ -180,11 +196,11 @@ impl<'a> Walker<'a> {
         Ok(impls)
     }
 
-    fn list_fields(&mut self, path: &str, item: Item<'a>) -> Result<()> {
+    fn list_fields(&mut self, path: &str, item: Item<'a>, owner: Item<'a>) -> Result<()> {
         let shape = &item.inner().1["kind"];
         let named_shape = if shape["plain"].is_null() { &shape["struct"] } else { &shape["plain"] };
         for field in self.items(item, &named_shape["fields"]).into_iter().chain(self.items(item, &shape["tuple"])) {
-            self.list_member(path, field)?;
+            self.list_member(path, field, owner)?;
         }
         let has_private_fields =
             named_shape["has_stripped_fields"] == true || shape["tuple"].as_array().is_some_and(|ids| ids.contains(&Value::Null));
@@ -194,23 +210,24 @@ impl<'a> Walker<'a> {
         Ok(())
     }
 
-    fn list_impl(&mut self, path: &str, block: Item<'a>) -> Result<()> {
+    fn list_impl(&mut self, path: &str, block: Item<'a>, owner: Item<'a>) -> Result<()> {
         let (_, details) = block.inner();
         if details["trait"].is_null() {
-            return self.items(block, &details["items"]).into_iter().try_for_each(|member| self.list_member(path, member));
+            return self.items(block, &details["items"]).into_iter().try_for_each(|member| self.list_member(path, member, owner));
         }
         if details["is_negative"] == true || !details["blanket_impl"].is_null() {
             return Ok(());
         }
-        let names = match self.resolve(block, &details["trait"]["id"])? {
-            Some(workspace_trait) => self.public_names.get(&workspace_trait.id()).cloned().unwrap_or_default(),
-            None => details["trait"]["path"].as_str().and_then(|path| path.rsplit("::").next()).map(str::to_owned).into_iter().collect(),
+        let trait_paths = match self.resolve(block, &details["trait"]["id"])? {
+            Some(workspace_trait) => self.public_paths.get(&workspace_trait.id()).cloned().unwrap_or_default(),
+            None => details["trait"]["path"].as_str().map(str::to_owned).into_iter().collect(),
         };
-        names.iter().filter(|name| !UNSTABLE_TRAITS.contains(&name.as_str())).for_each(|name| self.add_fact(path, &format!("impl {name}")));
+        let names = trait_paths.iter().filter_map(|path| path.rsplit("::").next());
+        names.filter(|name| !UNSTABLE_TRAITS.contains(name)).for_each(|name| self.add_fact(path, &format!("impl {name}")));
         Ok(())
     }
 
-    fn list_member(&mut self, path: &str, member: Item<'a>) -> Result<()> {
+    fn list_member(&mut self, path: &str, member: Item<'a>, owner: Item<'a>) -> Result<()> {
         let (name, (kind, details)) = (member.name(), member.inner());
         let (fact, value_type) = match kind {
             "function" => (format!("fn {name}/{}", parameter_count(details)), &details["sig"]["output"]),
@@ -218,6 +235,7 @@ impl<'a> Walker<'a> {
             _ => (format!("{} {name}", kind.trim_start_matches("assoc_")), &Value::Null),
         };
         self.add_fact(path, &fact);
+        self.add_signature(path, name, member, Some(owner))?;
         if !is_nameable(path) {
             return Ok(());
         }
@@ -228,12 +246,30 @@ impl<'a> Walker<'a> {
             let Some(item) = self.resolve(member, id)? else { continue };
             if let Some(definition) = self.follow_aliases(item)? {
                 // Named types are listed here too, marked, so that exporting a type later is not reported as a break.
-                let prefix = if self.public_names.contains_key(&definition.id()) { NAMED_TYPE_PREFIX } else { "" };
+                let prefix = if self.public_paths.contains_key(&definition.id()) { NAMED_TYPE_PREFIX } else { "" };
                 self.pending_types.push((format!("{prefix}{path}::{name}->{position}"), definition));
                 position += 1;
             }
         }
         Ok(())
+    }
+
+    fn add_signature(&mut self, path: &str, name: &str, item: Item<'a>, owner: Option<Item<'a>>) -> Result<()> {
+        if let Some(signature) = signature::render(self, item, owner).with_context(|| format!("{path}: {name}"))? {
+            self.add_fact(path, &format!("{name}: {signature}"));
+        }
+        Ok(())
+    }
+
+    /// The first public path of a type or trait.
+    pub(super) fn canonical_path(&self, item: Item<'a>) -> Option<&str> {
+        self.public_paths.get(&item.id())?.first().map(String::as_str)
+    }
+
+    /// The name under which a type outside the workspace is defined, however it was imported.
+    pub(super) fn external_name(&self, context: Item<'a>, path: &Value) -> &'a str {
+        let segments = self.crates[context.krate]["paths"][path["id"].to_string()]["path"].as_array();
+        segments.and_then(|segments| segments.last()?.as_str()).unwrap_or_default()
     }
 
     fn add_fact(&mut self, path: &str, fact: &str) {
@@ -248,7 +284,7 @@ impl<'a> Walker<'a> {
     }
 
     /// The definition of an id in the crate of `context`, unless it is outside the workspace.
-    fn resolve(&self, context: Item<'a>, id: &Value) -> Result<Option<Item<'a>>> {
+    pub(super) fn resolve(&self, context: Item<'a>, id: &Value) -> Result<Option<Item<'a>>> {
         let (json, id) = (&self.crates[context.krate], id.to_string());
         if json["index"][&id]["crate_id"] == 0 {
             return Ok(Some(Item { krate: context.krate, json: &json["index"][&id] }));
@@ -270,6 +306,11 @@ impl<'a> Walker<'a> {
             _ => Ok(Some(item)),
         }
     }
+}
+
+/// The variant name and the contents of a serialised enum.
+pub(super) fn tagged(json: &Value) -> (&str, &Value) {
+    json.as_object().and_then(|object| object.iter().next()).map_or(("", &Value::Null), |(kind, details)| (kind, details))
 }
 
 /// Variants and struct literals can be written only with a type's name.
