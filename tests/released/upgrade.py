@@ -5,6 +5,7 @@ usage: upgrade.py OLD NEW [STRATEGY [grpc]]     (two `concur` binaries)
 
 Checks that every acknowledged write survives, a watcher receives every write in order, a renewed lease stays alive, an abandoned lease expires,
 and all members have the same hash. The ids must not change, no counter may decrease, and a member with an empty directory must be able to rejoin.
+If the old binary has a directory, a created store and a tree must keep their data, and the directory must accept changes while releases are mixed.
 The first member is downgraded once before the feature level is raised. Needs etcdctl.
 With `grpc`, all members run from a file that sets `network.protocol = "grpc"`, and the new binary must use only gRPC.
 """
@@ -173,6 +174,27 @@ def wait_for_upgrade_advice(name):
     )
 
 
+def run_client(program, *args):
+    """Retries a client command until it succeeds, and returns its output."""
+    def attempt():
+        result = subprocess.run([program, *args, "--endpoints", endpoints], capture_output=True, text=True, check=False)
+        return result if result.returncode == 0 else None
+
+    return wait_for(" ".join(args), attempt).stdout.strip()
+
+
+def create_namespaces(program, prefix):
+    run_client(program, "namespace", "create", f"{prefix}-store", "--strategy", strategy)
+    run_client(program, "put", "key", prefix, "-n", f"{prefix}-store")
+    run_client(program, "namespace", "create", f"{prefix}-tree", "--kind", "tree")
+    run_client(program, "tree", "set", "/", prefix, "-n", f"{prefix}-tree")
+
+
+def check_namespaces(program, prefix):
+    values = [run_client(program, "get", "key", "--value-only", "-n", f"{prefix}-store"), run_client(program, "tree", "get", "/", "-n", f"{prefix}-tree")]
+    checks.expect_eq(f"the {prefix} namespaces keep their data", [prefix] * 2, values)
+
+
 def grant_lease(seconds):
     return ctl("lease", "grant", str(seconds)).split()[1]
 
@@ -184,6 +206,8 @@ try:
     for member in members.values():
         member.wait_until_serving()
     ctl("put", "ready", "yes")
+    if old_level >= DIRECTORY_LEVEL:
+        create_namespaces(old, "old")
     initial_ids, counters = ids(), CounterSampler()
     renewed_lease, abandoned_lease = grant_lease(5), grant_lease(5)
     ctl("put", "lock", "kept", f"--lease={renewed_lease}")
@@ -200,6 +224,8 @@ try:
         if program == new and old_level < DIRECTORY_LEVEL:
             for name in ("n1", "n2"):
                 wait_for_upgrade_advice(name)
+        elif program == new:
+            create_namespaces(new, "mixed")
     for name in members:
         members[name].stop(signal.SIGKILL if name == "n2" else signal.SIGTERM)
         load.wait_for_progress(f"writes while {name} is down")
@@ -211,6 +237,9 @@ try:
     expect("the renewed lease is alive", "kept" in (ctl("get", "lock") or "") and keep_alive.process.poll() is None, " ".join(keep_alive.lines[-2:]))
 
     expected = load.stop()
+    if old_level >= DIRECTORY_LEVEL:
+        check_namespaces(new, "old")
+        check_namespaces(old, "mixed")
     for prefix, keys in expected.items():
         stored = (ctl("get", prefix, "--prefix", "--keys-only") or "").split()
         expect("all acknowledged writes survive", stored == keys, f"{len(stored)} of {len(keys)}")

@@ -15,6 +15,7 @@ use std::time::Instant;
 const MEMBER_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// The client addresses in each release's `cluster.toml`.
 const CLIENT_ADDRESSES: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
+const EU_REGIONS: [&str; 3] = ["frankfurt", "paris", "ireland"];
 /// The expected files omit longer lines, which hold the value of the key `big`.
 const LINE_BYTES_MAX: usize = 2000;
 
@@ -83,12 +84,6 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
     for (release, strategy) in releases().into_iter().zip(["epaxos", "raft"].into_iter().cycle()) {
         let (dir, stem) = (TempDir::new("released"), release.join(strategy).display().to_string());
         unpack(&format!("{stem}.tar.xz"), &dir);
-        let run = |arguments: &str| {
-            let mut command = concur();
-            command.args(arguments.split(' ')).args(["--timeout", "60s", "--endpoints", &CLIENT_ADDRESSES.join(",")]);
-            // The groups raise their feature levels first.
-            text(&wait_for(|| arguments.into(), || Some(command.output().unwrap()).filter(|output| output.status.success())).stdout)
-        };
         let members = start_members(&dir.join(strategy));
         run("namespace create fresh");
         run("put key value --namespace fresh");
@@ -105,9 +100,67 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
     }
 }
 
+#[test]
+#[ignore = "needs the ports 19371 to 19386; `cargo xtask ci` runs it"]
+fn released_directory_keeps_its_namespaces_and_audit_log() {
+    let (_ports, dir) = (lock_fixed_ports(), TempDir::new("released"));
+    unpack(&directory_file("nodes.txz"), &dir);
+    let start_node = |(number, region): (usize, &str)| {
+        let (name, state) = (format!("n{number}"), if number <= 3 { "new" } else { "existing" });
+        let peers = (1..=6).filter(|&peer| peer <= 3 || peer == number);
+        let peers: Vec<String> = peers.map(|peer| format!("n{peer}=http://127.0.0.1:1938{peer}")).collect();
+        let mut command = concur();
+        command.current_dir(dir.join("nodes")).args(["serve", "--until-stdin-ends", "--name", &name, "--data-dir", &name]);
+        command.args(["--region", region, "--listen-client-urls", &format!("http://127.0.0.1:1937{number}")]);
+        command.args(["--initial-cluster", &peers.join(","), "--initial-cluster-state", state]);
+        Process::start(&mut command, &dir.join(format!("{name}.log")))
+    };
+    let _nodes: Vec<Process> = (1..).zip(["virginia"; 3].into_iter().chain(EU_REGIONS)).map(start_node).collect();
+    assert_directory_contents();
+    assert!(run("audit export").starts_with(&std::fs::read_to_string(directory_file("audit.jsonl")).unwrap()));
+    run("namespace create later --jurisdiction eu");
+    run("put key value --namespace later");
+}
+
+#[test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+fn released_backup_is_restored() {
+    let (_ports, dir) = (lock_fixed_ports(), TempDir::new("released"));
+    unpack(&directory_file("backup.txz"), &dir);
+    let member_table = |(n, region): (usize, &str)| {
+        format!("[[members]]\nname = 'n{n}'\npeer = '127.0.0.1:1938{n}'\nclient = '127.0.0.1:1937{n}'\nregion = '{region}'\n")
+    };
+    std::fs::write(dir.join("cluster.toml"), (1..).zip(EU_REGIONS).map(member_table).collect::<String>()).unwrap();
+    for name in MEMBER_NAMES {
+        let restore = ["backup", "restore", "backup", "--config", "cluster.toml", "--name", name, "--data-dir", name];
+        concur().current_dir(dir.join("")).args(restore).assert_success();
+    }
+    let _members = start_members(&dir);
+    assert_directory_contents();
+}
+
+fn directory_file(name: &str) -> String {
+    repository_path("tests/released/data/87b69355/directory").join(name).display().to_string()
+}
+
+fn assert_directory_contents() {
+    // The two spaces enclose the empty prefix.
+    let list_store = |name| format!("# {name}\n{}", run(&format!("get  --prefix --namespace {name}")));
+    let stores = ["default", "patients", "sessions", "ledger"].map(list_store).concat();
+    let contents = format!("{stores}# jobs\n{}{}\n", run("ls -R --all / -n jobs"), run("tree get /app/jobs/job-0000000001 -n jobs"));
+    assert_eq!(contents, std::fs::read_to_string(directory_file("contents.expected")).unwrap());
+}
+
+/// Retries a command until it succeeds, because the groups raise their feature levels first.
+fn run(arguments: &str) -> String {
+    let mut command = concur();
+    command.args(arguments.split(' ')).args(["--timeout", "60s", "--endpoints", &CLIENT_ADDRESSES.join(",")]);
+    text(&wait_for(|| arguments.into(), || Some(command.output().unwrap()).filter(|output| output.status.success())).stdout)
+}
+
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
-    assert!(releases.len() >= 2, "{releases:?}");
+    assert!(releases.len() >= 3, "{releases:?}");
     releases
 }
 

@@ -6,20 +6,39 @@ use anyhow::{Context, Result};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// The release whose own examples and tests stand in for its users' programs.
-const PROGRAMS_COMMIT: &str = "0458f46";
-/// The files of that commit that use nothing but the public API.
-const EXAMPLE_DIRS: [&str; 4] = ["concur/examples", "concur-client/examples", "concur-viz/examples", "concur-example-viewstamped/examples"];
-const TEST_FILES: [&str; 9] = [
-    "concur/tests/run.rs",
-    "concur-client/tests/auth.rs",
-    "concur-client/tests/cache.rs",
-    "concur-client/tests/cluster.rs",
-    "concur-client/tests/levels.rs",
-    "concur-lab/tests/closed_forms.rs",
-    "concur-lab/tests/fears.rs",
-    "concur-lab/tests/levels.rs",
-    "concur-example-viewstamped/tests/examination.rs",
+/// The release whose client has locks of a single key.
+const LOCK_CLIENT_COMMIT: &str = "0458f46";
+
+/// The files of a release that use nothing but the public API, and so stand in for its users' programs.
+struct Programs {
+    commit: &'static str,
+    /// The example protocol's crate. All paths are relative to `crates/`.
+    protocol_dir: &'static str,
+    test_files: &'static [&'static str],
+}
+
+const EXAMPLE_CRATES: [&str; 3] = ["concur", "concur-client", "concur-viz"];
+const PROGRAMS: [Programs; 2] = [
+    Programs {
+        commit: "0458f46",
+        protocol_dir: "concur-example-viewstamped",
+        test_files: &[
+            "concur/tests/run.rs",
+            "concur-client/tests/auth.rs",
+            "concur-client/tests/cache.rs",
+            "concur-client/tests/cluster.rs",
+            "concur-client/tests/levels.rs",
+            "concur-lab/tests/closed_forms.rs",
+            "concur-lab/tests/fears.rs",
+            "concur-lab/tests/levels.rs",
+            "concur-example-viewstamped/tests/examination.rs",
+        ],
+    },
+    Programs {
+        commit: "87b69355",
+        protocol_dir: "../examples/viewstamped",
+        test_files: &["concur-lab/tests/integration/main.rs", "../examples/viewstamped/tests/examination.rs"],
+    },
 ];
 
 /// The released commits: those with a directory in `tests/released/data`.
@@ -64,7 +83,7 @@ pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
 
 /// Builds `tests/released/lock_client.rs` as a program of the released `concur-client`, and returns its path.
 pub(crate) fn build_lock_client() -> Result<PathBuf> {
-    let tree = checkout(PROGRAMS_COMMIT)?;
+    let tree = checkout(LOCK_CLIENT_COMMIT)?;
     let programs = tree.join("crates/concur-client/src/bin");
     std::fs::create_dir_all(&programs)?;
     std::fs::copy(repository_root().join("tests/released/lock_client.rs"), programs.join("lock_client.rs"))?;
@@ -83,8 +102,12 @@ fn build_in(tree: &Path, targets: &str) -> Result<()> {
 
 /// Builds code that was written against released commits with the current crates, and runs some of it.
 pub(crate) fn check_programs() -> Result<()> {
+    PROGRAMS.iter().try_for_each(check_programs_of_release)
+}
+
+fn check_programs_of_release(programs: &Programs) -> Result<()> {
     let package = target_path("released/programs");
-    write_if_changed(&package.join("Cargo.toml"), programs_manifest(&checkout(PROGRAMS_COMMIT)?.join("crates"))?.as_bytes())?;
+    write_if_changed(&package.join("Cargo.toml"), programs_manifest(programs, &checkout(programs.commit)?.join("crates"))?.as_bytes())?;
     std::fs::copy(repository_root().join("Cargo.lock"), package.join("Cargo.lock"))?;
     let steps = ["build --all-targets", "run --bin program-1435709", "run --example embedded_store", "run --example change_members"];
     for step in steps {
@@ -96,24 +119,24 @@ pub(crate) fn check_programs() -> Result<()> {
     Ok(())
 }
 
-fn programs_manifest(old_crates: &Path) -> Result<String> {
+fn programs_manifest(programs: &Programs, old_crates: &Path) -> Result<String> {
     let toml_path = |path: PathBuf| toml::Value::from(path.display().to_string());
     // The package is named for the example protocol, which its examples and tests import.
     let mut manifest = "[package]\nname = \"concur-example-viewstamped\"\nversion = \"0.1.0\"\nedition = \"2024\"\n".to_owned();
     writeln!(manifest, "[workspace]\n[profile.dev]\ndebug = false")?;
-    writeln!(manifest, "[lib]\npath = {}", toml_path(old_crates.join("concur-example-viewstamped/src/lib.rs")))?;
+    writeln!(manifest, "[lib]\npath = {}", toml_path(old_crates.join(programs.protocol_dir).join("src/lib.rs")))?;
     writeln!(
         manifest,
         "[[bin]]\nname = \"program-1435709\"\npath = {}",
         toml_path(repository_root().join("tests/released/program-1435709/main.rs"))
     )?;
-    for dir in EXAMPLE_DIRS {
-        for file in rust_files(&old_crates.join(dir))? {
+    for dir in EXAMPLE_CRATES.into_iter().chain([programs.protocol_dir]) {
+        for file in rust_files(&old_crates.join(dir).join("examples"))? {
             let name = file.file_stem().unwrap_or_default().display().to_string();
             writeln!(manifest, "[[example]]\nname = \"{name}\"\npath = {}", toml_path(file))?;
         }
     }
-    for (number, file) in TEST_FILES.into_iter().enumerate() {
+    for (number, file) in programs.test_files.iter().enumerate() {
         writeln!(manifest, "[[test]]\nname = \"test{number}\"\npath = {}", toml_path(old_crates.join(file)))?;
     }
     writeln!(manifest, "[dependencies]")?;
@@ -125,6 +148,7 @@ fn programs_manifest(old_crates: &Path) -> Result<String> {
 mimalloc = "0.1"
 serde = { version = "1", features = ["derive"] }
 serde_json = "1"
+tempfile = "3"
 tokio = { version = "1", features = ["full"] }
 tokio-stream = "0.1"
 tonic = { version = "0.14", default-features = false, features = ["codegen", "channel"] }
