@@ -1,13 +1,17 @@
 //! `cargo xtask full`: the checks that are too slow for `cargo xtask ci` or need root. Each named check is a *part*.
 
 use crate::gate::{fuzzer_command, system_tests};
+use crate::pass_log::PassLog;
 use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
 use crate::summary::Summary;
 use crate::{UsageError, api, defects, overload, parser_fuzz, released, targets, tools};
 use anyhow::{Context, Result, ensure};
+use std::time::{Duration, Instant};
 
 struct Part {
     name: &'static str,
+    /// The estimated duration by default and with `--quick`, unless the part stops at the deadline by itself.
+    minutes: Option<(u64, u64)>,
     /// The count's unit, its default, and its value with `--quick`.
     count: Option<(&'static str, u64, u64)>,
     run: fn(&Options) -> Result<()>,
@@ -15,36 +19,36 @@ struct Part {
 
 #[rustfmt::skip]
 const PARTS: [Part; 23] = [
-    Part { name: "api", count: None, run: check_api },
-    Part { name: "targets", count: None, run: |_| targets::check() },
-    Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
-    Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
-    Part { name: "advice", count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
-    Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
-    Part { name: "namespaces", count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
-    Part { name: "residency", count: Some(("strategies", 7, 1)), run: run_auditor_search },
-    Part { name: "scrub", count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
-    Part { name: "locks", count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
-    Part { name: "recipes", count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
-    Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
-    Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
-    Part { name: "overload", count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
-    Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: run_upgrade_tests },
-    Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: run_etcd_compatibility_tests },
-    Part { name: "zookeeper", count: None, run: run_zookeeper_clients },
-    Part { name: "fuzz", count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
-    Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: explore_state_space },
-    Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: run_seed_sweep },
-    Part { name: "defects", count: Some(("seeds per defect at most", 10_000, 10_000)), run: run_seeded_defects },
-    Part { name: "bench", count: Some(("paired rounds", 3, 1)), run: run_benchmarks },
-    Part { name: "packages", count: None, run: check_packages },
+    Part { name: "api", minutes: Some((1, 1)), count: None, run: check_api },
+    Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
+    Part { name: "browser", minutes: Some((7, 6)), count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
+    Part { name: "lab", minutes: Some((2, 2)), count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
+    Part { name: "advice", minutes: Some((4, 4)), count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
+    Part { name: "crash", minutes: Some((5, 1)), count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
+    Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
+    Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
+    Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
+    Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
+    Part { name: "recipes", minutes: Some((4, 1)), count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
+    Part { name: "partition", minutes: Some((3, 1)), count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
+    Part { name: "power", minutes: Some((4, 2)), count: Some(("power losses per sync mode", 5, 2)), run: run_power_loss_tests },
+    Part { name: "overload", minutes: Some((17, 5)), count: Some(("seconds per phase of a flood", 7, 4)), run: run_overload_checks },
+    Part { name: "upgrade", minutes: Some((6, 2)), count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: run_upgrade_tests },
+    Part { name: "etcd", minutes: Some((11, 8)), count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: run_etcd_compatibility_tests },
+    Part { name: "zookeeper", minutes: Some((17, 6)), count: None, run: run_zookeeper_clients },
+    Part { name: "fuzz", minutes: Some((8, 2)), count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
+    Part { name: "search", minutes: Some((7, 3)), count: Some(("states per partial search", 200_000, 10_000)), run: explore_state_space },
+    Part { name: "sweep", minutes: None, count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: run_seed_sweep },
+    Part { name: "defects", minutes: None, count: Some(("seeds per defect at most", 10_000, 10_000)), run: run_seeded_defects },
+    Part { name: "bench", minutes: Some((3, 2)), count: Some(("paired rounds", 3, 1)), run: run_benchmarks },
+    Part { name: "packages", minutes: Some((1, 1)), count: None, run: check_packages },
 ];
 
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Options {
     count: u64,
     is_quick: bool,
-    resume: bool,
+    pass_log: PassLog,
     filter: Option<String>,
 }
 
@@ -60,23 +64,31 @@ pub(crate) fn describe_parts() -> String {
 /// Runs the parts. A failure does not stop the later ones.
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut summary = Summary::default();
-    for (part, options) in parse(arguments).map_err(UsageError)? {
-        summary.run(part.name, repeat_command(part, &options), || (part.run)(&options));
+    for (part, mut options) in parse(arguments).map_err(UsageError)? {
+        options.pass_log.attach_to_work_tree()?;
+        let command = part_command(part, &options);
+        let estimate = part.minutes.map(|(default, quick)| Duration::from_secs(60 * if options.is_quick { quick } else { default }));
+        summary.run(part.name, format!("{command} --resume"), || options.pass_log.run(&command, estimate, || (part.run)(&options)));
     }
     summary.finish()
 }
 
-fn repeat_command(part: &Part, options: &Options) -> String {
+/// Prints the commit at which each part last passed with these arguments.
+pub(crate) fn print_status(arguments: &[&str]) -> Result<()> {
+    for (part, mut options) in parse(arguments).map_err(UsageError)? {
+        options.pass_log.attach_to_work_tree()?;
+        println!("{:<14}{}", part.name, options.pass_log.describe(&part_command(part, &options))?);
+    }
+    Ok(())
+}
+
+/// The command that runs only this part. It is also the part's name in the pass log.
+fn part_command(part: &Part, options: &Options) -> String {
     let seed = std::env::var("CONCUR_SEED").map(|seed| format!("CONCUR_SEED={seed} ")).unwrap_or_default();
     let count = part.count.map(|_| format!("={}", options.count)).unwrap_or_default();
-    let flags = match (part.name, &options.filter) {
-        ("defects", Some(only)) => format!(" --resume --only {only}"),
-        ("defects", None) => " --resume".to_owned(),
-        ("overload", Some(only)) => format!(" --only {only}"),
-        _ if options.is_quick => " --quick".to_owned(),
-        _ => String::new(),
-    };
-    format!("{seed}cargo xtask full {}{count}{flags}", part.name)
+    let filter = options.filter.as_ref().filter(|_| ["defects", "overload"].contains(&part.name));
+    let filter = filter.map(|only| format!(" --only {only}")).unwrap_or_default();
+    format!("{seed}cargo xtask full {}{count}{filter}{}", part.name, if options.is_quick { " --quick" } else { "" })
 }
 
 fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
@@ -84,7 +96,11 @@ fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
     while let Some(&argument) = arguments.next() {
         match argument {
             "--quick" => options.is_quick = true,
-            "--resume" => options.resume = true,
+            "--resume" => options.pass_log.resume = true,
+            "--budget" => {
+                let minutes: u16 = arguments.next().and_then(|text| text.parse().ok()).ok_or("--budget needs a number of minutes")?;
+                options.pass_log.deadline = Some(Instant::now() + Duration::from_secs(60 * u64::from(minutes)));
+            }
             "--only" => options.filter = Some((*arguments.next().ok_or("--only needs a value")?).to_owned()),
             _ if argument.starts_with("--only=") => options.filter = Some(argument["--only=".len()..].to_owned()),
             _ => selected_parts.push(parse_part(argument)?),
@@ -94,9 +110,6 @@ fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
         selected_parts = PARTS.iter().map(|part| (part, None)).collect();
     }
     let is_selected = |name| selected_parts.iter().any(|(part, _)| part.name == name);
-    if options.resume && !is_selected("defects") {
-        return Err("--resume applies only to the part `defects`".into());
-    }
     if options.filter.is_some() && !is_selected("defects") && !is_selected("overload") {
         return Err("--only applies only to the parts `defects` and `overload`".into());
     }
@@ -309,33 +322,21 @@ fn explore_state_space(options: &Options) -> Result<()> {
 
 fn run_seed_sweep(options: &Options) -> Result<()> {
     command_line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
-    let (strategies, first, seeds) = (tools::strategies()?, first_seed(1_000_000)?.to_string(), options.count.to_string());
-    for replicas in ["3", "5"] {
+    let (strategies, first) = (tools::strategies()?, first_seed(1_000_000)?);
+    // A seed of a special mode simulates far more messages, so those modes run fewer seeds.
+    for (mode, divisor) in [("--replicas 3", 1), ("--replicas 5", 1), ("--namespaces", 10), ("--tree", 10), ("--overload", 200)] {
         for strategy in &strategies {
-            let arguments = ["--strategy", strategy, "--replicas", replicas, "--first", &first, "--seeds", &seeds];
-            command(target_path("sweep/examples/check")).args(arguments).run()?;
+            let arguments = format!("{mode} --strategy {strategy} --first {first} --seeds {}", (options.count / divisor).max(3));
+            let sweep = || command(target_path("sweep/examples/check")).args(arguments.split(' ')).run();
+            options.pass_log.run(&format!("check {arguments}"), Some(Duration::ZERO), sweep)?;
         }
-    }
-    // A seed with namespaces simulates several groups, and one with a tree simulates connections.
-    let mode_seeds = (options.count / 10).max(3).to_string();
-    for mode in ["--namespaces", "--tree"] {
-        for strategy in &strategies {
-            let arguments = [mode, "--strategy", strategy, "--first", &first, "--seeds", &mode_seeds];
-            command(target_path("sweep/examples/check")).args(arguments).run()?;
-        }
-    }
-    // An overload seed simulates far more messages, and chooses the number of replicas itself.
-    let overload_seeds = (options.count / 200).max(3).to_string();
-    for strategy in &strategies {
-        let arguments = ["--overload", "--strategy", strategy, "--first", &first, "--seeds", &overload_seeds];
-        command(target_path("sweep/examples/check")).args(arguments).run()?;
     }
     Ok(())
 }
 
 fn run_seeded_defects(options: &Options) -> Result<()> {
     tools::require(&["timeout"])?;
-    defects::run(options.filter.as_deref(), options.count, options.resume)
+    defects::run(options.filter.as_deref(), options.count, &options.pass_log)
 }
 
 /// Compares speed and size with etcd. No result is asserted.
@@ -391,7 +392,7 @@ mod tests {
             &["sweep=0"],
             &["sweep=many"],
             &["api=3"],
-            &["overload", "--resume"],
+            &["--budget", "soon"],
             &["sweep", "--only=x"],
             &["defects", "--only"],
         ] {

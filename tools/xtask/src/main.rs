@@ -8,6 +8,7 @@ mod gate;
 mod layers;
 mod overload;
 mod parser_fuzz;
+mod pass_log;
 mod released;
 mod shared_build;
 mod shell;
@@ -24,9 +25,11 @@ usage: cargo xtask COMMAND
   ci [STEP...]             the gate that every change must pass, or some of its steps
   full [PART[=COUNT]...]   the long checks; all parts if none is named
       --quick              use reduced counts
-      --resume             defects: skip those that the previous run caught
+      --resume             skip the parts, sweeps and defects that have passed at this commit
+      --budget MINUTES     start nothing that is expected to end later than this
       --only TEXT          defects: run only those whose name contains TEXT
                            overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
+  status [PART[=COUNT]...] the commit at which each part last passed; takes the flags of `full`
   bless                    rewrite golden files and generated code
   api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";
@@ -66,6 +69,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         }
         ["ci", steps @ ..] => gate::run(steps),
         ["full", arguments @ ..] => full::run(arguments),
+        ["status", arguments @ ..] => full::print_status(arguments),
         ["bless"] => gate::bless(),
         ["api-listing", commit] => api::write_listing(commit),
         ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use std::time::Instant;
 
-/// The error of a step that found no fault but could not check everything on this machine. It does not fail the run.
+/// The error of a step that found no fault but could not check everything, on this machine or within the budget. It does not fail the run.
 #[derive(Debug)]
 pub(crate) struct IncompleteError(pub(crate) String);
 

@@ -5,6 +5,7 @@
 mod catalog;
 mod snippet;
 
+use crate::pass_log::PassLog;
 use crate::shell::{CommandExt, command, files_below, repository_files, repository_root, target_path, write_if_changed};
 use anyhow::{Context, Result, ensure};
 use catalog::{Check, Defect, Sources};
@@ -14,7 +15,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A defect that makes its check hang counts as not caught.
 const CHECK_TIMEOUT: &str = "30m";
@@ -34,8 +35,8 @@ pub(crate) fn check_snippets() -> Result<()> {
     Ok(())
 }
 
-/// Runs the defects whose name contains `name_filter`, or all. With `resume`, skips those that were caught since the last run without it.
-pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
+/// Runs the defects whose name contains `name_filter`, or all.
+pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> Result<()> {
     let mut defects = catalog::load()?;
     defects.retain(|defect| defect.name.contains(name_filter.unwrap_or_default()));
     ensure!(!defects.is_empty(), "no defect's name contains {:?}", name_filter.unwrap_or_default());
@@ -51,13 +52,13 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result
 
     let journal_path = target_path("defects/caught.txt");
     let journal = std::fs::read_to_string(&journal_path).unwrap_or_default();
-    let was_caught = |defect: &Defect| journal.lines().any(|line| line.starts_with(&journal_key(defect)));
-    let (already_caught, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| resume && was_caught(defect));
+    let was_caught = |defect: &Defect| journal.lines().any(|line| line.starts_with(&journal_key(defect, pass_log)));
+    let (already_caught, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| pass_log.resume && was_caught(defect));
     // A run of some defects leaves the results of the others for a later `--resume`.
     let is_kept = |line: &&str| pending.iter().all(|defect| line.split(' ').next() != Some(&defect.name));
     std::fs::write(&journal_path, journal.split_inclusive('\n').filter(is_kept).collect::<String>())?;
     let mut journal = File::options().append(true).open(&journal_path)?;
-    if resume {
+    if pass_log.resume {
         println!("{} defects were caught before, {} remain", already_caught.len(), pending.len());
     }
 
@@ -68,6 +69,10 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result
     }
     let mut missed_defects = Vec::new();
     for (number, defect) in pending.iter().enumerate() {
+        if let Err(over_budget) = pass_log.require_time(Duration::ZERO) {
+            ensure!(missed_defects.is_empty(), "{over_budget}. These defects failed:\n  {}", missed_defects.join("\n  "));
+            return Err(over_budget);
+        }
         let start = Instant::now();
         let result = try_defect(defect, &sources, seeds)?;
         let (failure, success) =
@@ -75,7 +80,7 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, resume: bool) -> Result
         let text = result.as_ref().map_or_else(|reason| format!("{failure}: {reason}"), |check| format!("{success} {check}"));
         println!("{}/{} {}: {text} ({} s)", number + 1, pending.len(), defect.name, start.elapsed().as_secs());
         match result {
-            Ok(check) => writeln!(journal, "{} {check}", journal_key(defect))?,
+            Ok(check) => writeln!(journal, "{} {check}", journal_key(defect, pass_log))?,
             Err(_) => missed_defects.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display())),
         }
     }
@@ -97,10 +102,10 @@ fn log_path(defect: &Defect) -> PathBuf {
     target_path(&format!("defects/logs/{}.log", defect.name))
 }
 
-/// Identifies a defect's definition, so that `--resume` repeats a defect that was edited.
-fn journal_key(defect: &Defect) -> String {
+/// Identifies a defect's definition and the commit, so that `--resume` repeats the defect if either has changed.
+fn journal_key(defect: &Defect, pass_log: &PassLog) -> String {
     let mut hasher = DefaultHasher::new();
-    format!("{:?}", (&defect.caught_by, &defect.edits)).hash(&mut hasher);
+    format!("{:?}", (&defect.caught_by, &defect.edits, pass_log.commit())).hash(&mut hasher);
     format!("{} {:016x}", defect.name, hasher.finish())
 }
 
