@@ -31,6 +31,7 @@ use tonic::{Code, Status};
 
 use crate::LargeRange;
 use crate::frontend::EtcdFrontend;
+use crate::read_levels;
 use concur_http::overload::{CAUSE_HEADER, PUSHBACK_HEADER};
 use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
 use concur_http::{ResponseFuture, text_response};
@@ -211,7 +212,7 @@ async fn read_request_stream(
     }
 }
 
-/// The headers to forward to the call: credentials, the timeout, and those prefixed with `grpc-metadata-`.
+/// The headers to forward to the call: credentials, the timeout, the read level and token, and those prefixed with `grpc-metadata-`.
 fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -220,7 +221,9 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
         let metadata_name = name.as_str().strip_prefix("grpc-metadata-").and_then(|name| name.parse::<HeaderName>().ok());
         if let Some(name) = metadata_name {
             metadata.append(name, value.clone());
-        } else if name == AUTHORIZATION || name == "grpc-timeout" || name == "token" {
+        } else if name == AUTHORIZATION
+            || matches!(name.as_str(), "grpc-timeout" | "token" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
+        {
             metadata.append(name.clone(), value.clone());
         }
     }

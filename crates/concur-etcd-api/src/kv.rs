@@ -168,9 +168,9 @@ impl Etcd {
         message: A,
     ) -> Result<Response<A>, Status> {
         match read_metadata {
-            Some(read_metadata) => {
-                Box::pin(self.attach_token(*read_metadata, Freshness::Strong, true, context, context.response(message))).await
-            }
+            Some(read_metadata) => Box::pin(self.attach_token(*read_metadata, Freshness::Strong, true, context, context.response(message)))
+                .await
+                .map_err(failure_after_write),
             None => Ok(context.response(message)),
         }
     }
@@ -178,12 +178,24 @@ impl Etcd {
     pub(super) async fn handle_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
         let context = self.authorize_request(Call::Txn, head).await?;
         let read_metadata = self.wait_for_read_token(head, &context).await?;
-        let response = self.run_txn(head, request, &context).await?;
-        self.attach_write_token(read_metadata, &context, response).await
+        let is_serializable = is_all_serializable(&request);
+        let level = self.wait_if_serializable(is_serializable, read_metadata.as_deref(), &context).await?;
+        let response = self.run_txn(head, request, level != Freshness::Strong, &context).await?;
+        match read_metadata {
+            Some(read_metadata) if is_serializable => {
+                Box::pin(self.attach_token(*read_metadata, level, true, &context, Response::new(response))).await
+            }
+            read_metadata => self.attach_write_token(read_metadata, &context, response).await,
+        }
     }
 
-    async fn run_txn(&self, head: &Request<()>, request: pb::TxnRequest, context: &RequestContext) -> Result<pb::TxnResponse, Status> {
-        let is_serializable = is_all_serializable(&request);
+    async fn run_txn(
+        &self,
+        head: &Request<()>,
+        request: pb::TxnRequest,
+        is_serializable: bool,
+        context: &RequestContext,
+    ) -> Result<pb::TxnResponse, Status> {
         convert::check_txn(&request, self.limits.txn_ops_max).map_err(kv_error_status)?;
         let txn = convert::txn(request).map_err(kv_error_status)?;
         if self.is_per_key() {
@@ -222,7 +234,12 @@ impl Etcd {
             return Err(unexpected_reply());
         };
         // As in etcd, this waits until the versions are removed, or the client gives up.
-        while physical && self.read(Level::Eventual, full_read_footprint(), &context, concur_kv::Kv::is_compacting).await? {
+        while physical
+            && self
+                .read(Level::Eventual, full_read_footprint(), &context, concur_kv::Kv::is_compacting)
+                .await
+                .map_err(failure_after_write)?
+        {
             tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
             context.deadline = std::time::Instant::now() + self.limits.request_timeout;
         }
@@ -235,8 +252,10 @@ impl Etcd {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<ReceiverStream<Result<pb::RangeStreamResponse, Status>>>, Status> {
         let context = self.authorize_request(Call::RangeStream, &request).await?;
+        let read_metadata = ReadMetadata::from_metadata(request.metadata())?;
         let request = request.into_inner();
-        let level = read_level(request.serializable);
+        let freshness = self.wait_if_serializable(request.serializable, read_metadata.as_ref(), &context).await?;
+        let level = read_level(freshness != Freshness::Strong);
         convert::check_range(&request).map_err(kv_error_status)?;
         let query = convert::range(request).map_err(kv_error_status)?;
         if !query.is_in_default_order() {
@@ -368,4 +387,9 @@ fn is_all_serializable(txn: &pb::TxnRequest) -> bool {
         Some(pb::request_op::Request::RequestRange(range)) => range.serializable,
         _ => false,
     })
+}
+
+/// The status for a failed step after a command was applied. The step's own status may invite a retry, or say that nothing was applied.
+fn failure_after_write(status: Status) -> Status {
+    Status::unknown(format!("concur: the request was executed, but its response could not be completed: {}", status.message()))
 }

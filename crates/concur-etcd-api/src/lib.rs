@@ -294,7 +294,7 @@ fn check_client_version(metadata: &MetadataMap) -> Result<(), Status> {
 
 /// Whether a request must fail while no leader is known. Such a stream is ended after a while without a leader.
 pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
-    find_header(metadata.as_ref(), "hasleader").is_some_and(|value| value.as_bytes() == b"true")
+    metadata.as_ref().iter().any(|(name, value)| name.as_str() == "hasleader" && value == "true")
 }
 
 /// Parses a gRPC timeout: at most eight digits and a unit.

@@ -110,17 +110,21 @@ impl EtcdNamespaces {
 
     /// Without a primary store, the node's monitor serves the admin endpoints.
     fn respond_without_store<B>(&self, request: Request<B>, status: &Status) -> ResponseFuture {
-        match requested_namespace(request.headers()) {
-            Some(_) => respond(gateway::error_response(status)),
-            None => self.monitor.handle_request(request),
+        if requested_namespaces(request.headers()).next().is_some() {
+            return respond(gateway::error_response(status));
         }
+        self.monitor.handle_request(request)
     }
 
     fn select(&self, headers: &HeaderMap) -> Result<Arc<EtcdFrontend>, Status> {
         let namespaces = &self.access.namespaces;
-        let Some(name) = requested_namespace(headers) else {
+        let mut names = requested_namespaces(headers);
+        let Some(name) = names.next() else {
             return self.primary.get(|| self.frontend_of(&namespaces.primary()?)).ok_or_else(|| self.no_primary_status());
         };
+        if names.any(|other| other != name) {
+            return Err(Status::invalid_argument(format!("concur: the request names different namespaces; send {NAMESPACE_HEADER} once")));
+        }
         let name = String::from_utf8_lossy(name.as_bytes());
         let Some(group) = namespaces.groups.get(&name) else {
             return Err(match namespaces.absence_message(&name) {
@@ -185,7 +189,7 @@ pub struct PortFrontend(EtcdFrontend);
 impl PortFrontend {
     fn refusal<B>(&self, request: &Request<B>) -> Option<ResponseFuture> {
         let namespace = &self.0.etcd().namespace;
-        requested_namespace(request.headers()).filter(|name| name.as_bytes() != namespace.as_bytes())?;
+        requested_namespaces(request.headers()).find(|name| name.as_bytes() != namespace.as_bytes())?;
         let status =
             Status::invalid_argument(format!("concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"));
         Some(respond(if is_grpc(request) { status.into_http() } else { gateway::error_response(&status) }))
@@ -214,10 +218,10 @@ impl Service<Request<Incoming>> for PortFrontend {
     }
 }
 
-/// The namespace that a request names. An empty name counts as none.
-fn requested_namespace(headers: &HeaderMap) -> Option<&HeaderValue> {
-    let header = headers.iter().find(|(name, _)| matches!(name.as_str(), NAMESPACE_HEADER | GATEWAY_NAMESPACE_HEADER));
-    header.map(|(_, value)| value).filter(|value| !value.is_empty())
+/// The namespaces that a request names. An empty name counts as none.
+fn requested_namespaces(headers: &HeaderMap) -> impl Iterator<Item = &HeaderValue> {
+    let headers = headers.iter().filter(|(name, _)| matches!(name.as_str(), NAMESPACE_HEADER | GATEWAY_NAMESPACE_HEADER));
+    headers.map(|(_, value)| value).filter(|value| !value.is_empty())
 }
 
 /// Whether a frontend belongs to this run of a group.

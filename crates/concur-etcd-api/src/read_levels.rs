@@ -5,11 +5,14 @@
 //! | `concur-level` | `bounded=2s`, `causal`, `monotonic`, `read-your-writes`, … | the level served |
 //! | `concur-token` | the token from an earlier response | that token, extended to cover this response |
 //!
-//! Only the KV service uses these headers, and transactions use only the token. The member waits until its state satisfies the level,
-//! reads, and then reports its applied position. A token may therefore cover slightly more than the response, but never less.
+//! Only the KV service uses these headers. The member waits until its state satisfies the level, reads, and then reports its applied
+//! position. A token may therefore cover slightly more than the response, but never less.
+//!
+//! A request with different levels is served at `strong`, which satisfies them all, and several tokens are merged. In a transaction or a
+//! streamed range, a level applies only to a read that is marked `serializable`.
 
 use super::errors::token_rejection_status;
-use super::{Etcd, RequestContext, find_header, rejection_status};
+use super::{Etcd, RequestContext, rejection_status};
 use concur_core::{Freshness, ReadToken};
 use concur_node::handle::TokenRequest;
 use http::HeaderValue;
@@ -17,10 +20,11 @@ use std::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
-const LEVEL_HEADER: &str = "concur-level";
-const TOKEN_HEADER: &str = "concur-token";
+pub(crate) const LEVEL_HEADER: &str = "concur-level";
+pub(crate) const TOKEN_HEADER: &str = "concur-token";
 
 /// The read level and read token in a request's metadata.
+#[derive(Default)]
 pub(super) struct ReadMetadata {
     level: Option<Freshness>,
     token: ReadToken,
@@ -29,15 +33,26 @@ pub(super) struct ReadMetadata {
 impl ReadMetadata {
     /// Returns `None` if the metadata has neither a level nor a token.
     pub(super) fn from_metadata(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
-        let (level, token) = (find_header(metadata.as_ref(), LEVEL_HEADER), find_header(metadata.as_ref(), TOKEN_HEADER));
-        if level.is_none() && token.is_none() {
-            return Ok(None);
+        let mut found: Option<Self> = None;
+        for (name, value) in metadata.as_ref() {
+            match name.as_str() {
+                LEVEL_HEADER => {
+                    let expected = "concur-level: expected one of strong, bounded=2s, causal, monotonic, read-your-writes, eventual";
+                    let (level, found) = (parse_header(value, expected)?, found.get_or_insert_default());
+                    found.level = Some(if found.level.is_none_or(|earlier| earlier == level) { level } else { Freshness::Strong });
+                }
+                TOKEN_HEADER => {
+                    let token = parse_header(value, "concur-token: the token is damaged; send it back unmodified")?;
+                    found
+                        .get_or_insert_default()
+                        .token
+                        .merge_response(&token)
+                        .map_err(|mismatch| Status::data_loss(mismatch.to_string()))?;
+                }
+                _ => {}
+            }
         }
-        let level = level.map(|level| {
-            parse_header(level, "concur-level: expected one of strong, bounded=2s, causal, monotonic, read-your-writes, eventual")
-        });
-        let token = token.map(|token| parse_header(token, "concur-token: the token is damaged; send it back unmodified"));
-        Ok(Some(Self { level: level.transpose()?, token: token.transpose()?.unwrap_or_default() }))
+        Ok(found)
     }
 
     /// The requested read level.
@@ -63,6 +78,22 @@ impl Etcd {
             return Ok(());
         }
         self.token_request(read_metadata.token.clone(), TokenRequest::Wait { level }, context).await.map(|_| ())
+    }
+
+    /// Returns the level of a transaction or a streamed range, once this member can serve it.
+    pub(super) async fn wait_if_serializable(
+        &self,
+        is_serializable: bool,
+        read_metadata: Option<&ReadMetadata>,
+        context: &RequestContext,
+    ) -> Result<Freshness, Status> {
+        match read_metadata {
+            _ if !is_serializable => Ok(Freshness::Strong),
+            Some(metadata @ ReadMetadata { level: Some(level), .. }) => {
+                Box::pin(self.wait_for_level(metadata, *level, context)).await.map(|()| *level)
+            }
+            _ => Ok(Freshness::Eventual),
+        }
     }
 
     /// Adds the served level to the response, and a token that covers all of the client's reads and writes so far.

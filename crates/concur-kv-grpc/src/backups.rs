@@ -32,9 +32,12 @@ impl BackupDestination {
     ///
     /// # Errors
     ///
-    /// Fails if the region is not text.
+    /// Fails if the region is not text, or the request names several.
     #[allow(clippy::result_large_err)]
     pub fn from_metadata(metadata: &MetadataMap) -> Result<Self, Status> {
+        if metadata.get_all_bin(REGION_HEADER).iter().any(|region| Some(region) != metadata.get_bin(REGION_HEADER)) {
+            return Err(Status::invalid_argument(format!("the request names different regions; send {REGION_HEADER} once")));
+        }
         let region = match metadata.get_bin(REGION_HEADER) {
             Some(value) => value.to_bytes().ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok()),
             None => Some(String::new()),
