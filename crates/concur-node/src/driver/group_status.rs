@@ -194,6 +194,7 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) 
         (None, _) => {
             let voters = settings.config.voters();
             let reachable = local.member_ids.connected_replicas(nodes).with(settings.config.me).intersection(voters);
+            let reachable = reachable.minus(local.replica.unresponsive_members());
             let unreachable = voters.minus(reachable).iter().map(name_of).collect::<Vec<_>>().join(" ");
             if settings.config.quorums.is_quorum(concur_core::Phase::Accept, reachable) {
                 tracing::warn!(namespace, unreachable, "lost the leader: writes wait for an election");
@@ -204,7 +205,7 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) 
     }
 }
 
-/// Returns the acting leader of a leaderless group: the first reachable voter, provided that a quorum is reachable.
+/// Returns the acting leader of a leaderless group: the first responsive voter, provided that a quorum is responsive.
 fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes, role: MemberState) -> Option<ReplicaId> {
     let config = &local.replica.settings().config;
     let reachable = local.member_ids.connected_replicas(nodes).with(config.me).intersection(config.voters());
@@ -212,7 +213,7 @@ fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNode
     let responsive =
         Some(reachable.minus(local.replica.unresponsive_members())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
     let preferred_leader = local.replica.settings().configuration.first.filter(|&preferred_leader| responsive.contains(preferred_leader));
-    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != MemberState::Joining;
+    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, responsive) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
     let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
     is_available.then(|| preferred_leader.or_else(|| responsive.iter().next()))?
