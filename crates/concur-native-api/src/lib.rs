@@ -13,6 +13,8 @@
 //! - `FailedPrecondition`: try another node.
 //! - Any other code: every node would reject the request.
 //!
+//! A proxy may send the same codes, so only the metadata `concur-outcome: not-applied` proves that a request had no effect.
+//!
 //! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
 //! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
 //! disk, so in a protected cluster some calls require the `root` of the primary namespace ([`AdminScope`]).
@@ -64,6 +66,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The header with which a read selects the namespace's default level.
@@ -138,8 +141,9 @@ impl Concur for NativeFrontend {
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
         let credentials = access::credentials_of(&request);
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
+        check_namespace_header(&metadata, &group)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
         let change = Change::from_bytes(&request.change);
         self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
@@ -200,6 +204,7 @@ impl Concur for NativeFrontend {
         let credentials = access::credentials_of(&request);
         let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
+        check_namespace_header(&metadata, &group)?;
         let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
         if request.command.len() > self.shared.request_bytes_max {
             return Err(Status::invalid_argument(format!(
@@ -255,11 +260,10 @@ impl Concur for NativeFrontend {
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
-        let uses_default_level = request.get_ref().level == pb::Level::Strong as i32
-            && request.metadata().get(LEVEL_HEADER).is_some_and(|level| level == "namespace");
         let credentials = access::credentials_of(&request);
         let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
+        check_namespace_header(&metadata, &group)?;
         let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
         let level = match pb::Level::try_from(request.level) {
             Ok(pb::Level::Strong) => Freshness::Strong,
@@ -270,6 +274,8 @@ impl Concur for NativeFrontend {
             Ok(pb::Level::Eventual) => Freshness::Eventual,
             Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
+        let level = requested_level(&metadata, level);
+        let uses_default_level = level.is_none();
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) {
             return Err(overdue_status(meter));
@@ -277,7 +283,7 @@ impl Concur for NativeFrontend {
         let deadline = Instant::now() + timeout;
         let summary = summaries::summarize_query(&group, &request.query);
         let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
-        let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
+        let options = ReadOptions { level, degrade: request.degrade };
         let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
         let (reply, token) = match result {
@@ -308,7 +314,7 @@ impl Concur for NativeFrontend {
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
         let credentials = access::credentials_of(&request);
-        Ok(Response::new(watch::serve(self.clone(), credentials, request.into_inner())))
+        Ok(watch::serve(self.clone(), credentials, request))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
@@ -433,6 +439,25 @@ fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
         region_fault: status.region_fault.unwrap_or_default(),
         refused: status.is_refused,
     }
+}
+
+/// The level of a read with this `level` field; `None` for the namespace's. If the metadata disagrees, the read is strong.
+fn requested_level(metadata: &MetadataMap, level: Freshness) -> Option<Freshness> {
+    let mut named_levels = metadata.get_all(LEVEL_HEADER).iter().filter(|value| *value != "namespace").peekable();
+    if level == Freshness::Strong && named_levels.peek().is_none() && metadata.contains_key(LEVEL_HEADER) {
+        return None;
+    }
+    let agrees = named_levels.all(|value| value.to_str().ok().and_then(|text| text.parse().ok()) == Some(level));
+    Some(if agrees { level } else { Freshness::Strong })
+}
+
+/// Rejects a request whose metadata names another namespace than its message. Only the etcd API selects a namespace that way.
+#[allow(clippy::result_large_err)]
+fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
+    if metadata.get_all("concur-namespace").iter().all(|name| name.is_empty() || name == group.name.as_str()) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("the request is for the namespace `{}`, but concur-namespace names another", group.name)))
 }
 
 /// Parses a request's read token. Empty bytes give an empty token.

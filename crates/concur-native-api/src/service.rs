@@ -6,9 +6,10 @@ use concur_http::{RequestMemoryBudget, ResponseFuture};
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use concur_proto::concur::v1::directory_server::DirectoryServer;
 use concur_proto::concur::v1::measurements_server::MeasurementsServer;
-use http::Request;
+use http::{HeaderValue, Request, Response};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
+use tonic::{Code, Status};
 use tower_service::Service;
 
 const PATH_PREFIX: &str = "/concur.v1.Concur/";
@@ -17,6 +18,8 @@ const MEASUREMENTS_PATH_PREFIX: &str = "/concur.v1.Measurements/";
 const DIRECTORY_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// How much a gRPC message may exceed the largest command.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
+/// The metadata that tells a member's rejection from a failure in transit, for which proxies use the same codes.
+const OUTCOME_HEADER: &str = "concur-outcome";
 
 /// The native API of one node.
 #[derive(Debug, Clone)]
@@ -53,13 +56,23 @@ impl NativeService {
         // A watch stream sends requests indefinitely, so it is exempt from the budget.
         let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch");
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });
-        if request.uri().path().starts_with(DIRECTORY_PATH_PREFIX) {
-            return self.directory_server.clone().call(request);
-        }
-        if request.uri().path().starts_with(MEASUREMENTS_PATH_PREFIX) {
-            return self.measurements_server.clone().call(request);
-        }
-        let response = self.server.clone().call(request);
-        Box::pin(async move { response.await.map(stream_range) })
+        let opens_session = request.uri().path().strip_prefix(PATH_PREFIX) == Some("OpenSession");
+        let response = match request.uri().path() {
+            path if path.starts_with(DIRECTORY_PATH_PREFIX) => self.directory_server.clone().call(request),
+            path if path.starts_with(MEASUREMENTS_PATH_PREFIX) => self.measurements_server.clone().call(request),
+            _ => self.server.clone().call(request),
+        };
+        Box::pin(async move { response.await.map(|response| mark_outcome(stream_range(response), opens_session)) })
     }
+}
+
+/// Marks a rejection. A new session's response is marked too, so that its client knows to expect the marker.
+fn mark_outcome(mut response: Response<Body>, opens_session: bool) -> Response<Body> {
+    let outcome = match response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes())) {
+        None if opens_session => "applied",
+        None | Some(Code::Ok | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal) => return response,
+        Some(_) => "not-applied",
+    };
+    response.headers_mut().insert(OUTCOME_HEADER, HeaderValue::from_static(outcome));
+    response
 }

@@ -3,10 +3,10 @@
 //! An event's key is a path, its revision is a zxid, and its value says whether the node was created or changed. A watch reads the
 //! journal at its client's pace, and holds no queue. If it falls behind the journal, it ends as a compacted watch of a store does.
 
-use crate::watch::{EndReason, ReplySender, end_reply};
+use crate::watch::{EndReason, PROGRESS_INTERVAL, ReplySender, end_reply};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId};
-use concur_node::handle::{Level, MemberState, Refused};
+use concur_node::handle::{Level, Refused};
 use concur_proto::concur::v1 as pb;
 use concur_tree::native::{CHANGED_EVENT, CREATED_EVENT};
 use concur_tree::{Identity, JournalEvent, Permissions, Tree, Zxid, validate_path};
@@ -15,9 +15,7 @@ use pb::watch_event::Kind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How often an idle watch checks that its member still follows the group.
-const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
+use tokio::time::Instant;
 
 /// One watch of a node and its descendants.
 pub(crate) struct TreeWatch {
@@ -54,6 +52,7 @@ impl TreeWatch {
         let mut changes = self.tree.subscribe();
         // The first read is linearizable, so the watch begins after every write that preceded it.
         let mut level = Level::Strong;
+        let mut progress_due_at = Instant::now();
         let last_reply = loop {
             changes.mark_unchanged();
             let (filter, sent_zxid) = (self.filter.clone(), self.sent_zxid);
@@ -68,26 +67,20 @@ impl TreeWatch {
             };
             self.sent_zxid = self.sent_zxid.max(Some(zxid));
             // A reply without events moves the point at which the client would resume, which must stay within the journal.
-            let is_news = level == Level::Strong || sent_zxid != self.sent_zxid;
+            let is_due = Instant::now() >= progress_due_at || sent_zxid != self.sent_zxid;
             let reply = pb::WatchReply { id: self.id, revision: zxid.0, events, namespace_id: self.group.0, ..Default::default() };
-            if is_news && replies.send(Ok(reply)).await.is_err() {
-                return;
+            if is_due {
+                if replies.send(Ok(reply)).await.is_err() {
+                    return;
+                }
+                progress_due_at = Instant::now() + PROGRESS_INTERVAL;
             }
             level = Level::Eventual;
-            let is_following = match tokio::time::timeout(LIVENESS_INTERVAL, changes.changed()).await {
-                Ok(result) => result.map(|()| true).map_err(|_| Refused::Stopping),
-                Err(_) => self.is_following().await,
-            };
-            if is_following != Ok(true) {
-                break end_reply(self.id, EndReason::RetryElsewhere("this member has no quorum, or has left the namespace".into()));
+            if let Ok(Err(_)) = tokio::time::timeout_at(progress_due_at, changes.changed()).await {
+                break end_reply(self.id, EndReason::RetryElsewhere(Refused::Stopping.to_string()));
             }
         };
         let _ = replies.send(Ok(last_reply)).await;
-    }
-
-    async fn is_following(&self) -> Result<bool, Refused> {
-        let status = self.tree.handle().status().await?;
-        Ok(status.leader != 0 && matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch))
     }
 }
 

@@ -2,29 +2,40 @@
 //!
 //! Each watch is a stream of its namespace's [watch hub](concur_kv_service::watch), with a task that converts events to replies. A slow
 //! client blocks those tasks and fills the hub's queues. The hub then serves it from the history.
+//!
+//! An idle watch gets replies without events, and a watch ends once its member can no longer confirm with a quorum that it is current.
 
 use super::NativeFrontend;
 use super::access::store_of;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
-use concur_core::GroupId;
+use concur_core::{Freshness, GroupId, ReadToken};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_node::GroupEntry;
+use concur_node::handle::{Refused, TokenRefused, TokenRequest};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as RequestKind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// The maximum number of watches on one stream.
 const WATCHES_MAX: usize = 1024;
 /// The maximum number of replies queued for the client, across all watches of a stream.
 const REPLIES_MAX: usize = 64;
+/// How long a watch is idle before it reports its progress.
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The response metadata with the longest time between two replies of a watch.
+const PROGRESS_HEADER: &str = "concur-progress-ms";
+/// How often a watch checks that its member is current, and the timeout of that check.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 
@@ -32,18 +43,22 @@ pub(crate) type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 pub(super) fn serve(
     frontend: NativeFrontend,
     credentials: Credentials,
-    requests: Streaming<pb::WatchRequest>,
-) -> ReceiverStream<Result<pb::WatchReply, Status>> {
+    request: Request<Streaming<pb::WatchRequest>>,
+) -> Response<ReceiverStream<Result<pb::WatchReply, Status>>> {
+    let (metadata, _, requests) = request.into_parts();
     let (replies, stream) = mpsc::channel(REPLIES_MAX);
-    let session = WatchSession { frontend, credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
+    let session = WatchSession { frontend, credentials, metadata, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
     tokio::spawn(request_task(session.run(requests)));
     mark_bulk();
-    ReceiverStream::new(stream)
+    let mut response = Response::new(ReceiverStream::new(stream));
+    response.metadata_mut().insert(PROGRESS_HEADER, (2 * PROGRESS_INTERVAL.as_millis() as u64).into());
+    response
 }
 
 struct WatchSession {
     frontend: NativeFrontend,
     credentials: Credentials,
+    metadata: MetadataMap,
     replies: ReplySender,
     /// Aborting these tasks ends the watches.
     tasks: JoinSet<()>,
@@ -96,36 +111,41 @@ impl WatchSession {
             return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
         let group = self.find_group(&create)?;
+        crate::check_namespace_header(&self.metadata, &group)?;
         if create.subtree != tree_of(&group).is_some() {
             let problem = if create.subtree { "is not a tree; use `concur watch`" } else { "is a tree; use `concur tree watch`" };
             return Err(EndReason::Final(format!("the namespace `{}` {problem}", group.name)));
         }
         if let Some(tree) = tree_of(&group) {
-            let identities = self.frontend.identify_in_tree(tree, &self.credentials).await.map_err(|status| match status.code() {
-                tonic::Code::Unavailable => EndReason::RetryElsewhere(status.message().to_owned()),
-                _ => EndReason::Final(status.message().to_owned()),
-            })?;
+            let identities = self.frontend.identify_in_tree(tree, &self.credentials).await?;
             let watch = TreeWatch::new(&create, group.id, tree.clone(), identities, self.frontend.shared.request_timeout)?;
-            self.watches.insert(create.id, self.tasks.spawn(bulk_task(watch.run(self.replies.clone()))));
+            self.spawn_watch(create.id, group, watch.run(self.replies.clone()));
             return Ok(());
         }
         let Some(store) = store_of(&group) else {
             return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
         };
         let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
-        let account = self
-            .frontend
-            .shared
-            .access
-            .identify(&group, &self.credentials)
-            .await
-            .map_err(|status| EndReason::Final(status.message().to_owned()))?;
+        let account = self.frontend.shared.access.identify(&group, &self.credentials).await?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
-        self.watches.insert(id, self.tasks.spawn(bulk_task(forward_events(id, group.id, subscription, self.replies.clone()))));
+        self.spawn_watch(id, group.clone(), forward_events(id, group.id, subscription, self.replies.clone()));
         Ok(())
+    }
+
+    fn spawn_watch(&mut self, id: u64, group: Arc<GroupEntry>, send_events: impl Future<Output = ()> + Send + 'static) {
+        let replies = self.replies.clone();
+        let task = async move {
+            tokio::select! {
+                () = send_events => return,
+                () = wait_until_stale(&group) => {}
+            }
+            let reason = EndReason::RetryElsewhere("this member has no quorum, or has left the namespace".into());
+            let _ = replies.send(Ok(end_reply(id, reason))).await;
+        };
+        self.watches.insert(id, self.tasks.spawn(bulk_task(task)));
     }
 
     /// The group of a new watch, or the one in which a resumed watch began.
@@ -137,10 +157,7 @@ impl WatchSession {
                 "the namespace `{name}` was removed during the watch; read the keys again, and start a new watch"
             )));
         }
-        let group = self.frontend.find_group(name).map_err(|status| match status.code() {
-            tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
-            _ => EndReason::Final(status.message().to_owned()),
-        })?;
+        let group = self.frontend.find_group(name)?;
         if resumed_id.is_none_or(|id| id == group.id) {
             return Ok(group);
         }
@@ -158,6 +175,15 @@ pub(crate) enum EndReason {
     RetryElsewhere(String),
 }
 
+impl From<Status> for EndReason {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::FailedPrecondition | Code::Unavailable | Code::ResourceExhausted => Self::RetryElsewhere(status.message().to_owned()),
+            _ => Self::Final(status.message().to_owned()),
+        }
+    }
+}
+
 pub(crate) fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
     let (reason, can_retry_elsewhere) = match end_reason {
         EndReason::Final(reason) => (reason, false),
@@ -166,9 +192,22 @@ pub(crate) fn end_reply(id: u64, end_reason: EndReason) -> pb::WatchReply {
     pb::WatchReply { id, ended: reason, elsewhere: can_retry_elsewhere, ..Default::default() }
 }
 
+/// Returns once this member cannot serve a bounded read. A known leader is not enough: an observer may follow a voter that is cut off.
+/// All watches of a namespace share one quorum round per interval.
+async fn wait_until_stale(group: &GroupEntry) {
+    loop {
+        tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+        let request = TokenRequest::Wait { level: Freshness::Bounded(QUORUM_CHECK_INTERVAL) };
+        let result = group.any_handle().with_token(ReadToken::default(), request, QUORUM_CHECK_INTERVAL).await;
+        if matches!(result, Err(TokenRefused::Refused(Refused::Expired | Refused::Unknown | Refused::Stopping))) {
+            return;
+        }
+    }
+}
+
 /// Converts a watch's events to replies until either side ends.
 async fn forward_events(id: u64, group: GroupId, mut subscription: Subscription, replies: ReplySender) {
-    while let Some(update) = subscription.next().await {
+    while let Some(update) = subscription.next_or_progress(PROGRESS_INTERVAL).await {
         let reply = match update {
             WatchUpdate::Changes(changes, revision) => {
                 let events = changes.into_iter().map(event_to_proto).collect();

@@ -94,6 +94,11 @@ impl ResponseSender {
 pub type Backlog = watch::Receiver<bool>;
 
 impl ResponseReceiver {
+    /// Asks for a progress response, unless the hub's request queue is full.
+    pub(super) fn request_progress(&self) {
+        let _ = self.store.try_send_watch_request(WatchRequest { stream: self.stream, action: WatchAction::RequestProgress });
+    }
+
     /// Subscribes to the state of the stream's backlog.
     pub fn backlog(&self) -> Backlog {
         self.shared.has_backlog.subscribe()

@@ -3,6 +3,7 @@
 use super::{Change, Response, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
 use crate::handle::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
+use std::time::Duration;
 use tokio_stream::StreamExt;
 
 /// The maximum number and total size of the responses queued for a reader.
@@ -39,6 +40,8 @@ pub enum WatchUpdate {
 #[derive(Debug)]
 pub struct Subscription {
     start_revision: i64,
+    /// The revision up to which all changes were returned; `None` until the watch is created.
+    sent_revision: Option<u64>,
     receiver: ResponseReceiver,
 }
 
@@ -51,15 +54,30 @@ impl Subscription {
         for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(spec)] {
             store.send_watch_request(WatchRequest { stream, action }).await?;
         }
-        Ok(Self { start_revision, receiver })
+        Ok(Self { start_revision, sent_revision: None, receiver })
     }
 
     /// The next response; `None` after the end. The first confirms that the watch was created.
     pub async fn next(&mut self) -> Option<WatchUpdate> {
-        Some(match self.receiver.next().await? {
+        let update = match self.receiver.next().await? {
             Ok(response) => to_update(self.start_revision, &response),
             Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
-        })
+        };
+        if let WatchUpdate::Changes(_, revision) = update {
+            self.sent_revision = Some(revision);
+        }
+        Some(update)
+    }
+
+    /// Like [`next`](Self::next), but reports the progress of an idle watch after one `interval`, or at most two.
+    pub async fn next_or_progress(&mut self, interval: Duration) -> Option<WatchUpdate> {
+        let Some(sent_revision) = self.sent_revision else { return self.next().await };
+        if let Ok(update) = tokio::time::timeout(interval, self.next()).await {
+            return update;
+        }
+        self.receiver.request_progress();
+        // The hub reports no progress while the watch lags, or starts in the future.
+        tokio::time::timeout(interval, self.next()).await.unwrap_or(Some(WatchUpdate::Changes(Vec::new(), sent_revision)))
     }
 }
 

@@ -108,7 +108,7 @@ impl DirectoryHandle {
                     result => directory = result.and(self.0.read().await.map_err(|_| Refused::Unknown.into()))?,
                 },
             }
-            let snapshot = self.snapshot().await?;
+            let snapshot = self.snapshot().await.map_err(|_| Refused::Unknown)?;
             let members = snapshot.groups.get(&directory_id()).map(|group| (*group.configuration).clone()).unwrap_or_default();
             let availability = self.availability(&directory, &snapshot);
             let mut reply = self.reply(&request, directory, members, availability);
