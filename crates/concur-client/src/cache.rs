@@ -97,12 +97,7 @@ impl Store {
         let (prefix, client_options) = (prefix.into(), &self.client().inner.options);
         let (sender, state) = watch::channel(CacheState::default());
         // With a shared token, the caller's `Client::reset_token` would hide a restore from the cache.
-        let updater = CacheUpdater {
-            store: Store::open(client_options.clone())?,
-            range: prefix_range(&prefix),
-            options: options.clone(),
-            state: sender,
-        };
+        let updater = CacheUpdater { store: self.open_sibling()?, range: prefix_range(&prefix), options: options.clone(), state: sender };
         updater.load_prefix().await?;
         let watcher = updater.open_watch().await?;
         Ok(Cache { prefix, options, timeout: client_options.timeout, state, updater: tokio::spawn(updater.run(watcher)) })
@@ -234,7 +229,7 @@ impl CacheUpdater {
     }
 
     async fn follow_watch(&self, watcher: Watcher) -> Result<NextStep, ClientError> {
-        // A watch does not identify its history, so a read checks the history before the first change of each connection is applied.
+        // A new watch accepts any history, so a read checks the history before its first change is applied.
         let summary = self.read_summary().await?;
         tokio::select! {
             next_step = self.apply_changes(watcher) => next_step,

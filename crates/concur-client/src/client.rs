@@ -1,83 +1,23 @@
 //! [`Client`]: access to one namespace through any available member.
 
-use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
-use crate::members::{MemberChannels, MemberClient, NodeChannel};
+use crate::attempt::{RetryState, with_timeout};
+use crate::auth_state::AuthState;
+use crate::error::{ClientError, ErrorClass, OUTCOME_METADATA_KEY, classify, root_cause_message};
+use crate::members::{MemberChannels, NodeChannel};
 use crate::nearest::{NearestMember, Route};
-use crate::retry::{RetryBudget, backoff, retry_pushback};
+use crate::options::Options;
+use crate::retry::RetryBudget;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 use concur_proto::concur::v1 as pb;
-use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::Semaphore;
+use tonic::Request;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Response, Status};
-
-/// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds. In a cluster with a
-    /// directory, they may be any nodes.
-    pub endpoints: Vec<String>,
-    /// The namespace; if empty, the default one.
-    pub namespace: String,
-    /// The user's auth token, if the cluster has authentication enabled. The etcd API's `Authenticate` returns it.
-    pub token: String,
-    /// The timeout of a request, including all its attempts.
-    pub timeout: Duration,
-    /// The timeout of one attempt, after which the client tries another member.
-    pub attempt_time_max: Duration,
-    /// The backoff before the first retry. It doubles with each retry.
-    pub backoff_min: Duration,
-    /// The maximum backoff.
-    pub backoff_max: Duration,
-    /// The retry budget: the maximum burst of retries. It refills by one per five requests and by one per tenth of a second.
-    pub retries_max: u32,
-    /// The maximum number of commands in flight. Further commands wait.
-    pub in_flight_max: usize,
-    /// The maximum size of a response.
-    pub answer_bytes_max: usize,
-    /// TLS settings: the trusted CAs and the client certificate.
-    pub dialer: concur_tls::Dialer,
-    /// Whether the client measures its round trips, and prefers a member in another region that is at least 10 ms and a fifth nearer than
-    /// the first endpoint that responds. It sends reads below `strong` and watches there, and all requests if that member is within 10 ms.
-    /// The default is `true`. If all members have one region, this has no effect.
-    pub prefer_nearest: bool,
-    /// The client's region, which members count its requests under for `concur advise`: up to 64 letters, digits, `-`, `_`, `.` and `:`. If
-    /// it is empty, the client counts at its member's region.
-    pub region: String,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            endpoints: vec!["127.0.0.1:2379".into()],
-            namespace: String::new(),
-            token: String::new(),
-            timeout: Duration::from_secs(5),
-            attempt_time_max: Duration::from_secs(2),
-            backoff_min: Duration::from_millis(10),
-            backoff_max: Duration::from_secs(1),
-            retries_max: 100,
-            in_flight_max: 1024,
-            answer_bytes_max: 256 << 20,
-            dialer: concur_tls::Dialer::default(),
-            prefer_nearest: true,
-            region: String::new(),
-        }
-    }
-}
-
-impl Options {
-    /// The default options with these endpoints.
-    pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
-        Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
-    }
-}
 
 /// Options of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -140,21 +80,27 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct ClientInner {
     pub(crate) options: Options,
+    pub(crate) auth: Arc<AuthState>,
     pub(crate) members: MemberChannels,
     pub(crate) nearest: NearestMember,
     /// Whether the last read at the namespace's level was served below `strong`.
     is_default_level_weak: AtomicBool,
     sessions: SessionManager,
     pub(crate) token_tracker: TokenTracker,
-    retry_budget: RetryBudget,
+    pub(crate) retry_budget: RetryBudget,
     in_flight_permits: Semaphore,
 }
 
 /// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
 const LEVEL_METADATA_KEY: &str = "concur-level";
 
-/// The extra time allowed after an attempt's deadline, for the member to report the timeout itself.
-const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
+impl ClientInner {
+    /// Sends later requests to another member than this one, which has failed.
+    pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
+        self.members.fail_over(node);
+        self.nearest.record_failure(node);
+    }
+}
 
 impl Client {
     /// Creates a client, which connects on its first request. Must be called on a tokio runtime.
@@ -163,11 +109,18 @@ impl Client {
     ///
     /// [`ClientError::Options`] if there is no endpoint, an endpoint, the token or the region is invalid, or a timeout or `in_flight_max` is zero.
     pub fn open(options: Options) -> Result<Self, ClientError> {
+        let auth = Arc::new(AuthState::new(&options.token)?);
+        Self::open_with_auth(options, auth)
+    }
+
+    /// Creates a client that shares an auth token with others.
+    pub(crate) fn open_with_auth(options: Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
         let inner = ClientInner {
-            members: MemberChannels::new(&options)?,
+            members: MemberChannels::new(&options, auth.clone())?,
+            auth,
             nearest: NearestMember::new(),
             is_default_level_weak: AtomicBool::new(false),
             sessions: SessionManager::new(),
@@ -179,13 +132,13 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Replaces [`Options::token`] for this client and its clones. Leases and locks that outlast an auth token need a new one to renew.
+    /// Replaces [`Options::token`] for this client and its clones. A client with a [`Login`](crate::Login) does that by itself.
     ///
     /// # Errors
     ///
     /// [`ClientError::Options`] if the token contains invalid characters.
     pub fn set_auth_token(&self, token: &str) -> Result<(), ClientError> {
-        self.inner.members.set_auth_token(token)
+        self.inner.auth.set_token(token)
     }
 
     /// Applies a command to the namespace's state machine exactly once, even if the client has to resend it.
@@ -206,7 +159,19 @@ impl Client {
     ///
     /// As for [`execute`](Self::execute). A missing confirmation is not an error.
     pub async fn execute_confirmed(&self, command: Bytes) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
-        let deadline = Instant::now() + self.inner.options.timeout;
+        self.execute_until(command, self.deadline()).await
+    }
+
+    /// The deadline of a request that begins now.
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.inner.options.timeout
+    }
+
+    pub(crate) async fn execute_until(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
         let permit = tokio::time::timeout_at(deadline.into(), self.inner.in_flight_permits.acquire()).await;
         let _permit = permit.map_err(|_| {
             ClientError::NotDone("the request timed out waiting for a slot: `in_flight_max` commands were already in flight".into())
@@ -219,7 +184,7 @@ impl Client {
                     let (stamped_response, _) = self.record_response(reply.reply, reply.stamp)?;
                     return Ok((stamped_response, confirmation.map(|confirmation| Confirmation::new(confirmation.unconfirmed))));
                 }
-                SendOutcome::NoSession => self.inner.sessions.mark_lost(sequence.session),
+                SendOutcome::NoSession => {}
                 SendOutcome::HistoryMismatch => self.inner.token_tracker.invalidate(),
             }
         }
@@ -271,9 +236,17 @@ impl Client {
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+        self.read_until(options, query, self.deadline()).await
+    }
+
+    pub(crate) async fn read_until(
+        &self,
+        options: ReadOptions,
+        query: Bytes,
+        deadline: Instant,
+    ) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
         let level = options.level.unwrap_or(Freshness::Strong);
-        let deadline = Instant::now() + self.inner.options.timeout;
-        let mut retry_state = RetryState::new(&self.inner, deadline, false);
+        let mut retry_state = RetryState::start(self, deadline, false).await?;
         if level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed)) {
             retry_state.route = Route::Member;
         }
@@ -316,14 +289,11 @@ impl Client {
         let mut statuses = Vec::new();
         let attempt_timeout = self.inner.options.attempt_time_max;
         for node in self.inner.members.candidates() {
-            let mut member = node.member_client();
-            let response = tokio::time::timeout(attempt_timeout, member.status(pb::StatusRequest {})).await;
-            let result = match response {
-                Ok(Ok(reply)) => Ok(reply.into_inner()),
-                Ok(Err(status)) => Err(ClientError::NotDone(root_cause_message(&status))),
-                Err(_) => Err(ClientError::NotDone("the request timed out".into())),
+            let fetch_status = || async {
+                let response = with_timeout(attempt_timeout, node.member_client().status(pb::StatusRequest {})).await;
+                response.map(tonic::Response::into_inner).map_err(|status| ClientError::NotDone(root_cause_message(&status)))
             };
-            statuses.push((node.address.clone(), result));
+            statuses.push((node.address.clone(), self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await));
         }
         statuses
     }
@@ -344,14 +314,16 @@ impl Client {
 
     async fn open_session(&self, deadline: Instant) -> Result<(), ClientError> {
         // An unused session is harmless, so this request counts as having no effect.
-        let mut retry_state = RetryState::new(&self.inner, deadline, false);
+        let mut retry_state = RetryState::start(self, deadline, false).await?;
         loop {
             // Generate a new id for each attempt. An attempt without a response may be committed much later, after a session with that id
             // has ended, and would reopen it with no record of its applied commands.
             let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
             let request = pb::OpenSessionRequest { namespace, session, deadline_ms: retry_state.attempt_timeout_ms()? };
-            match retry_state.send_attempt(async |mut member| member.open_session(request).await).await {
-                Ok(_) => {
+            let (node, timeout) = retry_state.begin_attempt();
+            match with_timeout(timeout, node.member_client().open_session(request)).await {
+                Ok(response) => {
+                    node.marks_outcomes.store(response.metadata().contains_key(OUTCOME_METADATA_KEY), Ordering::Relaxed);
                     self.inner.sessions.mark_open(session);
                     return Ok(());
                 }
@@ -361,7 +333,7 @@ impl Client {
     }
 
     async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
-        let mut retry_state = RetryState::new(&self.inner, deadline, true);
+        let mut retry_state = RetryState::start(self, deadline, true).await?;
         loop {
             let request = pb::ExecuteRequest {
                 namespace: self.inner.options.namespace.clone(),
@@ -374,10 +346,15 @@ impl Client {
             };
             match retry_state.send_attempt(async |mut member| member.execute(request).await).await {
                 Ok(reply) => return Ok(SendOutcome::Replied(reply.into_inner())),
-                Err(status) if classify(&status) == ErrorClass::NoSession && !retry_state.may_be_applied => {
-                    return Ok(SendOutcome::NoSession);
+                Err(status) if classify(&status) == ErrorClass::NoSession => {
+                    self.inner.sessions.mark_lost(sequence.session);
+                    // A new session would apply the command again.
+                    if retry_state.is_unapplied(&status) {
+                        return Ok(SendOutcome::NoSession);
+                    }
+                    retry_state.handle_failure(&status).await?;
                 }
-                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && !retry_state.may_be_applied => {
+                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && retry_state.is_unapplied(&status) => {
                     return Ok(SendOutcome::HistoryMismatch);
                 }
                 Err(status) => retry_state.handle_failure(&status).await?,
@@ -391,125 +368,6 @@ enum SendOutcome {
     Replied(pb::ExecuteReply),
     NoSession,
     HistoryMismatch,
-}
-
-/// The retry state of one request.
-pub(crate) struct RetryState<'s> {
-    client: &'s Arc<ClientInner>,
-    pub(crate) route: Route,
-    /// Whether the current attempt went to the nearest member instead of the current one.
-    is_at_nearest: bool,
-    deadline: Instant,
-    /// Whether the request has side effects.
-    has_effect: bool,
-    /// Whether an attempt may have been applied.
-    pub(crate) may_be_applied: bool,
-    retry_count: u32,
-    /// The number of members that reported that they do not host the namespace.
-    redirect_count: usize,
-    /// The node of the current attempt.
-    node: Option<Arc<NodeChannel>>,
-    last_error: String,
-}
-
-impl<'s> RetryState<'s> {
-    pub(crate) fn new(inner: &'s Arc<ClientInner>, deadline: Instant, has_effect: bool) -> Self {
-        inner.retry_budget.deposit();
-        let last_error = "the timeout expired before the first attempt".to_owned();
-        Self {
-            client: inner,
-            route: Route::Quorum,
-            is_at_nearest: false,
-            deadline,
-            has_effect,
-            may_be_applied: false,
-            retry_count: 0,
-            redirect_count: 0,
-            node: None,
-            last_error,
-        }
-    }
-
-    /// The timeout of the next attempt; an error if the deadline has passed.
-    fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
-        match u32::try_from(self.remaining_attempt_time().as_millis()) {
-            Ok(0) => Err(self.final_error()),
-            Ok(millis) => Ok(millis),
-            Err(_) => Ok(u32::MAX),
-        }
-    }
-
-    /// Sends one attempt to the current member.
-    async fn send_attempt<T>(
-        &mut self,
-        call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
-    ) -> Result<Response<T>, Status> {
-        let (node, timeout) = self.begin_attempt();
-        with_timeout(timeout, call(node.member_client())).await
-    }
-
-    /// Chooses the node and the timeout of the next attempt.
-    pub(crate) fn begin_attempt(&mut self) -> (Arc<NodeChannel>, Duration) {
-        let nearest = NearestMember::choose(self.client, self.route);
-        self.is_at_nearest = nearest.is_some();
-        (self.node.insert(nearest.unwrap_or_else(|| self.client.members.current())).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
-    }
-
-    fn remaining_attempt_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max)
-    }
-
-    /// Asks a node for the namespace's members; `None` if it has no directory, or the directory has no such namespace.
-    async fn locate(&self, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
-        let request = pb::LocateRequest { namespace: self.client.options.namespace.clone() };
-        Some(with_timeout(self.remaining_attempt_time(), node.directory_client().locate(request)).await.ok()?.into_inner().members)
-    }
-
-    /// Classifies a failed attempt, then either backs off before the retry or returns the final error.
-    pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
-        let (class, node) = (classify(status), self.node.take().unwrap_or_else(|| self.client.members.current()));
-        self.last_error = format!("{}: {}", node.address, root_cause_message(status));
-        if self.may_be_applied && class != ErrorClass::Unknown {
-            self.last_error.insert_str(0, "one attempt had an unknown outcome, and the last one failed: ");
-        }
-        self.may_be_applied |= self.has_effect && class == ErrorClass::Unknown;
-        // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
-        let may_be_elsewhere =
-            status.source().is_none() && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound);
-        let members = if may_be_elsewhere { self.locate(&node).await } else { None };
-        if members.is_none() {
-            self.redirect_count += usize::from(class == ErrorClass::WrongMember && !self.is_at_nearest);
-            let have_all_members_redirected = self.redirect_count >= self.client.members.candidates().len();
-            if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
-                // This attempt was rejected, but an earlier one may still be applied.
-                return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
-            }
-        }
-        if let Some(members) = &members {
-            self.client.members.set_members(members, &self.client.options);
-        }
-        if class != ErrorClass::Busy {
-            self.client.members.fail_over(&node);
-            self.client.nearest.record_failure(&node);
-        }
-        let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
-        let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
-        self.retry_count += 1;
-        if Instant::now() + delay >= self.deadline || !self.client.retry_budget.try_withdraw() {
-            return Err(self.final_error());
-        }
-        tokio::time::sleep(delay).await;
-        Ok(())
-    }
-
-    fn final_error(&self) -> ClientError {
-        let last_error = self.last_error.clone();
-        if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
-    }
-}
-
-pub(crate) async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
 }
 
 fn level_to_proto(level: Freshness) -> pb::Level {

@@ -1,12 +1,11 @@
 //! A client of the cluster's directory, which lists and changes regions, nodes and namespaces.
 
-use crate::client::RetryState;
+use crate::attempt::{RetryState, with_timeout};
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
 use concur_core::Wire;
 use concur_directory::{AdminReply, AdminRequest, PRIMARY_ALIAS};
 use concur_proto::concur::v1 as pb;
-use std::time::Instant;
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, Backup, ClusterView, CopyState, DirectoryError, DirectoryRequest, ErasureReceipt,
@@ -15,7 +14,7 @@ pub use concur_directory::{
     Survival,
 };
 
-/// A client of the cluster's directory. If the primary namespace has auth enabled, [`Options::token`] must belong to its `root`.
+/// A client of the cluster's directory. If the primary namespace has auth enabled, the user must be its `root`.
 ///
 /// # Examples
 ///
@@ -100,17 +99,16 @@ impl Directory {
     }
 
     async fn administer(&self, mut request: AdminRequest, dry_run: bool) -> Result<AdminReply, AdminError> {
-        let inner = &self.client.inner;
-        let mut retry_state = RetryState::new(inner, Instant::now() + inner.options.timeout, !dry_run && !request.is_read_only());
+        let mut retry_state = RetryState::start(&self.client, self.client.deadline(), !dry_run && !request.is_read_only()).await?;
         let malformed = |malformed: concur_core::Malformed| ClientError::Malformed(malformed.what);
         loop {
             let message = pb::AdministerRequest { request: request.to_bytes(), dry_run };
             let (node, timeout) = retry_state.begin_attempt();
-            let reply = match crate::client::with_timeout(timeout, node.directory_client().administer(message)).await {
+            let reply = match with_timeout(timeout, node.directory_client().administer(message)).await {
                 Ok(reply) => reply.into_inner(),
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
-                    retry_state.handle_failure(&tonic::Status::unimplemented(message)).await?;
+                    retry_state.handle_failure(&tonic::Status::with_metadata(status.code(), message, status.metadata().clone())).await?;
                     continue;
                 }
                 Err(status) => {
@@ -125,6 +123,11 @@ impl Directory {
             match DirectoryError::from_bytes(&reply.rejection).map_err(malformed)? {
                 // An earlier attempt has removed it.
                 DirectoryError::NotFound(_) if is_removal && retry_state.may_be_applied => request = AdminRequest::List,
+                rejection if retry_state.may_be_applied => {
+                    return Err(
+                        ClientError::Unknown(format!("one attempt had an unknown outcome, and the last one failed: {rejection}")).into()
+                    );
+                }
                 rejection => return Err(rejection.into()),
             }
         }

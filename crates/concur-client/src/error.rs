@@ -39,7 +39,41 @@ pub enum ClientError {
 /// The prefix of the error message for an applied write with an oversized reply.
 const APPLIED_PREFIX: &str = "the write was applied";
 
+/// The metadata in which a member states that a request had no effect. It also sends the key, with another value, when it opens a session.
+pub(crate) const OUTCOME_METADATA_KEY: &str = "concur-outcome";
+const INVALID_TOKEN_MESSAGE: &str = "etcdserver: invalid auth token";
+
 impl ClientError {
+    /// Whether the cluster did not respond in time, so that the request may succeed later. After [`ClientError::Unknown`], repeat only an
+    /// idempotent write.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::NotDone(_) | Self::Unknown(_)) && !self.was_applied()
+    }
+
+    /// Whether the credentials are missing, wrong or expired.
+    pub fn is_unauthenticated(&self) -> bool {
+        let errors = [KvError::UserEmpty, KvError::AuthOldRevision, KvError::AuthFailed, KvError::NoPasswordUser];
+        self.mentions(&errors, &[INVALID_TOKEN_MESSAGE, "this tree requires authentication"])
+    }
+
+    /// Whether the user lacks a permission. A tree's ACLs deny access with [`TreeError::NoAuth`](crate::tree::TreeError) instead.
+    pub fn is_permission_denied(&self) -> bool {
+        self.mentions(&[KvError::PermissionDenied], &["this call needs the super user"])
+    }
+
+    fn mentions(&self, errors: &[KvError], texts: &[&str]) -> bool {
+        let reason = self.reason();
+        errors.iter().any(|error| reason.contains(&error.to_string())) || texts.iter().any(|text| reason.contains(text))
+    }
+
+    /// The message, without the statement about the outcome.
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Self::NotDone(reason) | Self::Unknown(reason) | Self::Refused(reason) => reason.clone(),
+            error => error.to_string(),
+        }
+    }
+
     /// Whether the write is known to be applied, and only its reply was too large to return.
     pub fn was_applied(&self) -> bool {
         matches!(self, Self::Unknown(message) if message.starts_with(APPLIED_PREFIX))
@@ -55,20 +89,18 @@ impl ClientError {
     }
 }
 
-/// The retry class of a gRPC status.
+/// How to retry after a gRPC status. Only [`proves_not_applied`] tells whether the request had an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorClass {
-    /// The request had no effect: this member is overloaded.
+    /// This member is overloaded.
     Busy,
-    /// The request had no effect; another member may serve it.
-    NotApplied,
-    /// The request may still take effect.
-    Unknown,
-    /// The request had no effect: this member does not host the namespace.
+    /// Another member may serve the request.
+    Unavailable,
+    /// This member does not host the namespace.
     WrongMember,
-    /// The request had no effect: the session is unknown.
+    /// The session is unknown.
     NoSession,
-    /// The request had no effect: the token belongs to another cluster or from before a restore.
+    /// The token belongs to another cluster or from before a restore.
     HistoryMismatch,
     /// Every member would reject the request.
     Permanent,
@@ -77,8 +109,7 @@ pub(crate) enum ErrorClass {
 pub(crate) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
         Code::ResourceExhausted => ErrorClass::Busy,
-        Code::Unavailable if status.source().is_none() || is_connection_refused(status) => ErrorClass::NotApplied,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unknown,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unavailable,
         Code::FailedPrecondition => ErrorClass::WrongMember,
         Code::Aborted => ErrorClass::NoSession,
         Code::DataLoss => ErrorClass::HistoryMismatch,
@@ -86,16 +117,31 @@ pub(crate) fn classify(status: &Status) -> ErrorClass {
     }
 }
 
-/// Whether the connection was refused, so that the request was never sent.
-fn is_connection_refused(status: &Status) -> bool {
-    let mut error: Option<&(dyn Error + 'static)> = status.source();
-    while let Some(cause) = error {
-        if cause.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused) {
-            return true;
-        }
-        error = cause.source();
+/// Whether a request certainly had no effect: it was never sent, or the member says so. Proxies and the gRPC library use the same codes
+/// for a lost response, so a code proves nothing at a node that is known to mark its rejections.
+pub(crate) fn proves_not_applied(status: &Status, marks_outcomes: bool) -> bool {
+    let is_marked = status.metadata().get(OUTCOME_METADATA_KEY).is_some_and(|outcome| outcome == "not-applied");
+    is_marked || is_connect_failure(status) || (!marks_outcomes && is_unmarked_rejection(status))
+}
+
+/// Whether a status is a rejection by a member of an earlier release: a gRPC response, with a code that reports no failure in transit.
+fn is_unmarked_rejection(status: &Status) -> bool {
+    let is_grpc = status.metadata().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    match classify(status) {
+        ErrorClass::Unavailable => false,
+        ErrorClass::Busy => status.metadata().contains_key("concur-cause"),
+        // The client itself reports a response above `answer_bytes_max` as out of range.
+        _ => is_grpc && status.source().is_none() && status.code() != Code::OutOfRange,
     }
-    false
+}
+
+fn is_connect_failure(status: &Status) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source()).any(|cause| cause.is::<tonic::ConnectError>())
+}
+
+/// Whether a member's message asks for a new auth token. etcd's clients match these texts, so every release sends them.
+pub(crate) fn is_token_rejection(message: &str) -> bool {
+    message == INVALID_TOKEN_MESSAGE || [KvError::UserEmpty, KvError::AuthOldRevision].iter().any(|error| message == error.text())
 }
 
 /// The message of a status's innermost cause, or of the status itself.
@@ -105,4 +151,32 @@ pub(crate) fn root_cause_message(status: &Status) -> String {
         cause = next;
     }
     cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(code: Code, name: &'static str, value: &str) -> Status {
+        let mut status = Status::new(code, "");
+        status.metadata_mut().insert(name, value.parse().unwrap());
+        status
+    }
+
+    #[test]
+    fn code_alone_proves_nothing() {
+        for code in (1..=16).map(Code::from) {
+            assert!(!proves_not_applied(&status(code, "content-type", "text/html"), false), "{code:?}");
+            assert!(!proves_not_applied(&status(code, "content-type", "application/grpc"), true), "{code:?}");
+            assert!(proves_not_applied(&status(code, OUTCOME_METADATA_KEY, "not-applied"), true), "{code:?}");
+        }
+    }
+
+    #[test]
+    fn earlier_release_is_believed_unless_its_code_can_arise_in_transit() {
+        let is_believed = |code| proves_not_applied(&status(code, "content-type", "application/grpc"), false);
+        assert!([Code::Aborted, Code::DataLoss, Code::FailedPrecondition, Code::InvalidArgument].into_iter().all(is_believed));
+        assert!(![Code::Unavailable, Code::ResourceExhausted, Code::OutOfRange, Code::Internal].into_iter().any(is_believed));
+        assert!(proves_not_applied(&status(Code::ResourceExhausted, "concur-cause", "queue"), false));
+    }
 }

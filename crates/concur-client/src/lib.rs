@@ -19,7 +19,8 @@
 //! A request completes within [`Options::timeout`]. An error states whether the command may still be applied ([`ClientError::Unknown`]) or
 //! definitely was not.
 //!
-//! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`.
+//! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`. With a [`Login`], it obtains and
+//! renews its auth token by itself.
 //!
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
 //! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
@@ -32,10 +33,10 @@
 //!
 //! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
 //! the namespace when it moves.
-//!
-//! The client does not select the nearest member.
 
 mod aliases;
+mod attempt;
+mod auth_state;
 mod cache;
 mod client;
 pub mod directory;
@@ -44,8 +45,10 @@ mod erasure;
 mod error;
 mod lease;
 mod lock;
+mod login;
 mod members;
 mod nearest;
+mod options;
 pub mod recipes;
 mod retry;
 mod session;
@@ -56,7 +59,7 @@ mod watch;
 
 pub use aliases::*;
 pub use cache::{Cache, CacheOptions, Cached};
-pub use client::{Client, Options, ReadOptions, Stamp, Stamped};
+pub use client::{Client, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv as kv;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
@@ -67,5 +70,6 @@ pub use erasure::Erased;
 pub use error::ClientError;
 pub use lease::Lease;
 pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState};
+pub use options::{Login, Options};
 pub use store::Store;
 pub use watch::{Change, Watch, Watcher};

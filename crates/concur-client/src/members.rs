@@ -3,10 +3,13 @@
 //! The client rotates through its *candidates*: the members that the cluster's directory last named, and then the other configured
 //! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off.
 
+use crate::auth_state::AuthState;
 use crate::{ClientError, Options};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
+use concur_proto::etcdserverpb::auth_client::AuthClient;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -27,31 +30,27 @@ pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 /// Adds the auth token and the client's region, if there are any, to each request.
 #[derive(Debug, Clone)]
 pub(crate) struct TokenInterceptor {
-    token: Arc<Mutex<Option<MetadataValue<Ascii>>>>,
+    auth: Arc<AuthState>,
     region: Option<MetadataValue<Ascii>>,
 }
 
 impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
-        for (name, value) in [("token", &*token), (concur_measure::REGION_HEADER, &self.region)] {
+        for (name, value) in [("token", self.auth.token()), (concur_measure::REGION_HEADER, self.region.clone())] {
             if let Some(value) = value {
-                request.metadata_mut().insert(name, value.clone());
+                request.metadata_mut().insert(name, value);
             }
         }
         Ok(request)
     }
 }
 
-fn parse_token(token: &str) -> Result<Option<MetadataValue<Ascii>>, ClientError> {
-    let token = Some(token).filter(|token| !token.is_empty()).map(str::parse).transpose();
-    token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))
-}
-
 /// The channel to one node. It connects lazily, and reconnects after a failure.
 #[derive(Debug)]
 pub(crate) struct NodeChannel {
     pub(crate) address: String,
+    /// Whether the node is known to mark every request that it rejects.
+    pub(crate) marks_outcomes: AtomicBool,
     channel: AuthenticatedChannel,
     response_bytes_max: usize,
 }
@@ -67,11 +66,15 @@ impl NodeChannel {
         let builder =
             builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let channel = InterceptedService::new(builder.connect_with_connector_lazy(options.dialer.connector()), interceptor.clone());
-        Ok(Arc::new(Self { address, channel, response_bytes_max: options.answer_bytes_max }))
+        Ok(Arc::new(Self { address, marks_outcomes: AtomicBool::new(false), channel, response_bytes_max: options.answer_bytes_max }))
     }
 
     pub(crate) fn member_client(&self) -> MemberClient {
         ConcurClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    }
+
+    pub(crate) fn auth_client(&self) -> AuthClient<AuthenticatedChannel> {
+        AuthClient::new(self.channel.clone())
     }
 
     pub(crate) fn directory_client(&self) -> DirectoryClient<AuthenticatedChannel> {
@@ -96,25 +99,19 @@ struct Rotation {
 }
 
 impl MemberChannels {
-    pub(crate) fn new(options: &Options) -> Result<Self, ClientError> {
+    pub(crate) fn new(options: &Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
-        let token = Arc::new(Mutex::new(parse_token(&options.token)?));
         let region = options.region.parse().ok().filter(|_| concur_measure::is_region_label(options.region.as_bytes()));
         if region.is_none() && !options.region.is_empty() {
             return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
         }
-        let interceptor = TokenInterceptor { token, region };
+        let interceptor = TokenInterceptor { auth, region };
         let endpoints: Vec<_> =
             options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
         Ok(Self { endpoints, rotation, interceptor })
-    }
-
-    pub(crate) fn set_auth_token(&self, token: &str) -> Result<(), ClientError> {
-        *self.interceptor.token.lock().unwrap_or_else(PoisonError::into_inner) = parse_token(token)?;
-        Ok(())
     }
 
     pub(crate) fn candidates(&self) -> Vec<Arc<NodeChannel>> {
@@ -188,7 +185,7 @@ mod tests {
     fn candidates_after(endpoints: &[&str], member_urls: &[&str]) -> Vec<String> {
         let options = Options::new(endpoints.iter().copied());
         let location = |url: &&str| pb::MemberLocation { client_url: (*url).into(), is_voter: true, ..Default::default() };
-        let channels = MemberChannels::new(&options).unwrap();
+        let channels = MemberChannels::new(&options, Arc::default()).unwrap();
         channels.set_members(&member_urls.iter().map(location).collect::<Vec<_>>(), &options);
         channels.candidates().iter().map(|node| node.address.clone()).collect()
     }

@@ -6,7 +6,7 @@
 //! Reads below `strong` use the nearest member. Other requests need a quorum anyway, and the nearest member may lie off the way to it. They
 //! use that member only if it is local, which bounds the detour.
 
-use crate::client::with_timeout;
+use crate::attempt::with_timeout;
 use crate::members::{MemberChannels, NodeChannel};
 use crate::{Options, client::ClientInner};
 use concur_proto::concur::v1 as pb;
@@ -146,7 +146,7 @@ mod tests {
     /// The index of the selected member. Each is a round trip in ms and a region, and the first is the current one.
     fn selected(members: &[(u64, &str)], incumbent: Option<usize>) -> Option<usize> {
         let options = Options::new((1..=members.len()).map(|port| format!("127.0.0.1:{port}")));
-        let nodes = MemberChannels::new(&options).unwrap().candidates();
+        let nodes = MemberChannels::new(&options, Arc::default()).unwrap().candidates();
         let measurement = |(node, (ms, region)): (&Arc<NodeChannel>, &(u64, &str))| Measurement {
             node: node.clone(),
             round_trip: Duration::from_millis(*ms),

@@ -1,8 +1,9 @@
 //! [`Store`]: typed commands and queries for a key-value namespace.
 
-use crate::client::{Client, Options, ReadOptions, Stamped};
+use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::lease::Lease;
+use crate::options::Options;
 use crate::retry::random_nonzero;
 use crate::watch::{Watch, Watcher};
 use bytes::Bytes;
@@ -45,6 +46,11 @@ impl Store {
     /// The underlying client.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// A client that shares only the auth token with this one.
+    pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
+        Ok(Self { client: Client::open_with_auth(self.client.inner.options.clone(), self.client.inner.auth.clone())? })
     }
 
     /// Writes a key.
@@ -112,8 +118,8 @@ impl Store {
     ///
     /// As for [`query`](Self::query).
     pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Freshness), ClientError> {
-        let (Stamped { value, stamp }, level) = self.client.read_with(options, Query::Range(range).to_bytes()).await?;
-        match decode_answer(&value)? {
+        let (Stamped { value, stamp }, level) = self.query_with(options, Query::Range(range)).await?;
+        match value {
             Answer::Range(value) => Ok((Stamped { value, stamp }, level)),
             _ => Err(MISMATCHED_REPLY),
         }
@@ -249,12 +255,16 @@ impl Store {
             }
             command => command,
         };
-        let (Stamped { value, stamp }, confirmation) = self.client.execute_confirmed(command.to_bytes()).await?;
-        match Reply::from_bytes(&value) {
-            Ok(Reply::Refused(error)) => Err(error.into()),
-            Ok(reply) => Ok((Stamped { value: reply, stamp }, confirmation)),
-            Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed)),
-        }
+        let (command, deadline) = (command.to_bytes(), self.client.deadline());
+        let execute = || async {
+            let (Stamped { value, stamp }, confirmation) = self.client.execute_until(command.clone(), deadline).await?;
+            match Reply::from_bytes(&value) {
+                Ok(Reply::Refused(error)) => Err(error.into()),
+                Ok(reply) => Ok((Stamped { value: reply, stamp }, confirmation)),
+                Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed)),
+            }
+        };
+        self.client.inner.with_login(deadline, execute).await
     }
 
     /// Runs any store query.
@@ -263,8 +273,16 @@ impl Store {
     ///
     /// [`ClientError::Store`] if the store rejects the query, or any error of [`Client::read_with`].
     pub async fn query(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
-        let Stamped { value, stamp } = self.client.read(level, query.to_bytes()).await?;
-        Ok(Stamped { value: decode_answer(&value)?, stamp })
+        Ok(self.query_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await?.0)
+    }
+
+    async fn query_with(&self, options: ReadOptions, query: Query) -> Result<(Stamped<Answer>, Freshness), ClientError> {
+        let (query, deadline) = (query.to_bytes(), self.client.deadline());
+        let read = || async {
+            let (Stamped { value, stamp }, level) = self.client.read_until(options, query.clone(), deadline).await?;
+            Ok((Stamped { value: decode_answer(&value)?, stamp }, level))
+        };
+        self.client.inner.with_login(deadline, read).await
     }
 }
 

@@ -229,16 +229,26 @@ impl TreeWatcher {
     ///
     /// As for [`Watcher::next`]. After [`ClientError::Compacted`], events were missed: start a new watch, and then list the nodes again.
     pub async fn next(&mut self) -> Result<Vec<Event>, ClientError> {
-        let to_event = |change: crate::Change| {
-            let kind = match change.value.as_deref() {
-                None => EventKind::Deleted,
-                Some(CREATED_EVENT) => EventKind::Created,
-                Some(_) => EventKind::Changed,
-            };
-            Event { kind, path: String::from_utf8_lossy(&change.key).into_owned(), zxid: Zxid(change.revision) }
-        };
         Ok(self.0.next().await?.into_iter().map(to_event).collect())
     }
+
+    /// Like [`next`](Self::next), but waits through outages of any length.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Watcher::next_retrying`].
+    pub async fn next_retrying(&mut self) -> Result<Vec<Event>, ClientError> {
+        Ok(self.0.next_retrying().await?.into_iter().map(to_event).collect())
+    }
+}
+
+fn to_event(change: crate::Change) -> Event {
+    let kind = match change.value.as_deref() {
+        None => EventKind::Deleted,
+        Some(CREATED_EVENT) => EventKind::Created,
+        Some(_) => EventKind::Changed,
+    };
+    Event { kind, path: String::from_utf8_lossy(&change.key).into_owned(), zxid: Zxid(change.revision) }
 }
 
 fn decode(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<Outcome>, ClientError> {

@@ -2,16 +2,26 @@
 //!
 //! A broken watch resumes at another member after the last revision seen, so no change is missed or duplicated. It ends if its
 //! namespace is removed, even if another one has taken the name.
+//!
+//! A member reports its progress on an idle watch, which keeps that revision ahead of compactions and shows that the member is running.
+//!
+//! Revisions compare only within one history. A read therefore accompanies each new stream, and its read token identifies the history.
 
-use crate::client::{Client, RetryState};
-use crate::error::ClientError;
+use crate::attempt::{RetryState, with_timeout};
+use crate::client::Client;
+use crate::error::{ClientError, is_token_rejection};
+use crate::members::NodeChannel;
+use crate::retry::backoff;
 use bytes::Bytes;
+use concur_core::{ReadToken, Wire};
+use concur_kv::{Answer, Query, RangeQuery, Reply};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 /// The keys and options of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -48,6 +58,14 @@ pub struct Watcher {
     is_subtree: bool,
     /// The id of the namespace in which the watch began; 0 until a member has reported it.
     namespace_id: u64,
+    /// A token of the history in which the watch began.
+    history: ReadToken,
+    /// The highest revision that a member has reported; `None` until the watch has begun.
+    seen_revision: Option<u64>,
+    /// The number of streams in a row that fell silent. Each doubles the time allowed, because a large reply may be on a slow link.
+    silent_stream_count: u32,
+    /// The number of attempts in a row at which a tree's journal lacked the events.
+    journal_miss_count: usize,
     stream: Option<WatchStream>,
     /// Changes that arrived with the first reply.
     buffered_changes: Vec<Change>,
@@ -57,9 +75,15 @@ pub struct Watcher {
 const WATCH_ID: u64 = 1;
 /// The start of the reason with which a node ends a watch of a namespace that it does not know.
 const NO_NAMESPACE_PREFIX: &str = "there is no namespace";
+/// The metadata with the longest time between a member's replies. Members of earlier releases promise none.
+const PROGRESS_METADATA_KEY: &str = "concur-progress-ms";
 
 #[derive(Debug)]
 struct WatchStream {
+    node: Arc<NodeChannel>,
+    /// How long the member may be silent.
+    silence_max: Duration,
+    last_reply_at: Instant,
     replies: Streaming<pb::WatchReply>,
     /// Kept open, so that the member does not treat the end of the request stream as a disconnect.
     _requests: mpsc::Sender<pb::WatchRequest>,
@@ -75,17 +99,29 @@ impl Watcher {
     }
 
     async fn start(client: Client, watch: Watch, is_subtree: bool) -> Result<Self, ClientError> {
-        let mut watcher = Self { client, watch, is_subtree, namespace_id: 0, stream: None, buffered_changes: Vec::new() };
+        let mut watcher = Self {
+            client,
+            watch,
+            is_subtree,
+            namespace_id: 0,
+            history: ReadToken::default(),
+            seen_revision: None,
+            silent_stream_count: 0,
+            journal_miss_count: 0,
+            stream: None,
+            buffered_changes: Vec::new(),
+        };
         watcher.resume().await?;
         Ok(watcher)
     }
 
-    /// Waits for the next changes, and returns them in order.
+    /// Waits for the next changes, and returns them in order. Dropping the future loses no change.
     ///
     /// # Errors
     ///
     /// - [`ClientError::NotDone`] if no member serves the watch within the client's timeout. Calling again retries.
-    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue, as after the removal of its namespace.
+    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue, as after a restore or the removal of its
+    ///   namespace.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
             match self.next_from_stream().await? {
@@ -95,86 +131,156 @@ impl Watcher {
         }
     }
 
+    /// Like [`next`](Self::next), but waits through outages of any length.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue.
+    pub async fn next_retrying(&mut self) -> Result<Vec<Change>, ClientError> {
+        loop {
+            match self.next().await {
+                Err(error) if error.is_transient() => {}
+                result => return result,
+            }
+            let delay_max = self.client.inner.options.backoff_max;
+            tokio::time::sleep(backoff(0, delay_max, delay_max)).await;
+        }
+    }
+
     /// The next changes from the current stream; `None` once that stream has ended.
     pub(crate) async fn next_from_stream(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
         if !self.buffered_changes.is_empty() {
             return Ok(Some(std::mem::take(&mut self.buffered_changes)));
         }
         // The resume revision advances only with a complete reply, so a partly received reply is requested again.
-        while let Some(stream) = &mut self.stream
-            && let Ok(Some(reply)) = stream.replies.message().await
-        {
-            if let Some(changes) = self.handle_reply(reply)? {
+        while let Some(stream) = &mut self.stream {
+            let remaining_time = stream.silence_max.saturating_sub(stream.last_reply_at.elapsed());
+            let reply = match tokio::time::timeout(remaining_time, stream.replies.message()).await {
+                Ok(Ok(Some(reply))) => reply,
+                // The reply exceeds `answer_bytes_max`, and would at any member.
+                Ok(Err(status)) if status.code() == Code::OutOfRange => return Err(ClientError::Refused(status.message().into())),
+                result => {
+                    self.silent_stream_count += u32::from(result.is_err());
+                    break;
+                }
+            };
+            (stream.last_reply_at, self.silent_stream_count) = (Instant::now(), 0);
+            if self.should_try_elsewhere(&reply) {
+                break;
+            }
+            let changes = self.handle_reply(reply)?;
+            if !changes.is_empty() {
                 return Ok(Some(changes));
             }
         }
-        self.stream = None;
+        if let Some(stream) = self.stream.take() {
+            self.client.inner.fail_over(&stream.node);
+            tokio::time::sleep(self.client.inner.options.backoff_min).await;
+        }
         Ok(None)
     }
 
-    /// Handles a reply, and returns its changes if it has any.
-    fn handle_reply(&mut self, reply: pb::WatchReply) -> Result<Option<Vec<Change>>, ClientError> {
-        if reply.compacted > 0 {
-            return Err(ClientError::Compacted { oldest: reply.compacted });
-        }
-        if !reply.ended.is_empty() {
+    /// Whether a reply ends the watch only at its member. A tree's journal is not replicated, and a member loses it in a restart.
+    fn should_try_elsewhere(&mut self, reply: &pb::WatchReply) -> bool {
+        let is_journal_miss = self.is_subtree && reply.compacted > 0;
+        self.journal_miss_count += usize::from(is_journal_miss);
+        reply.elsewhere || (is_journal_miss && self.journal_miss_count <= self.client.inner.members.candidates().len())
+    }
+
+    /// Handles a reply, and returns its changes.
+    fn handle_reply(&mut self, reply: pb::WatchReply) -> Result<Vec<Change>, ClientError> {
+        if reply.compacted > 0 || !reply.ended.is_empty() {
             self.stream = None;
-            return if reply.elsewhere { Ok(None) } else { Err(ClientError::Refused(reply.ended)) };
+            return Err(if reply.compacted > 0 {
+                ClientError::Compacted { oldest: reply.compacted }
+            } else {
+                ClientError::Refused(reply.ended)
+            });
         }
         if self.namespace_id == 0 {
             self.namespace_id = reply.namespace_id;
         }
-        self.watch.revision = self.watch.revision.max(reply.revision + 1);
-        let changes: Vec<Change> = reply.events.into_iter().map(change_from_event).collect();
-        Ok((!changes.is_empty()).then_some(changes))
+        self.journal_miss_count = 0;
+        self.seen_revision = self.seen_revision.max(Some(reply.revision));
+        self.watch.revision = self.watch.revision.max(reply.revision.saturating_add(1));
+        Ok(reply.events.into_iter().map(change_from_event).collect())
     }
 
     /// Finds a member that serves the watch.
     async fn resume(&mut self) -> Result<(), ClientError> {
         let client = self.client.clone();
-        let deadline = Instant::now() + client.inner.options.timeout;
-        let mut retry_state = RetryState::new(&client.inner, deadline, false);
+        let mut retry_state = RetryState::start(&client, client.deadline(), false).await?;
         retry_state.route = crate::nearest::Route::Member;
         loop {
-            match self.create_watch(&mut retry_state).await? {
-                Ok(()) => return Ok(()),
-                Err(status) => retry_state.handle_failure(&status).await?,
-            }
+            let history_request = self.history_request(retry_state.attempt_timeout_ms()?);
+            let (node, timeout) = retry_state.begin_attempt();
+            let mut member = node.member_client();
+            let open = self.open_stream(node);
+            let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, member.read(history_request))) {
+                (Err(status), _) => status,
+                (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
+                (Ok((reply, _)), _) if reply.ended.starts_with(NO_NAMESPACE_PREFIX) => Status::not_found(reply.ended),
+                (Ok((reply, _)), _) if is_token_rejection(&reply.ended) => Status::unauthenticated(reply.ended),
+                // A member of an earlier release ends the watch if it lacks the quorum to verify the auth token.
+                (Ok((reply, _)), Err(status)) if reply.ended.is_empty() || reply.ended == status.message() => status,
+                (Ok((reply, stream)), response) => {
+                    if let Some(response) = response.ok().filter(|_| reply.ended.is_empty()) {
+                        self.check_history(response.get_ref())?;
+                    }
+                    self.buffered_changes = self.handle_reply(reply)?;
+                    self.stream = Some(stream);
+                    return Ok(());
+                }
+            };
+            retry_state.handle_failure(&status).await?;
         }
     }
 
-    /// Creates the watch at the current member. The first reply confirms it.
-    async fn create_watch(&mut self, retry_state: &mut RetryState<'_>) -> Result<Result<(), Status>, ClientError> {
-        let options = &self.client.inner.options;
-        let mut member = retry_state.begin_attempt().0.member_client();
+    /// Creates the watch at a member. The first reply confirms it.
+    async fn open_stream(&self, node: Arc<NodeChannel>) -> Result<(pb::WatchReply, WatchStream), Status> {
         let Watch { key, range_end, revision, previous } = self.watch.clone();
-        let (namespace, namespace_id, subtree) = (options.namespace.clone(), self.namespace_id, self.is_subtree);
+        let (namespace, namespace_id, subtree) = (self.client.inner.options.namespace.clone(), self.namespace_id, self.is_subtree);
         let create_request = pb::WatchCreate { id: WATCH_ID, namespace, key, range_end, revision, previous, namespace_id, subtree };
-        let open_stream = async {
-            let (requests, stream) = mpsc::channel(1);
-            let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };
-            requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
-            let mut replies = member.watch(ReceiverStream::new(stream)).await?.into_inner();
-            let first_reply = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
-            Ok((first_reply, WatchStream { replies, _requests: requests }))
+        let (requests, stream) = mpsc::channel(1);
+        let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };
+        requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
+        let (metadata, mut replies, _) = node.member_client().watch(ReceiverStream::new(stream)).await?.into_parts();
+        let first_reply = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
+        let interval_ms = metadata.get(PROGRESS_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
+        let silence_max =
+            interval_ms.map_or(Duration::MAX, Duration::from_millis).saturating_add(self.client.inner.options.attempt_time_max);
+        let silence_max = silence_max.saturating_mul(2_u32.saturating_pow(self.silent_stream_count));
+        Ok((first_reply, WatchStream { node, silence_max, last_reply_at: Instant::now(), replies, _requests: requests }))
+    }
+
+    /// A read of the namespace's revision. It is strong when the watch resumes, so only a member with a quorum answers it.
+    fn history_request(&self, deadline_ms: u32) -> pb::ReadRequest {
+        let query = if self.is_subtree {
+            concur_tree::native::encode_request(&concur_tree::Operation::Read(concur_tree::Read::Exists { path: "/".into() }))
+        } else {
+            let key = if self.watch.key.is_empty() { Bytes::from_static(&[0]) } else { self.watch.key.clone() };
+            Query::Range(RangeQuery { key, count_only: true, ..RangeQuery::default() }).to_bytes()
         };
-        let open_result = match tokio::time::timeout(options.attempt_time_max, open_stream).await {
-            Ok(open_result) => open_result,
-            Err(_) => Err(Status::deadline_exceeded("the request timed out")),
+        let level = if self.seen_revision.is_some() { pb::Level::Strong } else { pb::Level::Eventual } as i32;
+        pb::ReadRequest { namespace: self.client.inner.options.namespace.clone(), level, query, deadline_ms, ..Default::default() }
+    }
+
+    fn check_history(&mut self, reply: &pb::ReadReply) -> Result<(), ClientError> {
+        let revision = if self.is_subtree {
+            concur_tree::Reply::from_bytes(&reply.answer).ok().map(|reply| reply.zxid.0)
+        } else if let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(&reply.answer) {
+            Some(range.revision.0.unsigned_abs())
+        } else {
+            None
         };
-        let (first_reply, stream) = match open_result {
-            Ok(open_result) => open_result,
-            Err(status) => return Ok(Err(status)),
-        };
-        if first_reply.elsewhere {
-            return Ok(Err(Status::unavailable(first_reply.ended)));
+        let token = reply.stamp.as_ref().and_then(|stamp| ReadToken::from_bytes(&stamp.token).ok()).unwrap_or_default();
+        // Two restores of one snapshot have the same tokens.
+        if (revision.is_some() && revision < self.seen_revision) || self.history.join(&token).is_err() {
+            let reason =
+                "the watch began in another history: the cluster was restored or replaced; read the keys again, and start a new watch";
+            return Err(ClientError::Refused(reason.into()));
         }
-        if first_reply.ended.starts_with(NO_NAMESPACE_PREFIX) {
-            return Ok(Err(Status::not_found(first_reply.ended)));
-        }
-        self.stream = Some(stream);
-        self.buffered_changes = self.handle_reply(first_reply)?.unwrap_or_default();
-        Ok(Ok(()))
+        Ok(())
     }
 }
 

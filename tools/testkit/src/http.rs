@@ -12,7 +12,13 @@ pub fn get(address: &str, path: &str) -> String {
 /// Sends a POST request.
 #[track_caller]
 pub fn post(address: &str, path: &str, body: &str) -> String {
-    send_request(address, &format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+    post_with_headers(address, path, "", body)
+}
+
+/// Sends a POST request with additional header lines.
+#[track_caller]
+pub fn post_with_headers(address: &str, path: &str, headers: &str, body: &str) -> String {
+    send_request(address, &format!("POST {path} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()))
 }
 
 #[track_caller]

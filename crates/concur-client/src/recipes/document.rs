@@ -1,6 +1,6 @@
 //! Compare-and-set documents: one key, whose writes are conditional on the version that the writer has read.
 
-use super::{Keys, answers, when};
+use super::{Keys, answers, retry, when};
 use crate::retry::backoff;
 use crate::{ClientError, Level, Store};
 use bytes::Bytes;
@@ -120,15 +120,17 @@ impl Document {
     ///
     /// # Errors
     ///
-    /// As for [`Store::query`]. Calling again retries.
+    /// As for [`Store::query`]. Once the cluster has answered, this waits through outages.
     pub async fn changed(&self, seen: &DocumentVersion) -> Result<DocumentVersion, ClientError> {
+        let read = || self.store.range(Level::Strong, self.key.query());
+        let mut answer = read().await?.value;
         loop {
-            let answer = self.store.range(Level::Strong, self.key.query()).await?.value;
             let (revision, current) = (answer.revision, DocumentVersion::from_answer(answer));
             if current != *seen {
                 return Ok(current);
             }
             self.key.wait_for_change(&self.store, revision).await;
+            answer = retry(read).await?.value;
         }
     }
 }

@@ -100,11 +100,11 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// As for [`view`](Self::view). Calling again retries.
+    /// As for [`view`](Self::view). Once the cluster has answered, this waits through outages.
     pub async fn changed(&self, seen: &View) -> Result<View, ClientError> {
         require_total_order(&self.store, &self.join_counter, "group").await?;
         loop {
-            let (view, revision) = self.read_view().await?;
+            let (view, revision) = retry(|| self.read_view()).await?;
             // The epoch counts too, or the caller's `(epoch, number)` would stay below that of every later reader.
             if view != *seen {
                 return Ok(view);

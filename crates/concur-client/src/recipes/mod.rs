@@ -142,7 +142,7 @@ fn needs_new_lease(error: &ClientError) -> bool {
 async fn retry<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn() -> F) -> Result<T, ClientError> {
     loop {
         match request().await {
-            Err(error @ (ClientError::NotDone(_) | ClientError::Unknown(_))) if !error.was_applied() => {}
+            Err(error) if error.is_transient() => {}
             result => return result,
         }
         tokio::time::sleep(POLL_INTERVAL).await;

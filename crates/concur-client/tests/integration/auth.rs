@@ -2,6 +2,7 @@
 
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
 use concur_client::kv::{Account, Command, Kv, Put, Query};
+use concur_client::{Level, Login, Options, Store, Watch};
 use concur_core::Wire;
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -140,5 +141,33 @@ async fn native_frontend_enforces_auth() {
     let mut watcher = client.watch(with_token(tokio_stream::iter([request]), &alice_token)).await.unwrap().into_inner();
     let reply = watcher.message().await.unwrap().unwrap();
     assert!(reply.ended.contains("permission denied"), "{reply:?}");
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn login_renews_the_token_of_calls_and_watches() {
+    let (cluster, channels) = start_cluster(System::default()).await;
+    let open = |password: &str| {
+        let defaults = Options::new(cluster.members().iter().map(|member| member.client_addresses()[0].to_string()));
+        let timeout = Duration::from_secs(60);
+        Store::open(Options { login: Some(Login::new("alice", password)), timeout, attempt_time_max: timeout, ..defaults }).unwrap()
+    };
+    let store = open("secret");
+    store.put("a", "open").await.unwrap();
+    enable_auth(&channels).await;
+    // The store itself rejects a request without a token, and the frontend one with an invalid token.
+    for (token, version) in [("", 2), ("expired.1", 3)] {
+        store.client().set_auth_token(token).unwrap();
+        let mut watcher = store.watch(Watch { key: "a".into(), ..Watch::default() }).await.unwrap();
+        store.client().set_auth_token(token).unwrap();
+        store.put("a", token).await.unwrap();
+        store.client().set_auth_token(token).unwrap();
+        assert_eq!(store.get("a", Level::Strong).await.unwrap().value.unwrap().version, version);
+        assert_eq!(watcher.next().await.unwrap()[0].value, Some(token.into()));
+    }
+    let denial = store.put("b", "").await.unwrap_err();
+    assert!(denial.is_permission_denied() && !denial.is_unauthenticated(), "{denial}");
+    let refusal = open("wrong").put("a", "").await.unwrap_err();
+    assert!(refusal.is_unauthenticated() && !refusal.is_transient(), "{refusal}");
     cluster.stop().await.unwrap();
 }

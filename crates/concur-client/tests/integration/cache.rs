@@ -2,7 +2,7 @@
 
 use concur::{Cluster, Kv, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Op, Put, Txn};
-use concur_client::{Cache, CacheOptions, ClientError, Freshness, Options, Store};
+use concur_client::{Cache, CacheOptions, ClientError, Freshness, Options, Store, Watch};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
@@ -146,13 +146,15 @@ async fn cache_without_a_quorum_fails_or_degrades() {
 }
 
 #[tokio::test]
-async fn cache_rejects_another_history() {
+async fn cache_and_watch_reject_another_history() {
     let (cluster, _) = start_cluster(System::default()).await;
     let (other_cluster, other_store) = start_cluster(System { cluster_token: "other".into(), ..System::default() }).await;
     other_store.put("p/strange", "v").await.unwrap();
     let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
     let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
+    let mut watcher = reader.watch(Watch { key: "p/strange".into(), ..Watch::default() }).await.unwrap();
     proxy.send_replace(Some(address(&other_cluster, 0)));
+    assert!(matches!(watcher.next_retrying().await, Err(ClientError::Refused(message)) if message.contains("another history")));
     wait_until(|| cache.entries().inspect(|cached_entries| assert!(cached_entries.value.is_empty())).is_err()).await;
     assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.contains("another history")));
 }

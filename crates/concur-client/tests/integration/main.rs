@@ -3,7 +3,9 @@
 mod auth;
 mod cache;
 mod cluster;
+mod conflicting_metadata;
 mod nearest;
+mod outcomes;
 mod read_levels;
 mod recipes;
 mod tree;

@@ -1,0 +1,171 @@
+//! `RetryState` runs the attempts of one request: it chooses each attempt's member, backs off, and tracks whether a write may be applied.
+
+use crate::client::{Client, ClientInner};
+use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves_not_applied, root_cause_message};
+use crate::members::{MemberClient, NodeChannel};
+use crate::nearest::{NearestMember, Route};
+use crate::retry::{backoff, retry_pushback};
+use concur_proto::concur::v1 as pb;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tonic::{Code, Response, Status};
+
+/// The extra time allowed after an attempt's deadline, for the member to report the timeout itself.
+const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
+
+/// The retry state of one request.
+pub(crate) struct RetryState<'s> {
+    client: &'s Arc<ClientInner>,
+    pub(crate) route: Route,
+    deadline: Instant,
+    /// The generation of the auth token when the current attempt began.
+    token_generation: u64,
+    has_renewed_token: bool,
+    /// Whether the request has side effects.
+    has_effect: bool,
+    /// Whether an attempt may have been applied.
+    pub(crate) may_be_applied: bool,
+    retry_count: u32,
+    /// The members that reported that they do not host the namespace.
+    redirecting_addresses: BTreeSet<String>,
+    /// The node of the current attempt.
+    node: Option<Arc<NodeChannel>>,
+    last_error: String,
+}
+
+impl<'s> RetryState<'s> {
+    /// Begins a request, after the client's first login.
+    pub(crate) async fn start(client: &'s Client, deadline: Instant, has_effect: bool) -> Result<Self, ClientError> {
+        client.inner.ensure_login(deadline).await?;
+        Ok(Self::new(&client.inner, deadline, has_effect))
+    }
+
+    /// Begins a request that needs no login.
+    pub(crate) fn new(inner: &'s Arc<ClientInner>, deadline: Instant, has_effect: bool) -> Self {
+        inner.retry_budget.deposit();
+        let last_error = "the timeout expired before the first attempt".to_owned();
+        Self {
+            client: inner,
+            route: Route::Quorum,
+            deadline,
+            token_generation: 0,
+            has_renewed_token: false,
+            has_effect,
+            may_be_applied: false,
+            retry_count: 0,
+            redirecting_addresses: BTreeSet::new(),
+            node: None,
+            last_error,
+        }
+    }
+
+    /// The timeout of the next attempt; an error if the deadline has passed.
+    pub(crate) fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
+        match u32::try_from(self.remaining_attempt_time().as_millis()) {
+            Ok(0) => Err(self.final_error()),
+            Ok(millis) => Ok(millis),
+            Err(_) => Ok(u32::MAX),
+        }
+    }
+
+    /// Sends one attempt to the current member.
+    pub(crate) async fn send_attempt<T>(
+        &mut self,
+        call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
+    ) -> Result<Response<T>, Status> {
+        let (node, timeout) = self.begin_attempt();
+        with_timeout(timeout, call(node.member_client())).await
+    }
+
+    /// Chooses the node and the timeout of the next attempt.
+    pub(crate) fn begin_attempt(&mut self) -> (Arc<NodeChannel>, Duration) {
+        let nearest = NearestMember::choose(self.client, self.route);
+        self.token_generation = self.client.auth.generation();
+        (self.node.insert(nearest.unwrap_or_else(|| self.client.members.current())).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
+    }
+
+    fn remaining_attempt_time(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max)
+    }
+
+    /// Asks a node for the namespace's members; `None` if it has no directory, or the directory has no such namespace.
+    async fn locate(&self, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
+        let request = pb::LocateRequest { namespace: self.client.options.namespace.clone() };
+        Some(with_timeout(self.remaining_attempt_time(), node.directory_client().locate(request)).await.ok()?.into_inner().members)
+    }
+
+    /// Whether neither the attempt that ended with `status`, nor an earlier one, can have had an effect.
+    pub(crate) fn is_unapplied(&self, status: &Status) -> bool {
+        let marks_outcomes = self.node.as_ref().is_some_and(|node| node.marks_outcomes.load(Ordering::Relaxed));
+        !self.has_effect || (!self.may_be_applied && proves_not_applied(status, marks_outcomes))
+    }
+
+    /// Prepares the retry of a failed attempt, with a new auth token if it needs one, or returns the final error.
+    pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
+        if self.client.options.login.is_none() || !is_token_rejection(status.message()) {
+            return self.back_off(status, classify(status)).await;
+        }
+        if std::mem::replace(&mut self.has_renewed_token, true) {
+            // A member that rejects a new token may have a wrong clock or key.
+            self.back_off(status, ErrorClass::Unavailable).await?;
+        } else {
+            self.record_failure(status);
+        }
+        let result = self.client.renew_token(self.token_generation, self.deadline).await;
+        result.map_err(|error| if self.may_be_applied { self.final_error() } else { error })
+    }
+
+    fn record_failure(&mut self, status: &Status) -> Arc<NodeChannel> {
+        let prefix = if self.may_be_applied { "one attempt had an unknown outcome, and the last one failed: " } else { "" };
+        self.may_be_applied = !self.is_unapplied(status);
+        let node = self.node.take().unwrap_or_else(|| self.client.members.current());
+        self.last_error = format!("{prefix}{}: {}", node.address, root_cause_message(status));
+        node
+    }
+
+    /// Chooses the member of the retry and waits, or returns the final error.
+    pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass) -> Result<(), ClientError> {
+        let node = self.record_failure(status);
+        // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
+        let may_be_elsewhere =
+            status.source().is_none() && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound);
+        let members = if may_be_elsewhere { self.locate(&node).await } else { None };
+        if members.is_none() {
+            if class == ErrorClass::WrongMember {
+                self.redirecting_addresses.insert(node.address.clone());
+            }
+            let have_all_members_redirected =
+                self.client.members.candidates().iter().all(|node| self.redirecting_addresses.contains(&node.address));
+            if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
+                // This attempt was rejected, but an earlier one may still be applied.
+                return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
+            }
+        }
+        if let Some(members) = &members {
+            self.client.members.set_members(members, &self.client.options);
+        }
+        if class != ErrorClass::Busy {
+            self.client.fail_over(&node);
+        }
+        let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
+        let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
+        self.retry_count += 1;
+        if Instant::now() + delay >= self.deadline || !self.client.retry_budget.try_withdraw() {
+            return Err(self.final_error());
+        }
+        tokio::time::sleep(delay).await;
+        Ok(())
+    }
+
+    fn final_error(&self) -> ClientError {
+        let last_error = self.last_error.clone();
+        if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
+    }
+}
+
+pub(crate) async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+}

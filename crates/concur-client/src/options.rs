@@ -1,0 +1,98 @@
+//! The options of a client.
+
+use std::time::Duration;
+
+/// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds. In a cluster with a
+    /// directory, they may be any nodes.
+    pub endpoints: Vec<String>,
+    /// The namespace; if empty, the default one.
+    pub namespace: String,
+    /// An auth token from the etcd API's `Authenticate`. Without a [`login`](Self::login), requests fail once it has expired.
+    pub token: String,
+    /// The user as whom the client logs in: before its first request unless it has a token, and whenever a member rejects its token.
+    pub login: Option<Login>,
+    /// The timeout of a request, including all its attempts.
+    pub timeout: Duration,
+    /// The timeout of one attempt, after which the client tries another member.
+    pub attempt_time_max: Duration,
+    /// The backoff before the first retry. It doubles with each retry.
+    pub backoff_min: Duration,
+    /// The maximum backoff.
+    pub backoff_max: Duration,
+    /// The retry budget: the maximum burst of retries. It refills by one per five requests and by one per tenth of a second.
+    pub retries_max: u32,
+    /// The maximum number of commands in flight. Further commands wait.
+    pub in_flight_max: usize,
+    /// The maximum size of a response.
+    pub answer_bytes_max: usize,
+    /// TLS settings: the trusted CAs and the client certificate.
+    pub dialer: concur_tls::Dialer,
+    /// Whether the client measures its round trips, and prefers a member in another region that is at least 10 ms and a fifth nearer than
+    /// the first endpoint that responds. It sends reads below `strong` and watches there, and all requests if that member is within 10 ms.
+    /// The default is `true`. If all members have one region, this has no effect.
+    pub prefer_nearest: bool,
+    /// The client's region, which members count its requests under for `concur advise`: up to 64 letters, digits, `-`, `_`, `.` and `:`. If
+    /// it is empty, the client counts at its member's region.
+    pub region: String,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            endpoints: vec!["127.0.0.1:2379".into()],
+            namespace: String::new(),
+            token: String::new(),
+            login: None,
+            timeout: Duration::from_secs(5),
+            attempt_time_max: Duration::from_secs(2),
+            backoff_min: Duration::from_millis(10),
+            backoff_max: Duration::from_secs(1),
+            retries_max: 100,
+            in_flight_max: 1024,
+            answer_bytes_max: 256 << 20,
+            dialer: concur_tls::Dialer::default(),
+            prefer_nearest: true,
+            region: String::new(),
+        }
+    }
+}
+
+impl Options {
+    /// The default options with these endpoints.
+    pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
+        Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
+    }
+}
+
+/// The name and the password of a user of the client's namespace. For a tree and for the directory, the user is one of the primary
+/// namespace.
+///
+/// # Examples
+///
+/// ```
+/// use concur_client::{Login, Options};
+///
+/// let options = Options { login: Some(Login::new("alice", "secret")), ..Options::new(["https://127.0.0.1:2379"]) };
+/// assert!(!format!("{options:?}").contains("secret"));
+/// ```
+#[derive(Clone)]
+pub struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
+impl Login {
+    /// Creates a login. The password is sent unencrypted unless the endpoints use TLS.
+    pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
+        Self { user: user.into(), password: password.into() }
+    }
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
