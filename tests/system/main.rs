@@ -55,6 +55,7 @@ mod tls;
 mod volume;
 #[cfg(target_os = "linux")]
 mod wall_clock;
+mod watches;
 mod zoo_cfg;
 mod zookeeper_import;
 

@@ -5,8 +5,10 @@ mod namespace;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
-use concur_proto::concur::v1::LocateRequest;
+use concur_client::{Login, Options};
+use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
+use concur_proto::concur::v1::{LocateRequest, ReadRequest};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -28,6 +30,12 @@ pub(crate) const PRIMARY_NAMESPACE: &str = "@primary";
 
 /// The timeout for checking whether a server has a leader, after a request has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a server may take to show that it is running, before the next endpoint is preferred.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The interval and the timeout of HTTP/2 pings. etcd closes a connection that pings more often than every five seconds.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum size of a response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -154,7 +162,7 @@ impl ConnectArgs {
     /// Connects to the first reachable server. An authentication failure is final, since the other servers would fail too.
     pub(crate) async fn connect(&self) -> CliResult<Connection> {
         let (endpoints, mut last_error, mut quorum_failure) = (self.endpoints(), String::new(), None);
-        for endpoint in &endpoints {
+        for endpoint in &self.endpoints_by_liveness().await {
             match self.connect_to(endpoint).await {
                 Ok(connection) => return Ok(connection),
                 Err(failure) if failure.has_status(ExitStatus::Unreachable) => last_error = failure.into_message(),
@@ -165,6 +173,59 @@ impl ConnectArgs {
         }
         let message = format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "));
         Err(quorum_failure.unwrap_or_else(|| unreachable_failure(message)))
+    }
+
+    /// The endpoints, beginning with the first that responds. A frozen server still accepts connections.
+    async fn endpoints_by_liveness(&self) -> Vec<String> {
+        let mut endpoints = self.endpoints();
+        for _ in 0..if endpoints.len() > 1 { endpoints.len() } else { 0 } {
+            let probe = async { ConcurClient::new(self.open_channel(&endpoints[0]).await.ok()?).read(probe_request()).await.err() };
+            if matches!(tokio::time::timeout(PROBE_TIMEOUT.min(self.timeout), probe).await, Ok(Some(status)) if status.source().is_none()) {
+                break;
+            }
+            endpoints.rotate_left(1);
+        }
+        endpoints
+    }
+
+    /// Returns these flags with a failed endpoint last.
+    pub(crate) fn avoiding(&self, failed_endpoint: &str) -> Self {
+        self.preferring(self.endpoints().into_iter().filter(|endpoint| endpoint != failed_endpoint))
+    }
+
+    /// The options of a native client of a namespace. The first login happens here, where a failure gets its exit code.
+    pub(crate) async fn client_options(&self, namespace: &str) -> CliResult<Options> {
+        Ok(Options {
+            namespace: namespace.to_owned(),
+            region: self.client_region.clone().unwrap_or_default(),
+            token: self.namespace_token(namespace).await?,
+            login: self.login(),
+            timeout: self.timeout,
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+            dialer: self.dialer()?,
+            ..Options::new(self.endpoints())
+        })
+    }
+
+    /// The login with which a native client renews its token.
+    pub(crate) fn login(&self) -> Option<Login> {
+        self.name_and_password().map(|(name, password)| Login::new(name, password))
+    }
+
+    fn name_and_password(&self) -> Option<(&str, &str)> {
+        self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, "")))
+    }
+
+    /// Returns these flags with a new token of the primary namespace, if they have one that may have expired and a login succeeds.
+    pub(crate) async fn with_renewed_token(&self) -> Self {
+        let logged_out = Self { token: None, ..self.clone() };
+        if self.token.is_some()
+            && let Ok(token) = logged_out.auth_token().await
+            && !token.is_empty()
+        {
+            return self.with_token(&token);
+        }
+        self.clone()
     }
 
     /// Returns these flags with a namespace's voters as the first endpoints, or `None` if the cluster has no directory that lists it.
@@ -189,13 +250,13 @@ impl ConnectArgs {
         !address.is_empty() && (concur_tls::is_tls(address) || !self.endpoints().iter().all(|endpoint| concur_tls::is_tls(endpoint)))
     }
 
-    async fn locate(&self, namespace: &str) -> Option<Self> {
+    pub(crate) async fn locate(&self, namespace: &str) -> Option<Self> {
         Some(self.preferring(self.locate_voters(namespace).await?.into_iter()))
     }
 
     /// The client addresses of a namespace's voters, if a directory lists it.
     async fn locate_voters(&self, namespace: &str) -> Option<Vec<String>> {
-        for endpoint in self.endpoints() {
+        for endpoint in self.endpoints_by_liveness().await {
             let Ok(channel) = self.open_channel(&endpoint).await else { continue };
             let request = LocateRequest { namespace: namespace.into() };
             match tokio::time::timeout(self.timeout, DirectoryClient::new(channel).locate(request)).await {
@@ -233,7 +294,10 @@ impl ConnectArgs {
 
     async fn open_channel(&self, endpoint: &str) -> CliResult<Channel> {
         let tonic_endpoint = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| unreachable_failure(error.to_string()))?;
-        let tonic_endpoint = tonic_endpoint.connect_timeout(self.timeout);
+        let tonic_endpoint = tonic_endpoint
+            .connect_timeout(self.timeout)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_INTERVAL.max(self.timeout));
         let dialer = self.dialer()?;
         let channel = tokio::time::timeout(self.timeout, tonic_endpoint.connect_with_connector(dialer.connector()))
             .await
@@ -257,7 +321,7 @@ impl ConnectArgs {
 
     /// Authenticates the user. Returns no token if authentication is disabled.
     async fn authenticate(&self, endpoint: &str, channel: Channel) -> CliResult<Option<MetadataValue<Ascii>>> {
-        let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
+        let Some((name, password)) = self.name_and_password() else { return Ok(None) };
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         let mut client =
             AuthClient::with_interceptor(channel, TokenInterceptor { namespace: self.namespace.clone(), ..Default::default() });
@@ -301,6 +365,17 @@ const CONNECT_HINT: &str = "Check that the cluster is running, or set --endpoint
 
 fn unreachable_failure(reason: impl Into<String>) -> Failure {
     Failure::new(ExitStatus::Unreachable, reason)
+}
+
+/// A request that every server rejects at once: Concur for its level, and etcd for its method.
+fn probe_request() -> ReadRequest {
+    ReadRequest { level: -1, ..ReadRequest::default() }
+}
+
+/// Whether a status is a server's rejection. A proxy's HTTP error can have the same code after a write was applied.
+fn is_rejection(status: &Status) -> bool {
+    let is_grpc = status.metadata().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    is_grpc && status.code() != Code::Internal
 }
 
 /// Maps a gRPC status code to an exit status.
@@ -405,6 +480,8 @@ impl Connection {
     pub(crate) async fn to_failure(&self, kind: RequestKind, status: &Status) -> Failure {
         match exit_status_for_code(status.code()) {
             ExitStatus::Unreachable => self.diagnose_no_response(kind, status).await,
+            _ if status.source().is_some() => self.diagnose_no_response(kind, status).await,
+            _ if kind == RequestKind::Write && !is_rejection(status) => self.diagnose_no_response(kind, status).await,
             // The input was valid and only the response is missing, so use the exit code of any write without a response.
             ExitStatus::InvalidInput if status.message().starts_with(WRITE_APPLIED_PREFIX) => {
                 Failure::new(ExitStatus::Unreachable, status.message())

@@ -91,8 +91,10 @@ pub(crate) enum Progress {
 impl DirectorySession {
     pub(crate) async fn open(connect_args: &ConnectArgs) -> CliResult<Self> {
         let defaults = Options::new(connect_args.endpoints());
+        let token = connect_args.auth_token().await?;
         let options = Options {
-            token: connect_args.auth_token().await?,
+            login: connect_args.login().filter(|_| !token.is_empty()),
+            token,
             timeout: connect_args.timeout,
             attempt_time_max: defaults.attempt_time_max.max(connect_args.timeout / 4),
             answer_bytes_max: RESPONSE_BYTES_MAX,
@@ -190,7 +192,7 @@ impl DirectorySession {
             match self.directory.send(DirectoryRequest::list()).await {
                 Ok(next_view) => view = next_view,
                 Err(AdminError::Client(ClientError::NotDone(_))) => view.is_stale = true,
-                Err(error) => return Err(admin_failure(error)),
+                Err(error) => return Err(admin_failure(error).with_context("the change continues, but its progress cannot be read")),
             }
             if started_at.elapsed() >= STALL_TIMEOUT {
                 self.mark_stalled_moves(&mut view).await;

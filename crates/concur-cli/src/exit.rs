@@ -54,6 +54,10 @@ impl Failure {
         self.code == status as u8
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
     pub(crate) fn into_message(self) -> String {
         self.message
     }

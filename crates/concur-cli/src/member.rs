@@ -455,7 +455,7 @@ fn print_partial_change_note(results: &[ChangeResult], failed_namespace: &str) {
         let results: Vec<&str> = results.iter().map(|results| results.target.namespace.as_str()).collect();
         print_message(
             MessageKind::Note,
-            &format!("changed in {}, but not in {failed_namespace}: run the command again to finish", results.join(", ")),
+            &format!("changed in {}, but not confirmed in {failed_namespace}: run the command again to finish", results.join(", ")),
         );
     }
 }
@@ -573,13 +573,21 @@ impl NamespaceTarget {
                     }
                     // A removed member receives no further updates.
                     let is_stale = !is_voter(&view);
-                    endpoints.extend(view.group.members.iter().map(|member| member.client.clone()).filter(|client| !client.is_empty()));
+                    for member in &view.group.members {
+                        if !member.client.is_empty() && !endpoints.contains(&member.client) {
+                            endpoints.push(member.client.clone());
+                        }
+                    }
                     report_progress(&view, name, last_message);
                     if is_stale {
                         connection = self.find_voter(&endpoints).await.unwrap_or(connection);
                     }
                 }
-                Err(_) => connection = self.find_voter(&endpoints).await.unwrap_or(connection),
+                Err(_) => {
+                    endpoints.sort_by_key(|endpoint| *endpoint == connection.endpoint);
+                    let target = Self { namespace: self.namespace.clone(), connect_args: self.connect_args.with_renewed_token().await };
+                    connection = target.find_voter(&endpoints).await.unwrap_or(connection);
+                }
             }
             if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
                 return Err(Failure::new(

@@ -4,7 +4,7 @@
 
 mod native;
 
-pub(crate) use native::NativeStore;
+pub(crate) use native::{NativeStore, warn_if_interrupted};
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, client};
 use crate::exit::{CliResult, MessageKind, print_message};
@@ -216,7 +216,7 @@ impl StoreClient {
 
 /// Attaches the read level and token as metadata, which also requests a token in the response. etcd ignores both and serves such reads
 /// linearizably.
-fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Request<T> {
+pub(crate) fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Request<T> {
     let mut request = Request::new(message);
     let level = level.filter(|level| !matches!(level, Freshness::Strong | Freshness::Eventual)).map(|level| level.to_string());
     for (name, text) in [("concur-level", level), ("concur-token", Some(token.to_string()))] {

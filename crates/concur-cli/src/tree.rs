@@ -9,7 +9,7 @@ use crate::connection::{ConnectArgs, block_on};
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes, insert_bytes, write_stdout};
-use crate::store::{LevelParser, NativeStore};
+use crate::store::{LevelParser, NativeStore, warn_if_interrupted};
 use crate::zookeeper::TREE_NAMESPACE;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -260,7 +260,13 @@ impl RemoveArgs {
             match client.tree.delete(path, self.if_version).await {
                 // A container or an ephemeral node may go by itself.
                 Err(error) if !paths.is_empty() && error.tree_error() == Some(TreeError::NoNode) => {}
-                result => deleted_count += client.check(path, result).await.map(|_| 1)?,
+                result => match client.check(path, result).await {
+                    Ok(_) => deleted_count += 1,
+                    Err(failure) if deleted_count > 0 => {
+                        return Err(failure.with_context(&format!("deleted {deleted_count}, and then failed")));
+                    }
+                    Err(failure) => return Err(failure),
+                },
             }
         }
         self.tree_args.output.print(&json!({ "deleted": deleted_count }), |_| format!("deleted {deleted_count}\n"))
@@ -272,7 +278,11 @@ impl WatchArgs {
         let client = self.tree_args.open().await?;
         let (mut watcher, mut printed_count) = (client.check(&self.path, client.tree.watch(&self.path).await).await?, 0);
         loop {
-            for event in client.native.map_client_error(watcher.next().await).await? {
+            let mut events = watcher.next().await;
+            if warn_if_interrupted(&events) {
+                events = watcher.next_retrying().await;
+            }
+            for event in client.native.map_client_error(events).await? {
                 let kind = match event.kind {
                     EventKind::Created => "created",
                     EventKind::Deleted => "deleted",

@@ -230,6 +230,7 @@ fn run_lock_tests(options: &Options) -> Result<()> {
 }
 
 fn run_recipe_tests(options: &Options) -> Result<()> {
+    system_tests("watches:: --ignored --test-threads 4").run()?;
     system_tests("recipes:: --ignored --nocapture").env("CONCUR_RECIPE_ROUNDS", options.count.to_string()).run()
 }
 

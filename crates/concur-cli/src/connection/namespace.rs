@@ -154,8 +154,9 @@ impl ConnectArgs {
 
     /// Connects to the first endpoint that serves the namespace, and returns whether auth is enabled there.
     async fn connect_to_member(&self) -> CliResult<(Connection, bool)> {
+        let mut quorum_failure = None;
         let mut last_failure = Failure::new(ExitStatus::InvalidInput, "there are no endpoints");
-        for endpoint in self.endpoints() {
+        for endpoint in self.endpoints_by_liveness().await {
             let attempt = async {
                 let connection = self.connect_to(&endpoint).await?;
                 let status =
@@ -163,11 +164,13 @@ impl ConnectArgs {
                 CliResult::Ok((connection, status.enabled))
             };
             match attempt.await {
+                // Another member may be on the majority's side of a partition.
+                Err(failure) if failure.has_status(ExitStatus::NoQuorum) => quorum_failure = Some(failure),
                 Err(failure) if failure.has_status(ExitStatus::Unreachable) => last_failure = failure,
                 result => return result,
             }
         }
-        Err(last_failure)
+        Err(quorum_failure.unwrap_or(last_failure))
     }
 }
 

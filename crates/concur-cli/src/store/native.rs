@@ -1,13 +1,13 @@
 //! Access to a namespace over the native API.
 
 use super::{Stamp, StampedResponse};
-use crate::connection::{ConnectArgs, RESPONSE_BYTES_MAX};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::connection::ConnectArgs;
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use bytes::Bytes;
 use concur_client::kv::{
     Alarm, Answer, Command, DeleteRange, KeyValue as NativeKeyValue, KvError, LeaseId, Put, Query, RangeQuery, Reply, Revision,
 };
-use concur_client::{Change, ClientError, Options, ReadOptions, Watch, Watcher};
+use concur_client::{Change, ClientError, ReadOptions, Watch, Watcher};
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::event::EventType;
@@ -24,16 +24,11 @@ pub(crate) struct NativeStore {
 
 impl NativeStore {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace: &str) -> CliResult<Self> {
-        let options = Options {
-            namespace: namespace.to_owned(),
-            region: connect_args.client_region.clone().unwrap_or_default(),
-            token: connect_args.namespace_token(namespace).await?,
-            timeout: connect_args.timeout,
-            answer_bytes_max: RESPONSE_BYTES_MAX,
-            dialer: connect_args.dialer()?,
-            ..Options::new(connect_args.endpoints())
-        };
-        let store = concur_client::Store::open(options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
+        let options = connect_args.client_options(namespace).await?;
+        let token = options.token.clone();
+        // Even an empty token prevents another login, which would need a quorum.
+        let store = concur_client::Store::open(options).and_then(|store| store.client().set_auth_token(&token).map(|()| store));
+        let store = store.map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         Ok(Self { store, namespace: namespace.to_owned() })
     }
 
@@ -182,9 +177,19 @@ pub(crate) struct EventStream {
 
 impl EventStream {
     pub(crate) async fn next(&mut self) -> CliResult<Vec<Event>> {
-        let changes = self.watcher.next().await;
+        let mut changes = self.watcher.next().await;
+        if warn_if_interrupted(&changes) {
+            changes = self.watcher.next_retrying().await;
+        }
         Ok(self.store.map_client_error(changes).await?.into_iter().map(to_event).collect())
     }
+}
+
+/// Whether a watch has failed only because of an outage. If so, prints a warning.
+pub(crate) fn warn_if_interrupted<T>(result: &Result<T, ClientError>) -> bool {
+    let Err(ClientError::NotDone(cause)) = result else { return false };
+    print_message(MessageKind::Warning, &format!("the watch is interrupted, and resumes when a member can serve it: {cause}"));
+    true
 }
 
 fn to_key_value(native_kv: NativeKeyValue) -> KeyValue {

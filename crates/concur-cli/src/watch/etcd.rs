@@ -1,0 +1,184 @@
+//! `EtcdWatch` is a watch over etcd's API that moves to another server when its own fails, hangs or loses its quorum.
+//!
+//! An idle watch requests its progress, so that it can resume after a compaction, and tests its server with linearizable reads.
+
+use crate::connection::{ConnectArgs, Connection, PRIMARY_NAMESPACE, RequestKind, client};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use bytes::Bytes;
+use concur_core::ReadToken;
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::kv_client::KvClient;
+use concur_proto::etcdserverpb::watch_client::WatchClient;
+use concur_proto::etcdserverpb::watch_request::RequestUnion;
+use concur_proto::mvccpb::Event;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+/// How long a watch is idle before it tests its server and requests its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// etcd's texts for the rejections that another attempt, with a new login, can overcome.
+const TRANSIENT_REASONS: [&str; 5] =
+    ["code = Unavailable", "too many requests", "invalid auth token", "revision of auth store is old", "no leader"];
+
+pub(super) struct EtcdWatch {
+    connect_args: ConnectArgs,
+    /// Its start revision is the first that has not been received.
+    request: pb::WatchCreateRequest,
+    /// `None` until the watch has begun.
+    history: Option<History>,
+    stream: Option<WatchStream>,
+}
+
+/// The history to which a watch's revisions belong.
+struct History {
+    cluster_id: u64,
+    /// The highest revision that a server has reported.
+    revision: i64,
+    /// Empty at etcd.
+    token: ReadToken,
+}
+
+struct WatchStream {
+    connection: Connection,
+    requests: mpsc::Sender<pb::WatchRequest>,
+    responses: Streaming<pb::WatchResponse>,
+}
+
+impl EtcdWatch {
+    pub(super) fn new(connect_args: &ConnectArgs, request: pb::WatchCreateRequest) -> Self {
+        Self { connect_args: connect_args.clone(), request, history: None, stream: None }
+    }
+
+    /// The events of the next response, which may be none.
+    pub(super) async fn next(&mut self) -> CliResult<Vec<Event>> {
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => self.open_with_retry().await?,
+        };
+        let response = tokio::select! {
+            biased;
+            response = stream.responses.message() => response.ok().flatten(),
+            () = self.probe_until_failure(&stream.connection, &stream.requests) => None,
+        };
+        let Some(response) = response else {
+            let (endpoint, revision) = (&stream.connection.endpoint, self.request.start_revision);
+            print_message(MessageKind::Note, &format!("lost the connection to {endpoint}; resuming the watch at revision {revision}"));
+            sleep(RETRY_DELAY).await;
+            return Ok(Vec::new());
+        };
+        check_not_cancelled(&response)?;
+        let revision = response.header.unwrap_or_default().revision;
+        self.history.iter_mut().for_each(|history| history.revision = history.revision.max(revision));
+        self.request.start_revision = match response.events.last().and_then(|event| event.kv.as_ref()) {
+            Some(last) => last.mod_revision.saturating_add(1),
+            None => self.request.start_revision.max(revision.saturating_add(1)),
+        };
+        self.stream = Some(stream);
+        Ok(response.events)
+    }
+
+    /// A new watch tries each endpoint once. A watch that has begun waits for any time.
+    async fn open_with_retry(&mut self) -> CliResult<WatchStream> {
+        let mut failure_count = 0;
+        loop {
+            let failure = match self.connect_args.connect_to_primary().await {
+                Ok(connection) => match self.open(connection).await {
+                    Ok(stream) => return Ok(stream),
+                    Err(failure) => failure,
+                },
+                Err(failure) if self.history.is_none() => return Err(failure),
+                Err(failure) => failure,
+            };
+            failure_count += 1;
+            let has_tried_all = failure_count == self.connect_args.endpoints().len();
+            if !is_transient(&failure) || (has_tried_all && self.history.is_none()) {
+                return Err(failure);
+            }
+            if has_tried_all {
+                let context = "the watch is interrupted, and resumes when a member can serve it";
+                print_message(MessageKind::Warning, failure.with_context(context).message());
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn open(&mut self, connection: Connection) -> CliResult<WatchStream> {
+        // The endpoints may not host the namespace. Its voters then become endpoints, so that the next attempt can choose another.
+        if !self.connect_args.endpoints().contains(&connection.endpoint)
+            && let Some(located) = self.connect_args.locate(PRIMARY_NAMESPACE).await
+        {
+            self.connect_args = located;
+        }
+        self.connect_args = self.connect_args.avoiding(&connection.endpoint);
+        let (requests, later_requests) = mpsc::channel(1);
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };
+        let mut request = Request::new(tokio_stream::once(create).chain(ReceiverStream::new(later_requests)));
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        let create_watch = async {
+            let mut responses = client!(WatchClient, connection).watch(request).await?.into_inner();
+            let created = responses.message().await?.ok_or_else(|| Status::unavailable("the server ended the watch"))?;
+            Ok(Response::new((created, responses)))
+        };
+        let (created, responses) = connection.call(RequestKind::Read, create_watch).await?;
+        check_not_cancelled(&created)?;
+        self.check_history(&connection).await?;
+        if self.request.start_revision == 0 {
+            self.request.start_revision = created.header.unwrap_or_default().revision.saturating_add(1);
+        }
+        Ok(WatchStream { connection, requests, responses })
+    }
+
+    async fn check_history(&mut self, connection: &Connection) -> CliResult {
+        let response = connection.call_with_metadata(RequestKind::Read, self.read_revision(connection)).await?;
+        let token = response.metadata().get("concur-token").and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or_default();
+        let pb::ResponseHeader { cluster_id, revision, .. } = response.into_inner().header.unwrap_or_default();
+        let history = self.history.get_or_insert(History { cluster_id, revision, token: ReadToken::default() });
+        if history.cluster_id != cluster_id || revision < history.revision || history.token.join(&token).is_err() {
+            let reason =
+                "the watch began in another history: the cluster was restored or replaced; read the keys again, and start a new watch";
+            return Err(Failure::new(ExitStatus::Failure, reason));
+        }
+        Ok(())
+    }
+
+    /// Reads the first key, linearizably once the watch has begun.
+    async fn read_revision(&self, connection: &Connection) -> Result<Response<pb::RangeResponse>, Status> {
+        let key = if self.request.key.is_empty() { Bytes::from_static(&[0]) } else { self.request.key.clone() };
+        let range = pb::RangeRequest { key, count_only: true, serializable: self.history.is_none(), ..Default::default() };
+        client!(KvClient, connection).range(crate::store::with_token(range, None, &ReadToken::default())).await
+    }
+
+    async fn probe_until_failure(&self, connection: &Connection, requests: &mpsc::Sender<pb::WatchRequest>) {
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            match tokio::time::timeout(connection.timeout, self.read_revision(connection)).await {
+                Ok(Ok(_)) => {}
+                // A watch outlasts its auth token and its permission.
+                Ok(Err(status)) if !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {}
+                _ => return,
+            }
+            let _ = requests.try_send(pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) });
+        }
+    }
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    failure.has_status(ExitStatus::Unreachable)
+        || failure.has_status(ExitStatus::NoQuorum)
+        || TRANSIENT_REASONS.iter().any(|reason| failure.message().contains(reason))
+}
+
+fn check_not_cancelled(response: &pb::WatchResponse) -> CliResult {
+    let message = match response.compact_revision {
+        _ if !response.canceled => return Ok(()),
+        oldest @ 1.. => format!("the requested revision was compacted: start at --revision {oldest} or later"),
+        _ => format!("the server ended the watch: {}", response.cancel_reason),
+    };
+    Err(Failure::new(ExitStatus::Failure, message))
+}
