@@ -2,8 +2,9 @@
 
 use crate::link::{Batch, LinkOwner, OutputLevel};
 use bytes::{Buf, Bytes};
-use concur_zookeeper::ConnectionId;
+use concur_zookeeper::{CloseReason, ConnectionId};
 use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
 
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
@@ -15,12 +16,14 @@ pub(crate) struct Connections {
 #[derive(Debug)]
 struct Connection {
     link: LinkOwner,
+    address: SocketAddr,
     /// Each batch with its original size.
     backlog: VecDeque<(Batch, usize)>,
     /// The server has too many of its requests outstanding.
     is_paused: bool,
     is_output_high: bool,
-    is_socket_closed: bool,
+    /// Why the socket has closed, if it has.
+    close_reason: Option<CloseReason>,
     has_turn: bool,
 }
 
@@ -39,27 +42,28 @@ impl Connections {
         self.connections.contains_key(&id.0)
     }
 
-    pub(crate) fn insert(&mut self, id: ConnectionId, link: LinkOwner) {
-        let (is_paused, is_output_high, is_socket_closed, has_turn) = Default::default();
-        self.connections.insert(id.0, Connection { link, backlog: VecDeque::new(), is_paused, is_output_high, is_socket_closed, has_turn });
+    pub(crate) fn insert(&mut self, id: ConnectionId, link: LinkOwner, address: SocketAddr) {
+        let (is_paused, is_output_high, close_reason, has_turn) = Default::default();
+        let backlog = VecDeque::new();
+        self.connections.insert(id.0, Connection { link, address, backlog, is_paused, is_output_high, close_reason, has_turn });
     }
 
-    /// Closes a connection after its queued output.
-    pub(crate) fn remove(&mut self, id: ConnectionId) {
-        self.connections.remove(&id.0);
+    /// Closes a connection after its queued output, and returns its client's address.
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<SocketAddr> {
+        self.connections.remove(&id.0).map(|connection| connection.address)
     }
 
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Queues a frame for the client. Returns false if the output has overflowed, which removes the connection.
+    /// Queues a frame for the client. Returns false if the output has overflowed, so that the connection must be closed.
     pub(crate) fn send(&mut self, id: ConnectionId, frame: Bytes) -> bool {
         let Some(connection) = self.connections.get_mut(&id.0) else { return true };
         match connection.link.send(frame) {
             OutputLevel::Low => {}
             OutputLevel::High => connection.is_output_high = true,
-            OutputLevel::Overflowed => return self.connections.remove(&id.0).is_none(),
+            OutputLevel::Overflowed => return false,
         }
         true
     }
@@ -78,15 +82,13 @@ impl Connections {
     }
 
     /// The frames that arrived before the socket closed are still handled: the last may close the session.
-    pub(crate) fn handle_socket_closed(&mut self, id: ConnectionId) {
-        self.update(id, |connection| (connection.is_socket_closed, connection.is_output_high) = (true, false));
+    pub(crate) fn handle_socket_closed(&mut self, id: ConnectionId, reason: CloseReason) {
+        self.update(id, |connection| (connection.close_reason, connection.is_output_high) = (Some(reason), false));
     }
 
-    /// Removes a connection if its socket has closed and all its frames are handled. Returns whether it did.
-    pub(crate) fn remove_if_finished(&mut self, id: ConnectionId) -> bool {
-        let is_finished =
-            self.connections.get(&id.0).is_some_and(|connection| connection.is_socket_closed && connection.backlog.is_empty());
-        is_finished && self.connections.remove(&id.0).is_some()
+    /// Why a connection's socket has closed, once all its frames are handled.
+    pub(crate) fn close_reason(&self, id: ConnectionId) -> Option<CloseReason> {
+        self.connections.get(&id.0).filter(|connection| connection.backlog.is_empty())?.close_reason
     }
 
     pub(crate) fn has_turns(&self) -> bool {
@@ -132,17 +134,17 @@ mod tests {
     #[test]
     fn paused_connection_keeps_its_frames_even_after_its_socket_closes() {
         let ((link, owner), mut connections, id) = (new_link(), Connections::default(), ConnectionId(1));
-        connections.insert(id, owner);
+        connections.insert(id, owner, ([127, 0, 0, 1], 1).into());
         link.reserve_input(10);
         connections.push_batch(id, Batch { frames: Bytes::from_static(b"\0\0\0\x01a\0\0\0\x01b"), _reservation: None });
         assert_eq!((connections.begin_turn(), connections.next_frame(id)), (Some(id), Some("a".into())));
         connections.set_paused(id, true);
         assert_eq!(connections.next_frame(id), None);
         connections.end_turn(id);
-        connections.handle_socket_closed(id);
-        assert!(!connections.has_turns() && !connections.remove_if_finished(id));
+        connections.handle_socket_closed(id, CloseReason::Disconnected);
+        assert!(!connections.has_turns() && connections.close_reason(id).is_none());
         connections.set_paused(id, false);
         assert_eq!((connections.begin_turn(), connections.next_frame(id)), (Some(id), Some("b".into())));
-        assert!(connections.remove_if_finished(id));
+        assert_eq!(connections.close_reason(id), Some(CloseReason::Disconnected));
     }
 }

@@ -194,7 +194,9 @@ impl ZooKeeperFrontend {
                 (Ok((stream, address)), Ok(slot)) => {
                     drop(connections.spawn(self.clone().serve(tree.clone(), stream, address, tls.clone(), slot)))
                 }
-                (Ok(_), Err(_)) => warn(&"the connections have reached three quarters of the open file limit; raise that limit"),
+                (Ok((_, address)), Err(_)) => {
+                    warn(&format_args!("{address}: the connections have reached three quarters of the open file limit; raise that limit"))
+                }
                 (Err(error), _) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 (Err(error), _) => {
                     warn(&error);

@@ -14,6 +14,7 @@
 // Only listeners create connections.
 #![cfg_attr(not(feature = "serve"), allow(dead_code))]
 
+mod close_log;
 mod connections;
 mod ensemble;
 #[cfg(feature = "serve")]
@@ -24,6 +25,7 @@ mod link;
 mod member;
 mod options;
 mod proposals;
+mod quorum_probe;
 mod reconfig;
 mod tasks;
 

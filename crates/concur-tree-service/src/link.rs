@@ -4,7 +4,7 @@
 //! [`OUTPUT_BYTES_HIGH`] are unwritten. Events cannot wait, so a connection whose output still grows is closed.
 
 use bytes::Bytes;
-use concur_zookeeper::{ConnectionId, Peer};
+use concur_zookeeper::{CloseReason, ConnectionId, Peer};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +30,7 @@ pub(crate) enum Input {
     FourLetterWord([u8; 4]),
     /// The output has fallen below [`OUTPUT_BYTES_HIGH`].
     Drained,
-    Closed,
+    Closed(CloseReason),
 }
 
 /// The sending side of a tree's queue of inputs.

@@ -8,10 +8,10 @@ use crate::handle::{Availability, TreeHandle};
 use concur_node::handle::MemberState;
 use concur_node::{GroupContext, LocalReplica};
 use concur_tree::{Settings, Tree};
-use concur_zookeeper::{MemberInfo, Role};
+use concur_zookeeper::{Health, MemberInfo, Role};
 use std::path::PathBuf;
 
-/// A voter that lags by more decisions is not counted as synced.
+/// A member that lags by more decisions is not counted as synced.
 const SYNCED_LAG_MAX: u64 = 1024;
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl MemberView {
         };
         let quota_bytes = local.settings().quota_bytes.unwrap_or(options.settings.quota_bytes);
         let settings = Settings { quota_bytes, ..options.settings.clone() };
-        let (port_state, voter_count) = (handle.port_state(), configuration.voters().len());
+        let port_state = handle.port_state();
         MemberInfo {
             is_serving: facts.availability.accepts_connections() || facts.availability == Availability::Stopping && has_unanswered_commands,
             history: configuration.history.0,
@@ -85,7 +85,7 @@ impl MemberView {
             ensemble: with_version(text, epoch),
             settings: Some(settings).filter(|settings| decides && settings != tree.settings()),
             role: match own_member {
-                _ if is_standalone => Role::Standalone,
+                _ if is_standalone || configuration.members.len() == 1 && options.is_standalone_enabled => Role::Standalone,
                 _ if facts.is_leader => Role::Leader,
                 Some(member) if member.role.votes() => Role::Follower,
                 _ => Role::Observer,
@@ -95,19 +95,26 @@ impl MemberView {
             secure_client_port: port_state.tls_port,
             data_directory: self.data_dir.display().to_string(),
             clock_origin_ms: self.clock_origin_ms,
-            voter_count,
-            observer_count: configuration.members.len() - voter_count,
+            voter_count: configuration.voters().len(),
             ..MemberInfo::default()
         }
     }
 
     /// Adds the figures that only four-letter words show.
-    pub(crate) fn add_figures(&self, info: &mut MemberInfo, local: &LocalReplica<Tree>) {
+    pub(crate) fn add_figures(&self, info: &mut MemberInfo, has_quorum: bool, handle: &TreeHandle, local: &LocalReplica<Tree>) {
         let (replica, status) = (local.replica(), local.replica().status());
         let (voters, unresponsive) = (status.configuration.voters(), replica.unresponsive_members());
-        let followers = status.peers.iter().filter(|(id, _)| voters.contains(*id) && !unresponsive.contains(*id));
-        let followers = followers.filter(|(id, _)| *id != replica.settings().config.me);
-        info.synced_follower_count = followers.filter(|(_, peer)| peer.lag.is_some_and(|lag| lag <= SYNCED_LAG_MAX)).count();
+        info.health = match () {
+            // Under some strategies, reads still succeed while writes are stuck.
+            () if !has_quorum || local.is_stopping() || status.load.stalled_for >= local.write_stall_timeout() => Health::Unavailable,
+            () if handle.is_disk_full() => Health::ReadOnly,
+            () => Health::Writable,
+        };
+        let learners = status.peers.iter().filter(|(id, _)| *id != replica.settings().config.me && !unresponsive.contains(*id));
+        let synced = learners.clone().filter(|(_, peer)| peer.lag.is_some_and(|lag| lag <= SYNCED_LAG_MAX));
+        info.learner_count = learners.count();
+        info.synced_follower_count = synced.clone().filter(|(id, _)| voters.contains(*id)).count();
+        info.synced_observer_count = synced.count() - info.synced_follower_count;
         let segments = std::fs::read_dir(self.data_dir.join("log")).into_iter().flatten().flatten();
         info.log_bytes = segments.filter_map(|segment| segment.metadata().ok()).map(|metadata| metadata.len()).sum();
         info.data_bytes = self.state_file_bytes();

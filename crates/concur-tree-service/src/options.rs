@@ -21,6 +21,8 @@ pub struct TreeOptions {
     pub listen: Vec<String>,
     /// The members as `/zookeeper/config` lists them, by name. The entries of other members are derived from their addresses.
     pub ensemble: BTreeMap<String, EnsembleServer>,
+    /// Whether a sole member reports the mode `standalone` even if `ensemble` lists it (`standaloneEnabled`).
+    pub is_standalone_enabled: bool,
 }
 
 /// A member's entry in `/zookeeper/config`.
@@ -42,6 +44,7 @@ impl Default for TreeOptions {
             settings: Settings { allows_ttl_nodes: true, enforces_quotas: true, ..Settings::default() },
             listen: Vec::new(),
             ensemble: BTreeMap::new(),
+            is_standalone_enabled: false,
         }
     }
 }

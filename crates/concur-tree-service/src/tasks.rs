@@ -1,15 +1,17 @@
 //! `TreeTasks` drives a tree's [`Server`] on the group's thread, and performs its effects.
 
+use crate::close_log::CloseLog;
 use crate::connections::Connections;
 use crate::ensemble::Ensemble;
 use crate::handle::{Availability, TreeHandle};
 use crate::link::Input;
 use crate::member::{MemberFacts, MemberView};
 use crate::proposals::Proposals;
+use crate::quorum_probe::{PROBE_TAG, QuorumProbe};
 use crate::reconfig::ReconfigJob;
 use bytes::Bytes;
 use concur_core::Time;
-use concur_node::handle::{Answer, GroupStatus};
+use concur_node::handle::{Answer, GroupStatus, Refused};
 use concur_node::{GroupContext, GroupTasks, LocalReplica, Urgency};
 use concur_tree::{Command, JournalPosition, Tree};
 use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, ProposalId, ReconfigError, Reconfiguration, Server};
@@ -25,7 +27,6 @@ const FRAMES_PER_ROUND_MAX: usize = 1024;
 const FRAMES_PER_TURN_MAX: usize = 64;
 /// How often the member's information is rebuilt, for the settings and addresses that change without a step.
 const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const QUOTA_WARNING_PERCENT: u64 = 80;
 
 pub(crate) struct TreeTasks {
@@ -47,7 +48,8 @@ pub(crate) struct TreeTasks {
     journal_end: JournalPosition,
     /// The origin of the server's times.
     started_at: Instant,
-    warned_at: Option<Instant>,
+    close_log: CloseLog,
+    quorum_probe: QuorumProbe,
     request_timeout: Duration,
     is_closed: bool,
 }
@@ -75,7 +77,8 @@ impl TreeTasks {
             info_built_at: Instant::now(),
             journal_end: machine.journal_end(),
             started_at: Instant::now(),
-            warned_at: None,
+            close_log: CloseLog::default(),
+            quorum_probe: QuorumProbe::default(),
             request_timeout,
             is_closed: false,
         }
@@ -90,34 +93,52 @@ impl TreeTasks {
         match input {
             Input::Opened(..) if self.is_closed => {}
             Input::Opened(link, peer) => {
-                self.connections.insert(id, link);
+                self.connections.insert(id, link, peer.address);
                 self.server.handle_connect(id, *peer, now, &mut self.effects);
             }
             Input::Frames(batch) => self.connections.push_batch(id, batch),
-            Input::FourLetterWord(word) if self.connections.contains(id) => self.answer_word(id, word, now, local),
-            Input::FourLetterWord(_) => {}
+            Input::FourLetterWord(_) if !self.connections.contains(id) => {}
+            Input::FourLetterWord(word) if self.server.reports_health(word) => self.quorum_probe.hold_word(id, word, local),
+            Input::FourLetterWord(word) => self.answer_word(id, word, now, local),
             Input::Drained => self.connections.handle_drained(id),
-            Input::Closed => {
-                self.connections.handle_socket_closed(id);
-                self.disconnect_if_finished(id);
+            Input::Closed(reason) => {
+                self.connections.handle_socket_closed(id, reason);
+                self.disconnect_if_finished(id, local);
             }
         }
         self.perform_effects(now, local);
     }
 
-    fn answer_word(&mut self, id: ConnectionId, word: [u8; 4], now: Time, local: &mut LocalReplica<Tree>) {
-        let mut info = self.build_info(local);
-        self.member.add_figures(&mut info, local);
-        self.set_info(info, now, local);
-        let text = self.server.four_letter_word(word, local.replica().machine(), now);
-        self.connections.send(id, text.into());
-        self.connections.remove(id);
-        self.server.handle_disconnect(id);
+    fn answer_held_words(&mut self, has_quorum: bool, now: Time, local: &mut LocalReplica<Tree>) {
+        let words = self.quorum_probe.release_words(has_quorum);
+        if !words.is_empty() {
+            let mut info = self.build_info(local);
+            self.member.add_figures(&mut info, has_quorum, &self.tree, local);
+            self.set_info(info, now, local);
+            words.into_iter().for_each(|(id, word)| self.answer_word(id, word, now, local));
+        }
     }
 
-    fn disconnect_if_finished(&mut self, id: ConnectionId) {
-        if self.connections.remove_if_finished(id) {
-            self.server.handle_disconnect(id);
+    fn answer_word(&mut self, id: ConnectionId, word: [u8; 4], now: Time, local: &LocalReplica<Tree>) {
+        let text = self.server.four_letter_word(word, local.replica().machine(), now);
+        let reason = text.is_empty().then_some(CloseReason::UnknownProtocol { prefix: u32::from_be_bytes(word) });
+        self.connections.send(id, text.into());
+        self.disconnect(id, reason, local);
+    }
+
+    fn disconnect_if_finished(&mut self, id: ConnectionId, local: &LocalReplica<Tree>) {
+        if let Some(reason) = self.connections.close_reason(id) {
+            // Load balancers connect and disconnect all the time.
+            let is_routine = reason == CloseReason::Disconnected && !self.server.has_open_session(id);
+            self.disconnect(id, (!is_routine).then_some(reason), local);
+        }
+    }
+
+    /// Closes a connection after its queued output, and logs the reason if there is one.
+    fn disconnect(&mut self, id: ConnectionId, reason: Option<CloseReason>, local: &LocalReplica<Tree>) {
+        self.server.handle_disconnect(id);
+        if let Some((client, reason)) = self.connections.remove(id).zip(reason) {
+            self.close_log.record(local.name(), client, reason, local.now());
         }
     }
 
@@ -142,7 +163,7 @@ impl TreeTasks {
                 self.perform_effects(now, local);
             }
             self.connections.end_turn(id);
-            self.disconnect_if_finished(id);
+            self.disconnect_if_finished(id, local);
         }
     }
 
@@ -161,14 +182,10 @@ impl TreeTasks {
         match effect {
             Effect::Send { connection, frame } => {
                 if !self.connections.send(connection, frame) {
-                    self.server.handle_disconnect(connection);
-                    self.warn(&"the client does not read its replies and events", local);
+                    self.disconnect(connection, Some(CloseReason::OutputOverflow), local);
                 }
             }
-            Effect::Close { connection, reason } => {
-                self.connections.remove(connection);
-                self.log_close(reason, local);
-            }
+            Effect::Close { connection, reason } => self.disconnect(connection, Some(reason), local),
             Effect::Propose { id, command, connection } => self.proposals.push(id, command, connection, local),
             Effect::PauseReading(connection) => self.connections.set_paused(connection, true),
             Effect::ResumeReading(connection) => self.connections.set_paused(connection, false),
@@ -192,23 +209,14 @@ impl TreeTasks {
         self.waker.iter().for_each(std::task::Waker::wake_by_ref);
     }
 
-    /// Warns of the reasons that an operator can remedy.
-    fn log_close(&mut self, reason: CloseReason, local: &LocalReplica<Tree>) {
-        use CloseReason::{Idle, NotServing, SessionClosed, SessionExpired, SessionMoved, Shutdown};
-        match reason {
-            SessionClosed | SessionExpired | SessionMoved | NotServing | Shutdown | Idle { .. } => {
-                tracing::debug!(namespace = local.name(), "closed a ZooKeeper connection: {reason}")
-            }
-            _ => self.warn(&reason, local),
+    fn close_reason_of(&self, refusal: Refused) -> CloseReason {
+        match refusal {
+            Refused::Busy if self.tree.is_disk_full() => CloseReason::DiskFull,
+            Refused::Busy => CloseReason::Overloaded,
+            Refused::Expired | Refused::Unknown => CloseReason::CommitTimeout,
+            Refused::Stopping => CloseReason::NotServing,
+            Refused::NoSession | Refused::NeedsQuery | Refused::TooLarge => CloseReason::Refused,
         }
-    }
-
-    fn warn(&mut self, reason: &dyn std::fmt::Display, local: &LocalReplica<Tree>) {
-        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL) {
-            return tracing::debug!(namespace = local.name(), "closed a ZooKeeper connection: {reason}");
-        }
-        self.warned_at = Some(Instant::now());
-        tracing::warn!(namespace = local.name(), "closed a ZooKeeper connection: {reason}");
     }
 
     fn build_info(&mut self, local: &LocalReplica<Tree>) -> MemberInfo {
@@ -246,15 +254,19 @@ impl GroupTasks<Tree> for TreeTasks {
 
     fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, local: &mut LocalReplica<Tree>) {
         let (now, machine) = (self.now(), local.replica().machine());
+        // A committed command proves as much as the probe, which may be slow under load.
+        let has_quorum = responses.iter().any(|(_, response)| response.is_ok());
         for (tag, response) in responses.drain(..) {
             self.proposals.finish(ProposalId(tag));
             match response {
+                _ if tag == PROBE_TAG => self.quorum_probe.finish(),
                 Ok(reply) => self.server.handle_reply(ProposalId(tag), reply.body, machine, now, &mut self.effects),
-                Err(_) => self.server.handle_refusal(ProposalId(tag), now, &mut self.effects),
+                Err(refusal) => self.server.handle_refusal_with_reason(ProposalId(tag), self.close_reason_of(refusal), &mut self.effects),
             }
         }
         self.server.after_apply(machine, now, &mut self.effects);
         self.perform_effects(now, local);
+        self.answer_held_words(has_quorum, now, local);
     }
 
     fn after_step(&mut self, local: &mut LocalReplica<Tree>) {

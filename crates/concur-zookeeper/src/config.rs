@@ -84,12 +84,28 @@ pub struct MemberInfo {
     pub log_bytes: u64,
     /// The date of `Time(0)` in milliseconds since 1970, for `cons`.
     pub clock_origin_ms: u64,
-    /// The number of voters, for a leader's `mntr`.
+    /// Whether its clients' commands can be committed, for four-letter words.
+    pub health: Health,
+    /// The number of voters, for `mntr`.
     pub voter_count: usize,
-    /// The number of other voters that are caught up, for a leader's `mntr`.
+    /// The number of other members that respond, for a leader's `mntr`.
+    pub learner_count: usize,
+    /// The number of voters among them that are caught up.
     pub synced_follower_count: usize,
-    /// The number of members that do not vote, for a leader's `mntr`.
-    pub observer_count: usize,
+    /// The number of non-voters among them that are caught up.
+    pub synced_observer_count: usize,
+}
+
+/// Whether the commands of a member's clients can be committed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Health {
+    /// All commands can.
+    #[default]
+    Writable,
+    /// A disk is full, so commands that need space are refused.
+    ReadOnly,
+    /// The member reaches no quorum, or has not caught up.
+    Unavailable,
 }
 
 /// A member's role, in ZooKeeper's terms.

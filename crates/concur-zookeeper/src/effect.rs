@@ -41,7 +41,7 @@ pub enum Effect {
     Reconfigure { id: ProposalId, request: Reconfiguration },
 }
 
-/// The reason why the server closed a connection.
+/// The reason why a connection was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -84,4 +84,20 @@ pub enum CloseReason {
     AuthRequired,
     #[error("this member is stopping")]
     Shutdown,
+    #[error("the client disconnected without closing its session")]
+    Disconnected,
+    #[error("a request has {length} bytes, but the limit is {limit}; send less data, or raise jute.maxbuffer")]
+    Oversized { length: usize, limit: usize },
+    #[error(
+        "the first bytes, {prefix:#010x}, are neither a handshake nor a supported four-letter word; the client may be using TLS or HTTP"
+    )]
+    UnknownProtocol { prefix: u32 },
+    #[error("the client does not read its replies and events")]
+    OutputOverflow,
+    #[error("a write needs space, but the disk of this member or of a quorum is full; free some space, or delete nodes")]
+    DiskFull,
+    #[error("a command was refused because this member is overloaded or its disk is slow; the client should retry with backoff")]
+    Overloaded,
+    #[error("a command was not committed in time; this member may be cut off from the quorum")]
+    CommitTimeout,
 }

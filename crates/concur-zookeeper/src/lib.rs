@@ -12,7 +12,7 @@ pub mod import;
 mod reconfiguration;
 mod server;
 
-pub use config::{MemberInfo, Role, SaslUsers, ServerConfig};
+pub use config::{Health, MemberInfo, Role, SaslUsers, ServerConfig};
 pub use effect::{CloseReason, ConnectionId, Effect, Peer, ProposalId};
 pub use reconfiguration::{ReconfigError, Reconfiguration, ServerSpec};
 pub use server::{FOUR_LETTER_WORDS, Server, ServerStatistics, TICK_INTERVAL, VERSION, password_hash};

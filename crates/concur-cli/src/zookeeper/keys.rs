@@ -19,7 +19,7 @@ const READ_KEYS: &str = "dataDir dataLogDir clientPort clientPortAddress secureC
     X509AuthenticationProvider.superUser SASLAuthenticationProvider.superPassword superUser superUser.* authProvider.* \
     java.security.auth.login.config sasl.serverconfig sessionRequireClientSASLAuth enforce.auth.enabled enforce.auth.schemes \
     allowSaslFailedClients sslQuorum portUnification client.portUnification readonlymode.enabled forceSync oraclePath emulate353TTLNodes audit.enable \
-    quorum.auth.serverRequireSasl metricsProvider.className metricsProvider.httpHost metricsProvider.httpPort \
+    standaloneEnabled quorum.auth.serverRequireSasl metricsProvider.className metricsProvider.httpHost metricsProvider.httpPort \
     concur.strategy concur.nativeAddress concur.advertiseHost concur.electionTimeout concur.heartbeatInterval concur.quotaBytes";
 
 /// The keys that are read after `ssl.` and after `ssl.quorum.`.
@@ -39,7 +39,7 @@ const IGNORED_TLS_KEYS: [(&str, &str); 4] = [
 const TUNING: &str = "the setting tunes ZooKeeper's implementation";
 
 /// The keys without effect, by reason.
-const IGNORED_KEYS: [(&str, &str); 11] = [
+const IGNORED_KEYS: [(&str, &str); 10] = [
     (
         "`concur.electionTimeout` sets how soon a failed leader is replaced",
         "initLimit syncLimit connectToLearnerMasterLimit electionAlg cnxTimeout quorumCnxnTimeoutMs fastleader.* electionPortBindRetry",
@@ -50,7 +50,6 @@ const IGNORED_KEYS: [(&str, &str); 11] = [
          snapshotSizeFactor commitLogCount forceSnapshotSync serializeLastProcessedZxid.enabled syncEnabled",
     ),
     ("there is no AdminServer; use `concur status` and `concur backup` with --native-address", "admin.*"),
-    ("a single server that has a `server.N` line can always grow into an ensemble", "standaloneEnabled"),
     ("all sessions are replicated", "localSessionsEnabled localSessionsUpgradingEnabled"),
     ("certificates are always reloaded when their files change", "sslQuorumReloadCertFiles client.certReload"),
     ("servers authenticate each other only by certificate; see `sslQuorum`", "quorum.auth.*"),

@@ -68,6 +68,7 @@ impl ServerSpec {
             listen: client_listeners(settings, ensemble.servers.get(&id))?,
             settings: tree_settings(settings)?,
             server,
+            is_standalone_enabled: settings.text("standaloneEnabled").is_none_or(|value| !value.eq_ignore_ascii_case("false")),
             ..TreeOptions::default()
         };
         let native = native_address(settings, &tree.server, is_insecure)?;

@@ -18,7 +18,7 @@ impl<M: StateMachine> LocalReplica<M> {
         self.refresh_status(nodes);
         let replica_status = self.replica.status();
         let load = replica_status.load;
-        let is_stalled = load.stalled_for >= self.replica.settings().config.election * STALL_ELECTIONS;
+        let is_stalled = load.stalled_for >= self.write_stall_timeout();
         GroupStatus {
             queue_delay: load.queue_delay,
             unchanged_for: self.cached_status.tenure.map(|(_, started_at)| started_at.elapsed()).unwrap_or_default(),
@@ -139,6 +139,11 @@ impl<M: StateMachine> LocalReplica<M> {
     fn is_drained(&self) -> bool {
         let is_leader = self.replica.settings().strategy.traits.has_leader && self.is_leader();
         self.waiter_count() == 0 && (!is_leader || self.voters().len() == 1)
+    }
+
+    /// The time without a commit after which this member's pending writes count as stalled.
+    pub fn write_stall_timeout(&self) -> std::time::Duration {
+        self.replica.settings().config.election * STALL_ELECTIONS
     }
 
     /// Updates the cached status, and logs changes of leadership.

@@ -310,6 +310,12 @@ impl<M: StateMachine> LocalReplica<M> {
         self.submit_command(waiter, Request::Command { session: None, body, timeout }, urgency, client.unwrap_or_default());
     }
 
+    /// Submits a linearizable read without a query, whose response is delivered like that of [`submit_for_tasks`](Self::submit_for_tasks).
+    pub fn probe_quorum_for_tasks(&mut self, tag: u64, timeout: Duration) {
+        let (consistency, footprint) = (Consistency::Strong, Footprint::read(Bytes::from_static(b"health")));
+        self.submit_request(Waiter::Tasks { tag, is_from_client: false }, Request::Read { consistency, footprint, query: None, timeout });
+    }
+
     /// Counts a command of the background tasks as rejected by the disk, and responds to it with [`Refused::Busy`].
     pub fn reject_for_disk(&mut self, tag: u64) {
         self.cached_status.rejected_by_disk += 1;

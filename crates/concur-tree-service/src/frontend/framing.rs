@@ -1,6 +1,7 @@
 //! `FrameReader` cuts a connection's bytes into batches of complete frames. It takes memory only for bytes that have arrived.
 
 use bytes::Bytes;
+use concur_zookeeper::CloseReason;
 
 const PREFIX_BYTES: usize = 4;
 /// A longer frame needs a reservation, and cannot be the first of a connection.
@@ -23,10 +24,7 @@ pub(super) enum Remainder {
     Large(usize),
     FourLetterWord([u8; 4]),
     /// A frame whose length exceeds the limit.
-    Oversized {
-        length: usize,
-        length_max: usize,
-    },
+    Invalid(CloseReason),
 }
 
 impl FrameReader {
@@ -60,9 +58,11 @@ impl FrameReader {
                 return (end, Remainder::FourLetterWord(*prefix));
             }
             let length = u32::from_be_bytes(*prefix) as usize;
-            let length_max = if self.has_first_frame { self.frame_bytes_max } else { self.frame_bytes_max.min(SMALL_FRAME_BYTES_MAX) };
-            if length > length_max {
-                return (end, Remainder::Oversized { length, length_max });
+            if length > self.frame_bytes_max && (self.has_first_frame || prefix[0] == 0) {
+                return (end, Remainder::Invalid(CloseReason::Oversized { length, limit: self.frame_bytes_max }));
+            }
+            if length > SMALL_FRAME_BYTES_MAX && !self.has_first_frame {
+                return (end, Remainder::Invalid(CloseReason::UnknownProtocol { prefix: length as u32 }));
             }
             if length > body.len() {
                 return (end, if length > SMALL_FRAME_BYTES_MAX { Remainder::Large(length) } else { Remainder::Small });
@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn only_the_first_bytes_can_be_a_word_and_the_first_frame_is_small() {
         assert_eq!(FrameReader::new(1 << 20).push(b"ruok\n").1, Remainder::FourLetterWord(*b"ruok"));
-        assert!(matches!(FrameReader::new(1 << 20).push(b"\0\0\0\0ruok").1, Remainder::Oversized { .. }));
-        assert!(matches!(FrameReader::new(1 << 20).push(b"\0\x02\0\0").1, Remainder::Oversized { .. }));
+        assert!(matches!(FrameReader::new(1 << 20).push(b"\0\0\0\0ruok").1, Remainder::Invalid(CloseReason::Oversized { .. })));
+        assert!(matches!(FrameReader::new(1 << 20).push(b"\0\x02\0\0").1, Remainder::Invalid(CloseReason::UnknownProtocol { .. })));
         assert_eq!(FrameReader::new(1 << 20).push(b"\0\0\0\0\0\x02\0\0"), (Bytes::from_static(&[0; 4]), Remainder::Large(2 << 16)));
     }
 }

@@ -7,7 +7,7 @@ use crate::handle::TreeHandle;
 use crate::link::{Batch, Input, InputSender, Link, LinkOwner, Phase};
 use bytes::{Buf, Bytes};
 use concur_tls::Stream;
-use concur_zookeeper::{ConnectionId, Peer};
+use concur_zookeeper::{CloseReason, ConnectionId, Peer};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -48,6 +48,8 @@ pub(super) struct Socket {
     output: VecDeque<Bytes>,
     /// TLS may have buffered written bytes.
     needs_flush: bool,
+    /// The reason to report if the socket closes before the tree closes the link.
+    close_reason: CloseReason,
 }
 
 impl Socket {
@@ -73,6 +75,7 @@ impl Socket {
             pending_reservation: None,
             output: VecDeque::new(),
             needs_flush: false,
+            close_reason: CloseReason::Disconnected,
         };
         socket.send(Input::Opened(LinkOwner(socket.link.clone()), Box::new(peer)));
         socket
@@ -82,7 +85,7 @@ impl Socket {
     pub(super) async fn run(&mut self) {
         match poll_fn(|cx| self.poll_open(cx)).await {
             Ok(Phase::Closing) => drop(Box::pin(tokio::time::timeout(LINGER_TIME, self.linger())).await),
-            Ok(_) => tracing::debug!(client = %self.address, "closed a ZooKeeper connection whose client does not read its replies"),
+            Ok(_) => {}
             Err(error) => tracing::debug!(client = %self.address, %error, "a ZooKeeper connection ended"),
         }
     }
@@ -129,9 +132,9 @@ impl Socket {
                 self.has_read_word = true;
                 self.send(Input::FourLetterWord(word));
             }
-            Remainder::Oversized { length, length_max } => {
-                let message = format!("a frame has {length} bytes, but the limit is {length_max}; send less data, or raise jute.maxbuffer");
-                return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, message)));
+            Remainder::Invalid(reason) => {
+                self.close_reason = reason;
+                return Poll::Ready(Err(ErrorKind::InvalidData.into()));
             }
         }
         Poll::Ready(Ok(()))
@@ -187,6 +190,6 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         self.link.abort();
-        self.send(Input::Closed);
+        self.send(Input::Closed(self.close_reason));
     }
 }

@@ -77,8 +77,9 @@ impl Connection {
     pub(super) fn handle_frame(&mut self, frame: &Bytes, context: &mut Context) -> Result<(), CloseReason> {
         self.traffic.received += 1;
         context.shared.counters.traffic.received += 1;
-        if frame.len() > context.shared.config.frame_bytes_max {
-            return Err(CloseReason::Malformed);
+        let (length, limit) = (frame.len(), context.shared.config.frame_bytes_max);
+        if length > limit {
+            return Err(CloseReason::Oversized { length, limit });
         }
         self.liveness.record_request(context.now);
         if self.has_begun_handshake() { self.handle_request(frame, context) } else { self.handle_connect_request(frame, context) }

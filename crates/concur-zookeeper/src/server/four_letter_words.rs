@@ -6,7 +6,7 @@ use super::local::config_text;
 use super::statistics::Traffic;
 use super::{Server, ServerStatistics};
 use crate::codec::opcode;
-use crate::{ConnectionId, Role, ServerSpec};
+use crate::{ConnectionId, Health, Role, ServerSpec};
 use concur_core::Time;
 use concur_tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,17 +23,27 @@ pub const VERSION: &str = concat!("3.9.5-concur-", env!("CARGO_PKG_VERSION"), ",
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
 impl Server {
+    /// Whether the answer to a word depends on [`MemberInfo::health`](crate::MemberInfo::health), which the driver then updates first.
+    pub fn reports_health(&self, word: [u8; 4]) -> bool {
+        known_word(word).is_some_and(|word| self.allows_word(word) && !matches!(word, "ruok" | "envi"))
+    }
+
     /// The answer to a four-letter word. The driver writes it and closes the connection. An unknown word has an empty answer.
     pub fn four_letter_word(&mut self, word: [u8; 4], tree: &Tree, now: Time) -> String {
-        let Some(word) = FOUR_LETTER_WORDS.into_iter().find(|known| known.as_bytes() == word) else { return String::new() };
-        if word != "srvr" && !self.config().four_letter_words.iter().any(|allowed| allowed == word || allowed == "*") {
+        let Some(word) = known_word(word) else { return String::new() };
+        if !self.allows_word(word) {
             return format!("{word} is not executed because it is not in the whitelist.\n");
         }
+        let health = if self.is_serving(tree) { self.member().health } else { Health::Unavailable };
         match word {
             "ruok" => "imok".into(),
             "envi" => format!("Environment:\nzookeeper.version={VERSION}\nconcur.version={}\n", env!("CARGO_PKG_VERSION")),
-            "isro" => if self.is_serving(tree) { "rw" } else { "null" }.into(),
-            _ if !self.is_serving(tree) => NOT_SERVING.into(),
+            "isro" => match health {
+                Health::Writable => "rw".into(),
+                Health::ReadOnly => "ro".into(),
+                Health::Unavailable => "null".into(),
+            },
+            _ if health == Health::Unavailable => NOT_SERVING.into(),
             "srvr" => format!("Zookeeper version: {VERSION}\n{}", self.summary(tree)),
             "stat" => format!("Zookeeper version: {VERSION}\nClients:\n{}\n{}", self.list_connections(false), self.summary(tree)),
             "cons" => self.list_connections(true) + "\n",
@@ -70,6 +80,14 @@ impl Server {
         }
     }
 
+    fn allows_word(&self, word: &str) -> bool {
+        word == "srvr" || self.config().four_letter_words.iter().any(|allowed| allowed == word || allowed == "*")
+    }
+
+    fn mode(&self) -> &dyn Display {
+        if self.member().health == Health::ReadOnly { &"read-only" } else { &self.member().role }
+    }
+
     fn outstanding_request_count(&self) -> usize {
         self.connections.values().map(|connection| connection.pipeline.len()).sum()
     }
@@ -84,7 +102,7 @@ impl Server {
             ("Connections", &self.connections.len()),
             ("Outstanding", &self.outstanding_request_count()),
             ("Zxid", &format!("{:#x}", tree.zxid().0)),
-            ("Mode", &self.member().role),
+            ("Mode", self.mode()),
             ("Node count", &tree.statistics().node_count),
         ];
         lines("", ": ", &fields)
@@ -94,7 +112,7 @@ impl Server {
         let (member, counters, server, nodes) = (self.member(), &self.shared.counters, self.statistics(), tree.statistics());
         let fields: [(&str, &dyn Display); 18] = [
             ("version", &VERSION),
-            ("server_state", &member.role),
+            ("server_state", self.mode()),
             ("avg_latency", &format!("{:.4}", counters.traffic.mean_latency_ms())),
             ("max_latency", &counters.traffic.latency_max.as_millis()),
             ("min_latency", &counters.traffic.latency_min.as_millis()),
@@ -112,13 +130,20 @@ impl Server {
             ("auth_failed_count", &server.auth_failures),
             ("connection_rejected", &server.rejected_connections),
         ];
-        let leader_fields: [(&str, &dyn Display); 4] = [
-            ("quorum_size", &member.voter_count),
-            ("learners", &(member.voter_count.saturating_sub(1) + member.observer_count)),
+        let mut text = lines("zk_", "\t", &fields);
+        let peer_state = match member.role {
+            Role::Standalone => return text,
+            Role::Leader => "leading - broadcast",
+            Role::Follower => "following - broadcast",
+            Role::Observer => "observing - broadcast",
+        };
+        text += &lines("zk_", "\t", &[("peer_state", &peer_state), ("quorum_size", &member.voter_count)]);
+        let leader_fields: [(&str, &dyn Display); 3] = [
+            ("learners", &member.learner_count),
             ("synced_followers", &member.synced_follower_count),
-            ("synced_observers", &member.observer_count),
+            ("synced_observers", &member.synced_observer_count),
         ];
-        lines("zk_", "\t", &fields) + &lines("zk_", "\t", if member.role == Role::Leader { &leader_fields } else { &[] })
+        text + &lines("zk_", "\t", if member.role == Role::Leader { &leader_fields } else { &[] })
     }
 
     fn configuration(&self, tree: &Tree) -> String {
@@ -181,6 +206,10 @@ impl Server {
     fn session_label(&self, connection: ConnectionId) -> String {
         format!("{:#x}", self.connections.get(&connection).and_then(|connection| connection.session()).map_or(0, |session| session.id.0))
     }
+}
+
+fn known_word(word: [u8; 4]) -> Option<&'static str> {
+    FOUR_LETTER_WORDS.into_iter().find(|known| known.as_bytes() == word)
 }
 
 fn lines(prefix: &str, separator: &str, fields: &[(&str, &dyn Display)]) -> String {

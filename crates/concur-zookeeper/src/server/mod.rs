@@ -126,6 +126,11 @@ impl Server {
         self.propose_urgent_renewals(now, out);
     }
 
+    /// Whether a connection has a session that its client is not closing.
+    pub fn has_open_session(&self, connection: ConnectionId) -> bool {
+        self.connections.get(&connection).is_some_and(|state| state.session().is_some() && !state.pipeline.has_proposed_close())
+    }
+
     /// Forgets a connection that the client or the driver has closed. Its session lives until it expires.
     pub fn handle_disconnect(&mut self, connection: ConnectionId) {
         if let Some(connection) = self.remove(connection) {
@@ -152,8 +157,13 @@ impl Server {
     /// Handles a command that the replica refused, or whose outcome is unknown. Its connection is closed, because the connection's later
     /// commands must not be applied without it.
     pub fn handle_refusal(&mut self, id: ProposalId, _now: Time, out: &mut Vec<Effect>) {
+        self.handle_refusal_with_reason(id, CloseReason::Refused, out);
+    }
+
+    /// Like [`handle_refusal`](Self::handle_refusal), for a driver that knows the cause.
+    pub fn handle_refusal_with_reason(&mut self, id: ProposalId, reason: CloseReason, out: &mut Vec<Effect>) {
         match self.shared.proposals.remove(&id) {
-            Some(Proposal::Connection { connection, .. }) => self.close(connection, CloseReason::Refused, out),
+            Some(Proposal::Connection { connection, .. }) => self.close(connection, reason, out),
             Some(Proposal::Renewal { connections, .. }) => self.shared.renewals.handle_refusal(connections),
             Some(Proposal::Maintenance(task)) => self.maintenance.handle_refusal(task),
             None => {}

@@ -4,7 +4,7 @@ use crate::harness::*;
 use bytes::{Bytes, BytesMut};
 use concur_core::Time;
 use concur_zookeeper::codec::{ConnectRequest, FrameError, Framer, Input, MultiResult, Request, Response, create_mode, opcode};
-use concur_zookeeper::{CloseReason, FOUR_LETTER_WORDS, Role, ServerConfig};
+use concur_zookeeper::{CloseReason, FOUR_LETTER_WORDS, Health, Role, ServerConfig};
 
 fn ask(member: &mut Member, word: &str) -> String {
     member.server.four_letter_word(word.as_bytes().try_into().unwrap(), &member.tree, Time::from_millis(member.now_ms))
@@ -168,4 +168,24 @@ fn four_letter_words_report_sessions_and_watches() {
     member.set_member(|info| info.is_serving = false);
     assert_eq!(["ruok", "isro"].map(|word| ask(&mut member, word)), ["imok", "null"]);
     assert!(ask(&mut member, "mntr").contains("not currently serving"));
+}
+
+#[test]
+fn four_letter_words_report_the_health_in_every_role() {
+    let mut member = Member::with_config(ServerConfig { four_letter_words: vec!["*".into()], ..ServerConfig::default() });
+    for role in [Role::Standalone, Role::Leader, Role::Follower, Role::Observer] {
+        for (health, isro, mode) in [(Health::Writable, "rw", role.to_string()), (Health::ReadOnly, "ro", "read-only".into())] {
+            member.set_member(|info| (info.role, info.health) = (role, health));
+            assert_eq!(ask(&mut member, "isro"), isro);
+            assert!(ask(&mut member, "srvr").contains(&format!("Mode: {mode}\n")));
+            assert!(ask(&mut member, "mntr").contains(&format!("zk_server_state\t{mode}\n")));
+            assert_eq!(ask(&mut member, "mntr").contains("zk_peer_state"), role != Role::Standalone);
+        }
+        member.set_member(|info| info.health = Health::Unavailable);
+        for word in FOUR_LETTER_WORDS {
+            let reports_outage = ask(&mut member, word).contains(if word == "isro" { "null" } else { "not currently serving" });
+            assert_eq!(reports_outage, !["ruok", "envi"].contains(&word), "{word}");
+            assert_eq!(reports_outage, member.server.reports_health(word.as_bytes().try_into().unwrap()), "{word}");
+        }
+    }
 }
