@@ -36,8 +36,8 @@ pub fn connection_id() -> u64 {
 pub struct ClientOrigin {
     /// The IP address; `None` for a Unix socket.
     pub ip: Option<std::net::IpAddr>,
-    /// The subject of the client's certificate, if the listener authenticates clients by certificate.
-    pub certificate_subject: Option<String>,
+    /// The spellings of the subject of the client's certificate, if the listener authenticates clients by certificate.
+    pub subject_names: Vec<String>,
 }
 
 /// The origin of the current connection.

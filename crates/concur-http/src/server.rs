@@ -306,7 +306,9 @@ impl Connection {
         drop(self.handshake_permit);
         if let Some(connection) = ClientConnection::current() {
             let ip = Some(self.remote_address.ip()).filter(|ip| !ip.is_unspecified());
-            connection.origin.get_or_init(|| ClientOrigin { ip, certificate_subject: name.as_ref().and_then(|_| stream.peer_subject()) });
+            connection
+                .origin
+                .get_or_init(|| ClientOrigin { ip, subject_names: name.iter().flat_map(|_| stream.peer_subject_names()).collect() });
         }
         set_class(Class::Request);
         let Some(stream) = self.interceptor.intercept(stream).await else { return };

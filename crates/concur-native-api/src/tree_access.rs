@@ -14,7 +14,7 @@ use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
 use concur_tree::native::{decode_request, parse_digest_token};
 use concur_tree::{Command, Identity, Operation, Query};
-use concur_tree_service::{ServerConfig, TreeHandle, TreeKind};
+use concur_tree_service::{ServerConfig, TreeHandle, TreeKind, certificate_identities};
 use tonic::{Code, Status};
 
 /// The longest credential. Its user name is copied into every command.
@@ -46,7 +46,8 @@ fn is_superuser_under(config: &ServerConfig, credentials: &Credentials) -> Optio
     let has_superuser = config.super_digest.is_some()
         || config.x509_super_user.is_some()
         || config.sasl_users.0.keys().any(|user| config.sasl_super_users.contains(user));
-    has_superuser.then(|| verify_identities(config, client_origin(), credentials).contains(&Identity::superuser()))
+    // The superuser is the same at every feature level.
+    has_superuser.then(|| verify_identities(config, 0, client_origin(), credentials).contains(&Identity::superuser()))
 }
 
 impl NativeFrontend {
@@ -66,7 +67,7 @@ impl NativeFrontend {
     /// Returns the client's identities, once this member serves the tree.
     pub(crate) async fn identify_in_tree(&self, tree: &TreeHandle, credentials: &Credentials) -> Result<Vec<Identity>, Status> {
         let config = &tree.options().server;
-        let mut identities = verify_identities(config, client_origin(), credentials);
+        let mut identities = verify_identities(config, tree.feature_level(), client_origin(), credentials);
         if self.is_operator(credentials).await? {
             identities.push(Identity::superuser());
         }
@@ -97,13 +98,12 @@ impl NativeFrontend {
     }
 }
 
-fn verify_identities(config: &ServerConfig, origin: ClientOrigin, credentials: &Credentials) -> Vec<Identity> {
+fn verify_identities(config: &ServerConfig, feature_level: u32, origin: ClientOrigin, credentials: &Credentials) -> Vec<Identity> {
     let mut identities = Vec::from_iter(origin.ip.map(|ip| Identity::new("ip", ip.to_string())));
     let mut is_superuser = false;
     // A gateway's certificate identifies none of its clients.
-    if let Some(subject) = origin.certificate_subject.filter(|_| credentials.common_name.is_some()) {
-        is_superuser |= config.x509_super_user.as_ref() == Some(&subject);
-        identities.push(Identity::new("x509", subject));
+    if credentials.common_name.is_some() {
+        identities.extend(certificate_identities(&origin.subject_names, feature_level, config));
     }
     let credential = credentials.token.as_deref().and_then(parse_digest_token);
     if let Some(credential) = credential.filter(|credential| credential.len() <= CREDENTIAL_BYTES_MAX) {

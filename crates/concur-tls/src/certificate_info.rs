@@ -6,6 +6,7 @@ use x509_cert::certificate::{Certificate, Version};
 use x509_cert::der::asn1::{Any, ObjectIdentifier};
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
 use x509_cert::ext::pkix::BasicConstraints;
+use x509_cert::name::Name;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -36,11 +37,11 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// Returns the subject's distinguished name.
-pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
-    parse(certificate).map(|certificate| certificate.tbs_certificate().subject().to_string())
+pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<Name> {
+    parse(certificate).map(|certificate| certificate.tbs_certificate().subject().clone())
 }
 
-fn decode_string(value: &Any) -> Option<String> {
+pub(crate) fn decode_string(value: &Any) -> Option<String> {
     match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString | Tag::TeletexString => {
             std::str::from_utf8(value.value()).ok().map(ToOwned::to_owned)

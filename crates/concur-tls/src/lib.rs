@@ -48,6 +48,8 @@ mod self_signed_certificate;
 #[cfg(feature = "connections")]
 mod stream;
 #[cfg(feature = "connections")]
+mod subject_names;
+#[cfg(feature = "connections")]
 mod suites;
 #[cfg(feature = "connections")]
 mod trust;

@@ -11,7 +11,7 @@ use crate::options::TreeOptions;
 use concur_http::{ListenError, ListenHosts, Listeners};
 use concur_node::{DirectoryHandle, Frontend, FrontendContext, GroupEntry, Groups, NodeError};
 use concur_tls::{ServerTls, Stream};
-use concur_zookeeper::Peer;
+use concur_zookeeper::{Peer, certificate_identities};
 use ring::rand::{SecureRandom, SystemRandom};
 use rustix::process::{Resource, getrlimit};
 use socket::{LARGE_FRAME_MEMORY_BYTES, Socket};
@@ -227,7 +227,8 @@ impl ZooKeeperFrontend {
                 None => return,
             },
         };
-        let peer = Peer { address, certificate_subject: stream.peer_subject(), random };
+        let certificate_identities = certificate_identities(&stream.peer_subject_names(), tree.feature_level(), &tree.options().server);
+        let peer = Peer { address, certificate_identities, random };
         Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone()).run().await;
     }
 }

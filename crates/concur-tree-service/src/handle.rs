@@ -6,7 +6,7 @@ use concur_node::handle::Handle;
 use concur_node::{DirectoryHandle, GroupEntry};
 use concur_tree::Tree;
 use concur_zookeeper::ConnectionId;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
@@ -25,6 +25,7 @@ struct Shared {
     changes: watch::Sender<()>,
     port_state: Mutex<PortState>,
     is_disk_full: AtomicBool,
+    feature_level: AtomicU32,
 }
 
 /// How far this node can serve a tree.
@@ -66,8 +67,19 @@ pub(crate) struct Hosting {
 impl TreeHandle {
     pub(crate) fn new(handle: Handle<Tree>, options: TreeOptions) -> (Self, mpsc::UnboundedReceiver<(ConnectionId, Input)>) {
         let ((inputs, receiver), (output_bytes, availability, changes, port_state)) = (mpsc::unbounded_channel(), Default::default());
-        let (next_connection_id, is_disk_full) = (AtomicU64::new(1), AtomicBool::new(false));
-        let shared = Shared { handle, options, inputs, next_connection_id, output_bytes, availability, changes, port_state, is_disk_full };
+        let (next_connection_id, is_disk_full, feature_level) = (AtomicU64::new(1), AtomicBool::new(false), AtomicU32::new(0));
+        let shared = Shared {
+            handle,
+            options,
+            inputs,
+            next_connection_id,
+            output_bytes,
+            availability,
+            changes,
+            port_state,
+            is_disk_full,
+            feature_level,
+        };
         (Self(Arc::new(shared)), receiver)
     }
 
@@ -96,6 +108,15 @@ impl TreeHandle {
     /// Whether this node rejects commands that need space, because its disk is full or has failed.
     pub fn is_disk_full(&self) -> bool {
         self.0.is_disk_full.load(Relaxed)
+    }
+
+    /// A feature level that the group has reached.
+    pub fn feature_level(&self) -> u32 {
+        self.0.feature_level.load(Relaxed)
+    }
+
+    pub(crate) fn set_feature_level(&self, level: u32) {
+        self.0.feature_level.store(level, Relaxed);
     }
 
     pub(crate) fn set_disk_full(&self, is_full: bool) {

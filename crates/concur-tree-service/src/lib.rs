@@ -29,7 +29,7 @@ mod quorum_probe;
 mod reconfig;
 mod tasks;
 
-pub use concur_zookeeper::ServerConfig;
+pub use concur_zookeeper::{ServerConfig, certificate_identities};
 #[cfg(feature = "serve")]
 pub use frontend::ZooKeeperFrontend;
 pub use handle::TreeHandle;

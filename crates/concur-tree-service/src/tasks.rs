@@ -221,6 +221,7 @@ impl TreeTasks {
 
     fn build_info(&mut self, local: &LocalReplica<Tree>) -> MemberInfo {
         (self.facts, self.info_built_at) = (MemberFacts::of(local), local.now());
+        self.tree.set_feature_level(local.replica().settings().configuration.level);
         self.tree.set_availability(if self.is_closed { Availability::Stopping } else { self.facts.availability });
         self.member.info(self.facts, !self.is_closed && self.proposals.len() > 0, &self.tree, local)
     }

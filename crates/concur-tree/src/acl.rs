@@ -9,6 +9,9 @@ use std::net::Ipv6Addr;
 /// The maximum size of an ACL after its `auth` entries are expanded.
 const ACL_BYTES_MAX: usize = 1 << 20;
 
+/// The scheme of a further spelling of a client's `x509` identity. It matches `x509` entries, but an `auth` entry does not stand for it.
+pub const X509_ALIAS_SCHEME: &str = "x509-alias";
+
 /// An authenticated identity, or in an ACL a pattern of identities.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
@@ -90,8 +93,9 @@ impl Identity {
     }
 
     fn matches(&self, pattern: &Self) -> bool {
-        self.scheme == pattern.scheme
-            && match self.scheme.as_str() {
+        let scheme = if self.scheme == X509_ALIAS_SCHEME { "x509" } else { &self.scheme };
+        scheme == pattern.scheme
+            && match scheme {
                 "digest" | "x509" => self.id == pattern.id,
                 "sasl" => self.id == pattern.id || self.id == "super",
                 "ip" => Network::parse(&pattern.id).is_some_and(|network| network.contains(&self.id)),

@@ -33,7 +33,7 @@ mod sweep_index;
 mod tree;
 mod validation;
 
-pub use acl::{Acl, Identity, Permissions};
+pub use acl::{Acl, Identity, Permissions, X509_ALIAS_SCHEME};
 pub use builder::{ImportedNode, TreeBuilder};
 pub use command::{Command, Generation, Operation, Query, Read, SessionId, Settings, Write};
 pub use error::TreeError;

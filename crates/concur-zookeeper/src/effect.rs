@@ -2,6 +2,7 @@
 
 use crate::Reconfiguration;
 use bytes::Bytes;
+use concur_tree::Identity;
 use std::net::SocketAddr;
 
 /// Identifies a connection. The driver chooses it, and never reuses it.
@@ -17,8 +18,8 @@ pub struct ProposalId(pub u64);
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    /// The subject of its verified certificate, in the form of RFC 2253.
-    pub certificate_subject: Option<String>,
+    /// The [identities of its verified certificate](crate::certificate_identities).
+    pub certificate_identities: Vec<Identity>,
     /// Unpredictable bytes, for the session's password and the SASL nonce.
     pub random: [u8; 32],
 }

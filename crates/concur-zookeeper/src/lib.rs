@@ -5,6 +5,7 @@
 //!
 //! The behaviour is that of ZooKeeper 3.9. Read-only mode, local sessions and Kerberos are absent.
 
+mod certificate;
 pub mod codec;
 mod config;
 mod effect;
@@ -12,6 +13,7 @@ pub mod import;
 mod reconfiguration;
 mod server;
 
+pub use certificate::certificate_identities;
 pub use config::{Health, MemberInfo, Role, SaslUsers, ServerConfig};
 pub use effect::{CloseReason, ConnectionId, Effect, Peer, ProposalId};
 pub use reconfiguration::{ReconfigError, Reconfiguration, ServerSpec};

@@ -70,7 +70,11 @@ impl World {
         let frame = match message {
             ClientMessage::Connect(session, seen_zxid) => {
                 let random = std::array::from_fn(|_| self.rng.next_u64() as u8);
-                let peer = Peer { address: SocketAddr::from((Ipv4Addr::LOCALHOST, connection as u16)), certificate_subject: None, random };
+                let peer = Peer {
+                    address: SocketAddr::from((Ipv4Addr::LOCALHOST, connection as u16)),
+                    certificate_identities: Vec::new(),
+                    random,
+                };
                 self.call_server(node, |frontend, _, now, effects| frontend.server.handle_connect(id, peer, now, effects))?;
                 self.ledger.record_connect(connection, session.as_ref().map(|session| session.id), seen_zxid, self.now);
                 wire::encode_connect(session.as_ref(), seen_zxid, self.parameters.session_timeout)

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::digest_md5;
 use crate::codec::{ReplyHeader, Response, code};
 use crate::{CloseReason, Peer, ServerConfig};
-use concur_tree::Identity;
+use concur_tree::{Identity, X509_ALIAS_SCHEME};
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
@@ -34,8 +34,8 @@ impl Authentication {
     pub(super) fn new(peer: &Peer, config: &ServerConfig) -> Self {
         let mut auth = Self { identities: Vec::new(), is_sufficient: config.required_auth_schemes.is_empty(), sasl: SaslStep::Challenge };
         auth.insert(Identity::new("ip", format_address(peer.address.ip())), false, config);
-        if let Some(subject) = &peer.certificate_subject {
-            auth.insert(Identity::new("x509", subject), config.x509_super_user.as_ref() == Some(subject), config);
+        for identity in &peer.certificate_identities {
+            auth.insert(identity.clone(), false, config);
         }
         auth
     }
@@ -49,13 +49,13 @@ impl Authentication {
         self.is_sufficient
     }
 
-    /// The identities without their password digests.
+    /// The identities without aliases and password digests.
     pub(super) fn user_names(&self) -> Vec<Identity> {
         let user_name = |identity: &Identity| match identity.id.split_once(':') {
             Some((user, _)) if identity.scheme == "digest" => Identity::new("digest", user),
             _ => identity.clone(),
         };
-        self.identities.iter().map(user_name).collect()
+        self.identities.iter().filter(|identity| identity.scheme != X509_ALIAS_SCHEME).map(user_name).collect()
     }
 
     /// Returns whether the connection is still within its limit of identities.

@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 use concur_tree::{Acl, Identity, Permissions};
-use concur_zookeeper::codec::{ReconfigRequest, Request, Response};
+use concur_zookeeper::codec::{Create, ReconfigRequest, Request, Response};
 use concur_zookeeper::{CloseReason, ConnectionId, ReconfigError, SaslUsers, ServerConfig, ServerSpec};
 use md5::{Digest, Md5};
 
@@ -66,6 +66,25 @@ fn a_client_cannot_claim_an_identity() {
     let client = member.connect();
     member.request(client, Request::Auth { scheme: "ip".into(), credential: "10.0.0.1".into() }).unwrap();
     assert_eq!(who_am_i(&mut member, client), ["ip:127.0.0.1"]);
+}
+
+#[test]
+fn every_spelling_of_a_subject_matches_and_aliases_wait_for_their_level() {
+    let names = ["2.5.4.5=#130137", "SERIALNUMBER=7"].map(String::from);
+    let entry = |scheme, id: &str| Acl { permissions: Permissions::ALL, identity: Identity::new(scheme, id) };
+    for (level, stored_count, x509_super_user) in [(4, 2, None), (5, 1, None), (5, 1, Some(names[1].clone()))] {
+        let is_super = x509_super_user.is_some();
+        let mut member = Member::with_config(ServerConfig { x509_super_user, ..ServerConfig::default() });
+        let client = member.accept_with_subject("127.0.0.1:1", &names, level);
+        member.send_frame(client, new_session().encode().slice(4..));
+        member.finish_handshake(client).unwrap();
+        for (path, name, is_permitted) in [("/a", &*names[0], true), ("/b", &names[1], true), ("/c", "SERIALNUMBER=8", is_super)] {
+            member.write_elsewhere(create_write(path, vec![entry("x509", name)]));
+            assert_eq!(member.request(client, set(path, "1")).is_ok(), is_permitted, "{name}");
+        }
+        member.request(client, Request::Create(Create { acl: vec![entry("auth", "")], ..node("/own", 0) })).unwrap();
+        assert_eq!(member.tree.acl("/own").unwrap()[..], names.each_ref().map(|name| entry("x509", name))[..stored_count]);
+    }
 }
 
 #[test]

@@ -125,9 +125,13 @@ impl Member {
     }
 
     pub(crate) fn accept_from(&mut self, address: &str, certificate_subject: Option<&str>) -> ConnectionId {
+        self.accept_with_subject(address, certificate_subject.map(str::to_owned).as_slice(), u32::MAX)
+    }
+
+    pub(crate) fn accept_with_subject(&mut self, address: &str, names: &[String], feature_level: u32) -> ConnectionId {
         let connection = ConnectionId(self.clients.len() as u64);
-        let certificate_subject = certificate_subject.map(str::to_owned);
-        let peer = Peer { address: address.parse().unwrap(), certificate_subject, random: [connection.0 as u8 ^ 0xa5; 32] };
+        let certificate_identities = concur_zookeeper::certificate_identities(names, feature_level, self.server.config());
+        let peer = Peer { address: address.parse().unwrap(), certificate_identities, random: [connection.0 as u8 ^ 0xa5; 32] };
         self.clients.insert(connection, Client::default());
         self.call(|server, _, now, out| server.handle_connect(connection, peer, now, out));
         connection
