@@ -2,17 +2,23 @@
 //!
 //! A request is atomic, and a group changes one member at a time. So a request may add, remove or replace one server, or change one role.
 //! The primary namespace follows if it has the same members, because a node starts and stops with it.
+//!
+//! A change is proposed for one epoch, whose servers must be those for which it was planned. Epochs also end for reasons that ZooKeeper's
+//! clients cannot see, such as a transfer of leadership, and the change is then proposed again.
 
-use crate::ensemble::{Ensemble, has_quorum_address, with_version};
+use crate::ensemble::{Ensemble, has_quorum_address, published_text, with_version};
 use crate::handle::TreeHandle;
-use concur_core::Wire;
+use concur_core::{Footprint, ReplicaId, Wire};
 use concur_node::GroupEntry;
-use concur_node::handle::ReconfigureError;
+use concur_node::handle::{Consistency, ReconfigureError, Refused};
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
-use concur_tree::Command;
-use concur_zookeeper::{ReconfigError, Reconfiguration};
+use concur_tree::{Command, Tree};
+use concur_zookeeper::{ReconfigError, Reconfiguration, ServerSpec};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A client's request, with the state in which it arrived.
 #[derive(Debug)]
@@ -23,6 +29,8 @@ pub(crate) struct ReconfigJob {
     pub(crate) configuration: Arc<Configuration>,
     /// The version of `/zookeeper/config`.
     pub(crate) published_epoch: u64,
+    /// Its `server.N=…` lines.
+    pub(crate) published_text: String,
     pub(crate) timeout: Duration,
 }
 
@@ -38,23 +46,46 @@ impl ReconfigJob {
         }
         let change =
             plan(&self.request, &self.ensemble, &self.configuration).map_err(|reason| refuse(ReconfigError::BadArguments, &reason))?;
+        let conflict = if self.request.is_conditional { ReconfigError::BadVersion } else { ReconfigError::InProgress };
+        let refuse_conflict = || refuse(conflict, &"another change was committed first");
+        // This member may lag, and a change is published only after it has taken effect.
+        let latest_epoch = self.read_latest(Tree::ensemble_epoch).await.map_err(|error| refuse(ReconfigError::NoQuorum, &error))?;
+        let is_current =
+            latest_epoch == Some(self.published_epoch) && is_published(&self.ensemble, &self.configuration, &self.published_text);
+        if self.request.is_conditional && !is_current {
+            return Err(refuse_conflict());
+        }
         let previous_ensemble = self.ensemble.clone();
         self.request.joining.iter().for_each(|spec| self.ensemble.learn_addresses(spec));
-        let configuration = match change {
-            Some(change) => self.tree.handle().reconfigure(change, self.timeout).await.map_err(|error| refuse(error_of(&error), &error))?,
-            None if self.ensemble == previous_ensemble => return Ok(()),
-            None => Configuration::clone(&self.configuration),
-        };
+        let result = change_servers(&hosting.group, &self.configuration, change.as_ref(), self.timeout).await;
+        let configuration = result.map_err(|error| refuse(error_of(&error, conflict), &error))?;
+        if change.is_none() && self.ensemble == previous_ensemble {
+            return Ok(());
+        }
         // The leader publishes the next version without knowing the request's addresses. This one follows it.
         let epoch = (self.published_epoch + 1).max(configuration.epoch.0) + 1;
-        let command = Command::PublishEnsemble { epoch, text: with_version(self.ensemble.text(&configuration), epoch) };
+        let text = self.ensemble.text(&configuration);
+        let command = Command::PublishEnsemble { epoch, text: with_version(text.clone(), epoch) };
         let published = self.tree.handle().execute(None, command.to_bytes(), self.timeout).await;
         if let Some(primary) = hosting.directory.primary_entry().filter(|primary| !primary.is_planned())
             && let Err(reason) = self.change_primary(&primary, &previous_ensemble).await
         {
             tracing::warn!(namespace = primary.name, "the namespace did not follow a reconfig: {reason}; change it with `concur member`");
         }
-        published.map(drop).map_err(|_| ReconfigError::Unknown)
+        published.map_err(|_| ReconfigError::Unknown)?;
+        // Requests that only supply addresses end no epoch. They compete for the version, and the tree ignores all but the first.
+        if change.is_none() {
+            match self.read_latest(|tree| (tree.ensemble_epoch(), published_text(tree))).await {
+                Ok((_, latest_text)) if latest_text == text => {}
+                Ok((latest_epoch, _)) if latest_epoch == Some(epoch) => return Err(refuse_conflict()),
+                _ => return Err(ReconfigError::Unknown),
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_latest<T: Send + 'static>(&self, read: fn(&Tree) -> T) -> Result<T, Refused> {
+        Ok(self.tree.handle().read_with(Consistency::Strong, Footprint::Everything, self.timeout, read).await?.0)
     }
 
     async fn change_primary(&self, primary: &GroupEntry, ensemble: &Ensemble) -> Result<(), String> {
@@ -63,13 +94,47 @@ impl ReconfigJob {
         if configuration.members.len() != self.configuration.members.len() || !configuration.members.iter().all(is_shared) {
             return Ok(());
         }
-        let Some(change) = plan(&self.request, ensemble, &configuration)? else { return Ok(()) };
-        let reply = primary.any_handle().change(change, self.timeout).await.map_err(|error| error.to_string())?;
-        match Outcome::from_bytes(&reply.body).map_err(|error| error.to_string())? {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Refused(error) => Err(error.to_string()),
+        let change = plan(&self.request, ensemble, &configuration)?;
+        change_servers(primary, &configuration, change.as_ref(), self.timeout).await.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// Applies a change, provided that the group still has the servers of `expected`. Returns the resulting configuration.
+async fn change_servers(
+    group: &GroupEntry,
+    expected: &Configuration,
+    change: Option<&Change>,
+    timeout: Duration,
+) -> Result<Configuration, ReconfigureError> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let current = group.any_handle().status().await?.configuration;
+        if !servers(&current).eq(servers(expected)) {
+            return Err(ChangeError::Superseded { epoch: current.epoch }.into());
+        }
+        let Some(change) = change else { return Ok(Configuration::clone(&current)) };
+        let reply = group.any_handle().change_in_epoch(current.epoch, change.clone(), timeout).await?;
+        match Outcome::from_bytes(&reply.body).map_err(|_| Refused::Unknown)? {
+            Outcome::Done(configuration) => return Ok(configuration),
+            Outcome::Refused(ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. } | ChangeError::Superseded { .. })
+                if Instant::now() < deadline =>
+            {
+                tokio::time::sleep(RETRY_INTERVAL).await
+            }
+            Outcome::Refused(error) => return Err(error.into()),
         }
     }
+}
+
+/// The facts about each member on which a plan depends.
+fn servers(configuration: &Configuration) -> impl Iterator<Item = (ReplicaId, &str, &str, bool)> {
+    configuration.members.iter().map(|member| (member.id, &*member.name, &*member.peer, member.role == Role::Observer))
+}
+
+/// Whether `published_text` has the configuration's servers and roles. Members may spell the addresses differently.
+fn is_published(ensemble: &Ensemble, configuration: &Configuration, published_text: &str) -> bool {
+    let roles = |text: &str| BTreeSet::from_iter(text.lines().filter_map(ServerSpec::parse).map(|spec| (spec.id, spec.is_observer)));
+    roles(&ensemble.text(configuration)) == roles(published_text)
 }
 
 /// The change that a request asks for, if any.
@@ -116,12 +181,13 @@ fn plan(request: &Reconfiguration, ensemble: &Ensemble, configuration: &Configur
     }
 }
 
-fn error_of(error: &ReconfigureError) -> ReconfigError {
+fn error_of(error: &ReconfigureError, conflict: ReconfigError) -> ReconfigError {
     match error {
         ReconfigureError::Change(ChangeError::NoQuorum { .. } | ChangeError::Behind { .. } | ChangeError::NotSeen { .. }) => {
             ReconfigError::NoQuorum
         }
-        ReconfigureError::Change(ChangeError::UnderWay { .. } | ChangeError::Superseded { .. }) => ReconfigError::InProgress,
+        ReconfigureError::Change(ChangeError::UnderWay { .. }) => ReconfigError::InProgress,
+        ReconfigureError::Change(ChangeError::Superseded { .. }) => conflict,
         ReconfigureError::Change(_) => ReconfigError::BadArguments,
         ReconfigureError::Refused(_) => ReconfigError::Unknown,
     }
@@ -131,14 +197,13 @@ fn error_of(error: &ReconfigureError) -> ReconfigError {
 mod tests {
     use super::*;
     use crate::ensemble::tests::ensemble_of;
-    use concur_core::ReplicaId;
-    use concur_zookeeper::ServerSpec;
 
     const SERVERS: [&str; 3] = ["server.1=a:1:2;3", "server.2=b:1:2;3", "server.3=c:1:2:observer;3"];
 
     fn plan_of(joining: &[&str], leaving: &[u64], replaces_all: bool) -> Result<Option<Change>, String> {
         let ((ensemble, configuration), joining) = (ensemble_of(&SERVERS), joining.iter().map(|line| ServerSpec::parse(line).unwrap()));
-        plan(&Reconfiguration { joining: joining.collect(), leaving: leaving.into(), replaces_all }, &ensemble, &configuration)
+        let request = Reconfiguration { joining: joining.collect(), leaving: leaving.into(), replaces_all, is_conditional: false };
+        plan(&request, &ensemble, &configuration)
     }
 
     #[test]
@@ -154,12 +219,19 @@ mod tests {
     #[test]
     fn request_supplies_the_addresses_of_a_server_that_was_added_natively() {
         let (mut ensemble, configuration) = ensemble_of(&["server.1=a:1:2;a:3", "server.4=d:1:1"]);
-        let request = |line| Reconfiguration { joining: vec![ServerSpec::parse(line).unwrap()], leaving: vec![], replaces_all: false };
+        let request = |line| Reconfiguration { joining: vec![ServerSpec::parse(line).unwrap()], ..Reconfiguration::default() };
         assert!(plan(&request("server.4=d:7:2;d:3"), &ensemble, &configuration).is_err());
         let request = request("server.4=d:1:2;d:3");
         assert_eq!(plan(&request, &ensemble, &configuration), Ok(None));
         ensemble.learn_addresses(&request.joining[0]);
         assert_eq!(ensemble.text(&configuration), "server.1=a:1:2:participant;a:3\nserver.4=d:1:2:participant;d:3");
+    }
+
+    #[test]
+    fn text_that_lags_behind_the_membership_is_detected() {
+        let ((ensemble, configuration), text) = (ensemble_of(&SERVERS), SERVERS.join("\n"));
+        let texts = [text.replace("=a", "=a.test"), text.replace(":observer", ""), SERVERS[..2].join("\n")];
+        assert_eq!(texts.map(|text| is_published(&ensemble, &configuration, &text)), [true, false, false]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::close_log::CloseLog;
 use crate::connections::Connections;
-use crate::ensemble::Ensemble;
+use crate::ensemble::{Ensemble, published_text};
 use crate::handle::{Availability, TreeHandle};
 use crate::link::Input;
 use crate::member::{MemberFacts, MemberView};
@@ -202,6 +202,7 @@ impl TreeTasks {
             request,
             ensemble: Ensemble::of(local, self.tree.options()),
             configuration: local.replica().settings().configuration.clone(),
+            published_text: published_text(local.replica().machine()),
             published_epoch: local.replica().machine().ensemble_epoch().unwrap_or(0),
             timeout: self.request_timeout,
         };

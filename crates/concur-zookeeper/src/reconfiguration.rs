@@ -4,7 +4,7 @@ use crate::codec::{ReconfigRequest, code};
 use std::collections::BTreeSet;
 
 /// A change of membership: the servers in `joining` are added or updated, and those in `leaving` are removed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reconfiguration {
     /// The servers to add or update.
     pub joining: Vec<ServerSpec>,
@@ -12,6 +12,8 @@ pub struct Reconfiguration {
     pub leaving: Vec<u64>,
     /// Whether `joining` is the whole new membership, so that all other servers leave.
     pub replaces_all: bool,
+    /// Whether the client named the version of this member's `/zookeeper/config`. The driver must then refuse to change any other.
+    pub is_conditional: bool,
 }
 
 /// A server in ZooKeeper's notation: `server.ID=HOST:PEER_PORT:ELECTION_PORT[:ROLE][;[CLIENT_HOST:]CLIENT_PORT]`.
@@ -43,6 +45,8 @@ pub enum ReconfigError {
     NoQuorum,
     #[error("another change of membership is in progress")]
     InProgress,
+    #[error("the membership is no longer that of the requested version")]
+    BadVersion,
     /// It has no error code: the connection is closed.
     #[error("the outcome of the change is unknown")]
     Unknown,
@@ -54,6 +58,7 @@ impl ReconfigError {
             Self::BadArguments => Some(code::BAD_ARGUMENTS),
             Self::NoQuorum => Some(code::NEW_CONFIG_NO_QUORUM),
             Self::InProgress => Some(code::RECONFIG_IN_PROGRESS),
+            Self::BadVersion => Some(code::BAD_VERSION),
             Self::Unknown => None,
         }
     }
@@ -71,7 +76,8 @@ impl Reconfiguration {
         let joining = entries(joining).filter(|entry| !entry.starts_with("version=")).map(ServerSpec::parse).collect::<Option<Vec<_>>>()?;
         let leaving = entries(leaving).map(|id| id.parse().ok()).collect::<Option<Vec<_>>>()?;
         let is_distinct = joining.iter().map(|server| server.id).collect::<BTreeSet<_>>().len() == joining.len();
-        (is_distinct && joining.len() + leaving.len() > 0).then_some(Self { joining, leaving, replaces_all })
+        let is_conditional = request.from_version != -1;
+        (is_distinct && joining.len() + leaving.len() > 0).then_some(Self { joining, leaving, replaces_all, is_conditional })
     }
 }
 
