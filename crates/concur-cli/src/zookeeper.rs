@@ -30,7 +30,9 @@ use std::path::PathBuf;
 pub(crate) const TREE_NAMESPACE: &str = "zookeeper";
 
 /// The variables from which ZooKeeper's start script takes system properties, in rising precedence.
-const JVM_FLAGS_VARIABLES: [&str; 2] = ["JVMFLAGS", "SERVER_JVMFLAGS"];
+const JVM_FLAGS_VARIABLES: [&str; 2] = ["SERVER_JVMFLAGS", "JVMFLAGS"];
+/// The shell scripts beside `zoo.cfg` that ZooKeeper's start script runs, and that usually set those variables.
+const ENVIRONMENT_SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
 
 /// Run a server for ZooKeeper's clients, configured by ZooKeeper's zoo.cfg
 ///
@@ -113,6 +115,11 @@ impl ZooConfigArgs {
             properties.for_each(|property| settings.add_system_property(property, variable));
         }
         self.properties.iter().for_each(|property| settings.add_system_property(property, "-D"));
+        for script in ENVIRONMENT_SCRIPTS.map(|name| self.file.with_file_name(name)) {
+            if jvm_flags.is_empty() && std::fs::read_to_string(&script).is_ok_and(|text| text.contains("-D")) {
+                settings.note(format!("{} is not run; pass its system properties with -D, or export JVMFLAGS", script.display()));
+            }
+        }
         let spec = settings.add_file(&self.file).and_then(|()| {
             let flags =
                 [("concur.strategy", "--strategy", &self.strategy), ("concur.nativeAddress", "--native-address", &self.native_address)];

@@ -6,9 +6,12 @@ use crate::exit::CliResult;
 use crate::text_file;
 use concur::zookeeper::ServerConfig;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 const SUPER_DIGEST_KEY: &str = "DigestAuthenticationProvider.superDigest";
 const JAAS_FILE_KEY: &str = "java.security.auth.login.config";
+/// The placeholder may be part of a password, so the message does not repeat it.
+const UNRESOLVED_PLACEHOLDER: &str = "a `${NAME}` in the value names a system property that is missing or empty; set it with -DNAME=VALUE";
 /// The SASL user whose password `superPassword` replaces.
 const SASL_SUPER_USER: &str = "super";
 /// The length of a SHA-1 hash in Base64.
@@ -69,20 +72,36 @@ fn super_digest(settings: &Settings) -> CliResult<Option<String>> {
     Err(settings.error(SUPER_DIGEST_KEY, &format!("expected USER:HASH without quotes, where HASH is the output of `{recipe}`")))
 }
 
-fn sasl_users(settings: &Settings) -> CliResult<BTreeMap<String, String>> {
+fn jaas_file(settings: &Settings) -> CliResult<Option<String>> {
     // Java gives a leading `=` the meaning "only this file".
-    let Some(file) = settings.text(JAAS_FILE_KEY).map(|file| file.trim_start_matches('=').trim_start_matches("file:")) else {
-        return Ok(BTreeMap::new());
-    };
+    let Some(location) = settings.text(JAAS_FILE_KEY).map(|location| location.trim_start_matches('=')) else { return Ok(None) };
+    let location = jaas::expand(location, |name| settings.resolve_placeholder(name));
+    let location = location.ok_or_else(|| settings.error(JAAS_FILE_KEY, UNRESOLVED_PLACEHOLDER))?;
+    Ok(Some(match location.strip_prefix("file:") {
+        Some(path) if Path::new(path).exists() => path.into(),
+        Some(path) => percent_encoding::percent_decode_str(path).decode_utf8_lossy().into_owned(),
+        None => location,
+    }))
+}
+
+fn sasl_users(settings: &Settings) -> CliResult<BTreeMap<String, String>> {
+    let Some(file) = jaas_file(settings)? else { return Ok(BTreeMap::new()) };
     let modules = jaas::parse(&text_file::read(file.as_ref())?).map_err(|(line, problem)| invalid(format!("{file}:{line}: {problem}")))?;
     let section = settings.text("sasl.serverconfig").unwrap_or("Server");
+    let modules: Vec<_> = modules.into_iter().filter(|module| module.section == section).collect();
+    if let Some(line) = modules.iter().map(|module| module.section_line).find(|line| *line != modules[0].section_line) {
+        settings.note(format!("{file}:{line}: the section `{section}` is repeated, which ZooKeeper refuses; the users of all can log in"));
+    }
     let mut users = BTreeMap::new();
-    for module in modules.into_iter().filter(|module| module.section == section) {
+    for module in modules {
         if !PASSWORD_MODULES.iter().any(|suffix| module.class.ends_with(suffix)) {
             let subject = if module.class.contains("Krb5") { "Kerberos" } else { &module.class };
             return Err(invalid(format!("{file}: {subject} is not supported; use DigestLoginModule or client certificates")));
         }
-        users.extend(module.options.into_iter().filter_map(|(name, password)| Some((name.strip_prefix("user_")?.to_owned(), password))));
+        for (user, value) in module.options.iter().filter_map(|(name, value)| Some((name.strip_prefix("user_")?, value))) {
+            let password = jaas::expand(value, |name| settings.resolve_placeholder(name));
+            users.insert(user.to_owned(), password.ok_or_else(|| invalid(format!("{file}: user_{user}: {UNRESOLVED_PLACEHOLDER}")))?);
+        }
     }
     if users.is_empty() {
         settings.note(format!("{file}: there is no section `{section}` with `user_NAME=\"PASSWORD\"`, so SASL logins fail"));

@@ -16,14 +16,34 @@ use std::str::Chars;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LoginModule {
     pub(super) section: String,
+    /// The line on which its section begins.
+    pub(super) section_line: usize,
     pub(super) class: String,
     pub(super) options: Vec<(String, String)>,
 }
 
 /// Returns the modules of all sections, or the line number and description of an error.
 pub(super) fn parse(text: &str) -> Result<Vec<LoginModule>, (usize, String)> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lexer = Lexer { characters: text.chars().peekable(), line: 1 };
     parse_sections(&mut lexer).map_err(|expectation| (lexer.line, format!("expected {expectation}")))
+}
+
+/// Replaces each `${NAME}` with that system property, and `${/}` with a slash. As in Java, `${{…}}` and an unclosed `${` stay as they are.
+/// Returns `None` if a property is missing or the placeholders leave nothing.
+pub(super) fn expand<'p>(value: &str, property: impl Fn(&str) -> Option<&'p str>) -> Option<String> {
+    let (mut expanded, mut rest) = (String::new(), value);
+    while let Some((before, placeholder)) = rest.split_once("${") {
+        let is_literal = placeholder.starts_with('{');
+        let Some((name, after)) = placeholder.split_once(if is_literal { "}}" } else { "}" }) else { break };
+        match name {
+            _ if is_literal => expanded.extend([before, "${", name, "}}"]),
+            "/" => expanded.extend([before, "/"]),
+            _ => expanded.extend([before, property(name)?]),
+        }
+        rest = after;
+    }
+    Some(expanded + rest).filter(|expanded| !expanded.is_empty() || value.is_empty())
 }
 
 fn parse_sections(lexer: &mut Lexer<'_>) -> Result<Vec<LoginModule>, &'static str> {
@@ -34,6 +54,7 @@ fn parse_sections(lexer: &mut Lexer<'_>) -> Result<Vec<LoginModule>, &'static st
             Token::Symbol(';') => continue,
             token => token.into_text("the name of a section, such as `Server`")?,
         };
+        let section_line = lexer.line;
         lexer.next_token()?.expect_symbol('{', "`{`")?;
         loop {
             let class = match lexer.next_token()? {
@@ -44,7 +65,7 @@ fn parse_sections(lexer: &mut Lexer<'_>) -> Result<Vec<LoginModule>, &'static st
             if !matches!(lexer.next_token()?, Token::Text(flag) if flags.contains(&flag.to_lowercase().as_str())) {
                 return Err("`required` after the login module; only a module's last option ends in `;`");
             }
-            modules.push(LoginModule { section: section.clone(), class, options: parse_options(lexer)? });
+            modules.push(LoginModule { section: section.clone(), section_line, class, options: parse_options(lexer)? });
         }
     }
 }
@@ -86,7 +107,9 @@ struct Lexer<'t> {
 
 impl Lexer<'_> {
     fn next_token(&mut self) -> Result<Token, &'static str> {
-        let is_word_part = |character: &char| character.is_alphanumeric() || "._-$*".contains(*character);
+        let is_word_part = |character: &char| {
+            character.is_alphanumeric() || "._-$*".contains(*character) || !character.is_ascii() && !character.is_whitespace()
+        };
         loop {
             match self.next_character() {
                 None => return Ok(Token::End),
@@ -146,6 +169,26 @@ mod tests {
         let modules = parse(text).unwrap();
         assert_eq!(modules[0].options, [("user_a".to_owned(), "p;//\"A".to_owned()), ("user_b".to_owned(), "plain".to_owned())]);
         assert_eq!((modules[0].class.as_str(), modules[1].section.as_str(), modules.len()), ("a.B", "Client", 2));
+    }
+
+    #[test]
+    fn carriage_return_ends_a_comment() {
+        assert_eq!(parse("// users\rS { a required u=p€; };").unwrap()[0].options, [("u".to_owned(), "p€".to_owned())]);
+    }
+
+    #[test]
+    fn placeholders_expand_as_in_java() {
+        let property = |name: &str| [("a", "${b}"), ("empty", "")].into_iter().find(|(known, _)| *known == name).map(|(_, value)| value);
+        for (value, expected) in [
+            ("x${a}${/}${empty}$a", Some("x${b}/$a")),
+            ("${{a}}${a}${a", Some("${{a}}${b}${a")),
+            ("${{a}${a}", Some("${{a}${a}")),
+            ("", Some("")),
+            ("${empty}", None),
+            ("x${b}", None),
+        ] {
+            assert_eq!(expand(value, property).as_deref(), expected, "{value}");
+        }
     }
 
     #[test]

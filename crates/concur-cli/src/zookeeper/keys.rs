@@ -1,5 +1,7 @@
 //! The keys of `zoo.cfg` and ZooKeeper's system properties, without the prefix `zookeeper.`.
 
+pub(super) const PROPERTY_PREFIX: &str = "zookeeper.";
+
 /// What Concur does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeySupport {
@@ -22,6 +24,19 @@ const READ_KEYS: &str = "dataDir dataLogDir clientPort clientPortAddress secureC
     standaloneEnabled quorum.auth.serverRequireSasl metricsProvider.className metricsProvider.httpHost metricsProvider.httpPort \
     concur.strategy concur.nativeAddress concur.advertiseHost concur.electionTimeout concur.heartbeatInterval concur.quotaBytes";
 
+/// Those of them that ZooKeeper reads only from its files.
+const FILE_KEYS: &str = "dataDir dataLogDir clientPort clientPortAddress secureClientPort secureClientPortAddress tickTime \
+    minSessionTimeout maxSessionTimeout maxClientCnxns server.* group.* weight.* dynamicConfigFile peerType quorumListenOnAllIPs \
+    reconfigEnabled standaloneEnabled sslQuorum portUnification oraclePath quorum.auth.* metricsProvider.*";
+
+/// Those whose system properties have no prefix.
+const UNPREFIXED_KEYS: &str = "jute.maxbuffer znode.container.* java.security.auth.login.config readonlymode.enabled concur.*";
+
+/// Those that let clients in, or show them more.
+const ACCESS_GRANTING_KEYS: &str = "skipACL superUser superUser.* DigestAuthenticationProvider.superDigest \
+    X509AuthenticationProvider.superUser SASLAuthenticationProvider.superPassword sasl.serverconfig allowSaslFailedClients ssl.clientAuth \
+    4lw.commands.whitelist";
+
 /// The keys that are read after `ssl.` and after `ssl.quorum.`.
 const READ_TLS_KEYS: &str = "keyStore.location keyStore.type trustStore.location trustStore.type clientAuth enabledProtocols ciphersuites \
     crl ocsp authProvider context.supplier.class";
@@ -39,7 +54,7 @@ const IGNORED_TLS_KEYS: [(&str, &str); 4] = [
 const TUNING: &str = "the setting tunes ZooKeeper's implementation";
 
 /// The keys without effect, by reason.
-const IGNORED_KEYS: [(&str, &str); 10] = [
+const IGNORED_KEYS: [(&str, &str); 11] = [
     (
         "`concur.electionTimeout` sets how soon a failed leader is replaced",
         "initLimit syncLimit connectToLearnerMasterLimit electionAlg cnxTimeout quorumCnxnTimeoutMs fastleader.* electionPortBindRetry",
@@ -50,6 +65,7 @@ const IGNORED_KEYS: [(&str, &str); 10] = [
          snapshotSizeFactor commitLogCount forceSnapshotSync serializeLastProcessedZxid.enabled syncEnabled",
     ),
     ("there is no AdminServer; use `concur status` and `concur backup` with --native-address", "admin.*"),
+    ("a `sasl` entry admits only the user that it names; list each user in the ACL", "letAnySaslUserDoX"),
     ("all sessions are replicated", "localSessionsEnabled localSessionsUpgradingEnabled"),
     ("certificates are always reloaded when their files change", "sslQuorumReloadCertFiles client.certReload"),
     ("servers authenticate each other only by certificate; see `sslQuorum`", "quorum.auth.*"),
@@ -74,11 +90,19 @@ pub(super) fn support_of(key: &str) -> KeySupport {
         ("", _) => (key, READ_KEYS, &IGNORED_KEYS[..]),
         (_, tls_key) => (tls_key, READ_TLS_KEYS, &IGNORED_TLS_KEYS[..]),
     };
-    let is_listed = |list: &str| list.split_whitespace().any(|name| name.strip_suffix('*').map_or(name == key, |it| key.starts_with(it)));
-    if is_listed(read_keys) {
+    if is_listed(read_keys, key) {
         return KeySupport::Read;
     }
-    ignored_keys.iter().find(|(_, list)| is_listed(list)).map_or(KeySupport::Unknown, |(reason, _)| KeySupport::Ignored(reason))
+    ignored_keys.iter().find(|(_, list)| is_listed(list, key)).map_or(KeySupport::Unknown, |(reason, _)| KeySupport::Ignored(reason))
+}
+
+/// The system property from which ZooKeeper takes a key that is read, if there is one.
+pub(super) fn property_name(key: &str) -> Option<String> {
+    (!is_listed(FILE_KEYS, key)).then(|| format!("{}{key}", if is_listed(UNPREFIXED_KEYS, key) { "" } else { PROPERTY_PREFIX }))
+}
+
+pub(super) fn grants_access(key: &str) -> bool {
+    is_listed(ACCESS_GRANTING_KEYS, key)
 }
 
 /// The known key that an unknown one most resembles, if any is close.
@@ -92,6 +116,10 @@ pub(super) fn nearest_key(key: &str) -> Option<String> {
     let distance_to = |name: String| (strsim::osa_distance(&key.to_lowercase(), &name.to_lowercase()), name);
     let (distance, name) = candidates.chain(tls_keys).map(distance_to).min()?;
     (distance <= 1 + key.len() / 5).then_some(name)
+}
+
+fn is_listed(list: &str, key: &str) -> bool {
+    list.split_whitespace().any(|name| name.strip_suffix('*').map_or(name == key, |prefix| key.starts_with(prefix)))
 }
 
 fn split_tls_prefix(key: &str) -> (&str, &str) {

@@ -2,24 +2,27 @@
 //!
 //! ZooKeeper copies the keys of `zoo.cfg` into its system properties, so the file overrides `-D`.
 
-use super::keys::{self, KeySupport};
+use super::keys::{self, KeySupport, PROPERTY_PREFIX};
 use super::properties::{self, Property};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::text_file;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-
-const PROPERTY_PREFIX: &str = "zookeeper.";
 
 /// The keys of one server, and the notes that reading them has produced.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     file: PathBuf,
     entries: BTreeMap<String, Entry>,
-    notes: RefCell<Vec<String>>,
+    /// All system properties by their full names, for placeholders.
+    system_properties: BTreeMap<String, String>,
+    /// The keys that placeholders have used. They have an effect, even if they are unknown.
+    expanded_keys: RefCell<BTreeSet<String>>,
+    /// Each note, with the key that it reports as unknown.
+    notes: RefCell<Vec<(String, Option<String>)>>,
     /// The keys without effect, by reason.
     ignored_keys: BTreeMap<&'static str, Vec<String>>,
 }
@@ -36,17 +39,41 @@ impl Settings {
     pub(super) fn add_system_property(&mut self, property: &str, origin: &str) {
         let (name, value) = property.split_once('=').unwrap_or((property, ""));
         let key = name.strip_prefix(PROPERTY_PREFIX).unwrap_or(name);
-        if key == name && keys::support_of(key) == KeySupport::Unknown && keys::nearest_key(key).is_none() {
-            self.ignored_keys.entry("it is not a property of ZooKeeper").or_default().push(name.into());
-        } else {
-            self.set(key, value.trim(), origin);
+        self.system_properties.insert(name.into(), value.into());
+        match keys::support_of(key) {
+            KeySupport::Unknown if key == name && keys::nearest_key(key).is_none() => {
+                self.ignored_keys.entry("it is not a property of ZooKeeper").or_default().push(name.into());
+            }
+            KeySupport::Read if !self.accept_spelling(name, key, origin) => {}
+            _ => self.set(key, value.trim(), origin),
         }
+    }
+
+    /// Whether a system property sets `key`. A spelling that ZooKeeper ignores must not grant access. Other keys accept it with a note,
+    /// because ignoring one that requires authentication would open a server that relies on it.
+    fn accept_spelling(&self, name: &str, key: &str, origin: &str) -> bool {
+        let proper_name = keys::property_name(key);
+        if proper_name.as_deref() == Some(name) {
+            return true;
+        }
+        let is_ignored = keys::grants_access(key) || proper_name.as_ref().is_some_and(|name| self.system_properties.contains_key(name));
+        let effect = if is_ignored { "has no effect, as in ZooKeeper" } else { "takes effect, although ZooKeeper ignores it" };
+        let remedy = proper_name.map_or_else(|| format!("set `{key}` in the file"), |name| format!("write `{name}`"));
+        self.note(format!("{origin}: `{name}` {effect}; {remedy}"));
+        !is_ignored
+    }
+
+    /// The value for the placeholder `${name}`.
+    pub(super) fn resolve_placeholder(&self, name: &str) -> Option<&str> {
+        self.expanded_keys.borrow_mut().insert(name.strip_prefix(PROPERTY_PREFIX).unwrap_or(name).into());
+        self.system_properties.get(name).map(String::as_str)
     }
 
     /// Adds the keys of `zoo.cfg`, and of the dynamic configuration file that it names.
     pub(super) fn add_file(&mut self, file: &Path) -> CliResult {
         file.clone_into(&mut self.file);
         for (Property { key, value, .. }, origin) in read_properties(file)? {
+            self.system_properties.insert(format!("{PROPERTY_PREFIX}{key}"), value.clone());
             match key.strip_prefix(PROPERTY_PREFIX) {
                 Some(short_key) => self.note(format!("{origin}: `{key}` has no effect in this file, as in ZooKeeper; write `{short_key}`")),
                 None => self.set(&key, &value, &origin),
@@ -79,7 +106,8 @@ impl Settings {
             KeySupport::Ignored(reason) => self.ignored_keys.entry(reason).or_default().push(key.into()),
             KeySupport::Unknown => {
                 let hint = keys::nearest_key(key).map(|nearest| format!("; did you mean `{nearest}`?")).unwrap_or_default();
-                self.note(format!("{origin}: the unknown key `{}` is ignored{hint}", key.escape_debug()));
+                let note = format!("{origin}: the unknown key `{}` is ignored{hint}", key.escape_debug());
+                self.notes.get_mut().push((note, Some(key.into())));
             }
         }
     }
@@ -146,13 +174,18 @@ impl Settings {
     }
 
     pub(super) fn note(&self, note: String) {
-        self.notes.borrow_mut().push(note);
+        self.notes.borrow_mut().push((note, None));
     }
 
     /// The remarks so far, followed by the keys without effect.
     pub(super) fn notes(&self) -> Vec<String> {
-        let ignored = self.ignored_keys.iter().map(|(reason, keys)| format!("without effect: {} ({reason})", keys.join(", ")));
-        self.notes.borrow().iter().cloned().chain(ignored).collect()
+        let is_unused = |key: &&str| !self.expanded_keys.borrow().contains(*key);
+        let ignored = self.ignored_keys.iter().filter_map(|(reason, keys)| {
+            let keys: Vec<_> = keys.iter().map(String::as_str).filter(is_unused).collect();
+            (!keys.is_empty()).then(|| format!("without effect: {} ({reason})", keys.join(", ")))
+        });
+        let notes = self.notes.borrow();
+        notes.iter().filter(|(_, key)| key.as_deref().iter().all(is_unused)).map(|(note, _)| note.clone()).chain(ignored).collect()
     }
 
     fn describe(&self, key: &str, text: &str) -> String {

@@ -127,6 +127,34 @@ fn system_properties_apply_unless_the_file_overrides_them() {
 }
 
 #[test]
+fn spellings_that_zookeeper_ignores_grant_no_access() {
+    let fixture = Fixture::new(1, "");
+    let properties =
+        "skipACL=yes superUser.1=a X509AuthenticationProvider.superUser=CN=a allowSaslFailedClients=true 4lw.commands.whitelist=*";
+    for property in properties.split(' ').chain([SUPER_DIGEST]) {
+        let (spec, notes) = fixture.load_with(&format!("-D{property}"));
+        assert_eq!(spec.unwrap().tree, fixture.spec().tree);
+        assert!(notes.contains("has no effect, as in ZooKeeper; write `zookeeper."), "{notes}");
+        assert_ne!(fixture.load_with(&format!("-Dzookeeper.{property}")).0.unwrap().tree, fixture.spec().tree);
+    }
+    let (spec, notes) = fixture.load_with("-Denforce.auth.enabled=true -Dzookeeper.enforce.auth.schemes=x509 -Denforce.auth.schemes=ip");
+    assert_eq!(spec.unwrap().tree.server.required_auth_schemes, ["x509"]);
+    assert!(notes.contains("`enforce.auth.enabled` takes effect, although ZooKeeper ignores it"), "{notes}");
+}
+
+#[test]
+fn jaas_placeholders_are_replaced_or_refused() {
+    let fixture = Fixture::new(1, "secret=from-file");
+    fixture.write("a b.conf", r#"Server { a.DigestLoginModule required user_a="${admin.password}" user_b="${zookeeper.secret}"; };"#);
+    let flags = "-Dhome={dir} -Djava.security.auth.login.config=file:${home}/a%20b.conf";
+    let error = fixture.load_with(flags).0.unwrap_err();
+    assert!(error.contains("a b.conf: user_a: ") && !error.contains("admin.password"), "{error}");
+    let (spec, notes) = fixture.load_with(&format!("{flags} -Dadmin.password=from-flag"));
+    assert_eq!(Vec::from_iter(spec.unwrap().tree.server.sasl_users.0.into_values()), ["from-flag", "from-file"]);
+    assert_eq!(notes, "");
+}
+
+#[test]
 fn native_address_is_on_loopback_unless_a_super_user_guards_it() {
     let node = |text: &str| Fixture::new(2, &format!("{SERVERS}{text}")).spec().to_node();
     let local = node("concur.nativeAddress=2379");
