@@ -58,7 +58,8 @@ fn compressed_snapshots_are_imported_and_served() {
 fn refusal_names_the_file_and_creates_nothing() {
     let dir = prepare("plain", "");
     let truncate = |name: &str, bytes| std::fs::File::options().write(true).open(dir.join(name)).unwrap().set_len(bytes).unwrap();
-    import(&dir, "--from .").assert_fails_with(3, &["has no log", "dataLogDir"]);
+    import(&dir, "--from .").assert_fails_with(3, &["later transactions", "dataLogDir"]);
+    import(&prepare("plain", "dataLogDir=."), "").assert_fails_with(3, &["has no log", "dataLogDir"]);
     truncate("version-2/snapshot.f2", 3000);
     import(&dir, "--accept-loss").assert_fails_with(3, &["snapshot.f2", "truncated"]);
     std::fs::remove_file(dir.join("version-2/snapshot.f2")).unwrap();
@@ -79,4 +80,70 @@ fn ensemble_needs_a_majority_and_takes_the_latest_data() {
     std::fs::remove_dir_all(dir.join("concur")).unwrap();
     std::fs::write(dir.join("version-2/currentEpoch"), "1").unwrap();
     assert_eq!(import(&dir, &both).json_output()["zookeeper"]["nodes"], node_count("gz"));
+}
+
+/// Removes the latest files of the fixture `plain`. The returned function restores them, as if ZooKeeper had run on.
+fn rewind(dir: &Path) -> impl Fn() {
+    let files = ["version-2/snapshot.f2", "logs/version-2/log.f4"].map(|name| (dir.join(name), std::fs::read(dir.join(name)).unwrap()));
+    files.iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+    move || files.iter().for_each(|(path, contents)| std::fs::write(path, contents).unwrap())
+}
+
+fn check(dir: &Path) -> Command {
+    command(dir, "zookeeper zoo.cfg --check")
+}
+
+#[test]
+fn rehearsed_import_is_refused_once_zookeeper_has_run_on() {
+    let (dir, elsewhere) = (prepare("plain", ""), prepare("plain", "dataDir=new\ndataLogDir=new"));
+    let run_on = rewind(&dir);
+    import(&dir, "").assert_success();
+    import(&elsewhere, &format!("--from {0},{0}/logs", dir.display())).assert_success();
+    import(&dir, "").assert_fails_with(3, &["already exists"]);
+    check(&dir).assert_success();
+    run_on();
+    for mut command in [check(&dir), command(&dir, "zookeeper zoo.cfg --until-stdin-ends"), import(&dir, ""), check(&elsewhere)] {
+        command.assert_fails_with(3, &["logs/version-2", "not all were imported"]);
+    }
+    std::fs::remove_file(elsewhere.join("new/concur/zookeeper-import")).unwrap();
+    check(&elsewhere).assert_success();
+    std::fs::rename(dir.join("concur"), dir.join("rehearsal")).unwrap();
+    assert_eq!(import(&dir, "").json_output()["zookeeper"]["nodes"], node_count("plain"));
+    // Rewriting the same contents changes only the files' dates.
+    run_on();
+    check(&dir).assert_success();
+}
+
+#[test]
+fn data_that_arrives_after_an_empty_start_is_not_ignored() {
+    let dir = prepare("plain", "dataDir=new\ndataLogDir=new");
+    Process::start(&mut command(&dir, "zookeeper zoo.cfg --until-stdin-ends"), &dir.join("log")).wait_until_ready();
+    std::fs::rename(dir.join("version-2"), dir.join("new/version-2")).unwrap();
+    check(&dir).assert_fails_with(3, &["not all were imported"]);
+}
+
+#[test]
+fn data_without_a_record_is_compared_by_its_creation_date() {
+    let dir = prepare("gz", "");
+    import(&dir, "").assert_success();
+    std::fs::remove_file(dir.join("concur/zookeeper-import")).unwrap();
+    // A log with the header of one transaction, whose fields are 0 except for the date's first byte.
+    for (date_byte, adler32, is_accepted) in [(0, 0x001c_0001_u64, true), (1, 0x0024_0002, false)] {
+        let log = [&[0; 16][..], &adler32.to_be_bytes(), &28_u32.to_be_bytes(), &[0; 20], &[date_byte], &[0; 7], b"B"].concat();
+        std::fs::write(dir.join("logs/version-2/log.fff"), log).unwrap();
+        assert_eq!(check(&dir).output().unwrap().status.success(), is_accepted);
+    }
+}
+
+#[test]
+fn old_copies_and_observers_need_accept_loss() {
+    let (dir, copy) = (prepare("plain", ""), prepare("plain", ""));
+    let _ = rewind(&copy);
+    let from_copy = format!("--from {0},{0}/logs", copy.display());
+    import(&dir, &from_copy).assert_fails_with(3, &["later transactions than every --from"]);
+    import(&dir, &format!("{from_copy} --accept-loss")).assert_success();
+    check(&dir).assert_success();
+    std::fs::write(copy.join("myid"), "4\n").unwrap();
+    let voter = prepare("plain", &format!("{ENSEMBLE}server.4=127.0.0.1:7:8:observer"));
+    import(&voter, &format!("--from .,logs {from_copy}")).assert_fails_with(3, &["at least 2 voters"]);
 }

@@ -6,7 +6,9 @@
 //! Concur's files are in `DATADIR/concur`, so those of ZooKeeper stay as they are. A member's name is its server id.
 
 mod authentication;
+pub(crate) mod data_files;
 mod ensemble;
+pub(crate) mod import_record;
 mod jaas;
 mod keys;
 mod node;
@@ -81,8 +83,11 @@ pub(crate) struct ZooConfigArgs {
 impl ZookeeperArgs {
     pub(crate) fn run(self) -> CliResult {
         crate::logs::validate_filter()?;
-        let (spec, notes) = self.config.load(&jvm_flags());
-        let spec = spec.and_then(|spec| spec.reject_zookeeper_data().map(|()| spec));
+        let (spec, mut notes) = self.config.load(&jvm_flags());
+        let spec = spec.and_then(|spec| {
+            notes.extend(spec.reject_zookeeper_data(self.join)?);
+            Ok(spec)
+        });
         if self.check || spec.is_err() {
             notes.iter().for_each(|note| print_message(MessageKind::Note, &format!("note: {note}")));
             let spec = spec?;

@@ -147,6 +147,15 @@ pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
     Ok(DataDir::peek_identity(data_dir)?.map(|identity| identity.name))
 }
 
+/// Returns when a data directory was created or restored, in milliseconds since 1970, or `None` if the path is not a data directory.
+///
+/// # Errors
+///
+/// Fails if the directory's identity cannot be read.
+pub fn creation_time_ms(data_dir: &Path) -> Result<Option<u64>, OfflineError> {
+    Ok(DataDir::peek_identity(data_dir)?.map(|identity| identity.incarnation))
+}
+
 /// Returns the name of a group's namespace as recorded in a data directory, or else the group's id.
 pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
     if let Some(record) = HostedGroups::read(data_dir).ok().and_then(|mut hosted| hosted.groups.remove(&group)) {

@@ -6,14 +6,16 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::serve::NodeSpec;
 use crate::snapshot::offline_failure;
+use crate::zookeeper::data_files::{VERSION_DIRECTORY, io_failure};
+use crate::zookeeper::import_record::{ImportRecord, reject_newer_data};
 use crate::zookeeper::{TREE_NAMESPACE, ZooConfigArgs};
 use clap::Args;
 use concur::offline::{FileOptions, write_tree_snapshot};
 use concur_zookeeper::import::DigestCheck;
-use directory::{ServerData, ServerDirectories, invalid, io_failure};
+use directory::{ServerData, ServerDirectories, invalid};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportZookeeperArgs {
@@ -35,9 +37,14 @@ impl ImportZookeeperArgs {
         if node.options.joins {
             return Err(invalid("an observer copies the tree from the voters; move its version-2 directories away, and start it"));
         }
+        let target = node.options.data_dir.clone().unwrap_or_else(|| node.system.data_dir_of(&node.name));
+        let own_directories = [&log_dir, &data_dir].map(|directory| directory.join(VERSION_DIRECTORY));
+        // The restore refuses any existing data, but does not say that it is out of date.
+        reject_newer_data(&target, &own_directories)?;
         let own = [ServerDirectories { data_dir: data_dir.clone(), log_dir }];
         let sources = if self.from.is_empty() { &own[..] } else { &self.from[..] };
-        self.check_majority(sources, node.system.members.len())?;
+        self.check_majority(sources, &node)?;
+        let record = self.record_sources(sources, &own_directories)?;
         let (source, ServerData { imported, .. }) = self.read_latest(sources)?;
         let (statistics, zxid) = (imported.tree.statistics(), imported.tree.zxid().0);
         let timeout_ms = imported.tree.sessions().map(|(_, session)| session.timeout_ms).max().unwrap_or(0);
@@ -47,8 +54,8 @@ impl ImportZookeeperArgs {
         if statistics.used_bytes > node.system.limits.quota_bytes {
             note(&format!("the tree has {} bytes, so it cannot grow until you raise concur.quotaBytes", statistics.used_bytes));
         }
-        let target = node.options.data_dir.clone().unwrap_or_else(|| node.system.data_dir_of(&node.name));
         create_data_directory(&node, imported.tree, &data_dir, &target)?;
+        record.write(&target)?;
 
         let is_verified = imported.digest == DigestCheck::Matches;
         let value = json!({
@@ -81,22 +88,42 @@ impl ImportZookeeperArgs {
     }
 
     /// An acknowledged write is on a majority of the voters, so it is on one of any majority.
-    fn check_majority(&self, sources: &[ServerDirectories], voter_count: usize) -> CliResult {
+    fn check_majority(&self, sources: &[ServerDirectories], node: &NodeSpec) -> CliResult {
         let mut servers = BTreeSet::new();
         for source in sources {
             if !servers.insert(source.server_identity()?) {
                 return Err(invalid(format!("{} is from the same server as an earlier --from", source.data_dir.display())));
             }
         }
-        if 2 * sources.len() > voter_count || self.accept_loss {
+        servers.retain(|id| node.options.observers.iter().all(|observer| observer.name != *id));
+        let voter_count = node.system.members.len();
+        if 2 * servers.len() > voter_count || self.accept_loss {
             return Ok(());
         }
         Err(invalid(format!(
             "the ensemble has {voter_count} voters, and the data of {} may lack acknowledged writes. Copy the directories of at least {} \
-             to this machine and name each with --from, or pass --accept-loss",
-            sources.len(),
+             voters to this machine and name each with --from, or pass --accept-loss",
+            servers.len(),
             voter_count / 2 + 1
         )))
+    }
+
+    /// Records where the sources end. This precedes reading them, so that the record covers no write that the import has missed.
+    fn record_sources(&self, sources: &[ServerDirectories], own_directories: &[PathBuf]) -> CliResult<ImportRecord> {
+        let mut record = ImportRecord::default();
+        for source in sources {
+            BTreeSet::from(source.version_directories()?).iter().try_for_each(|directory| record.include(directory).map(drop))?;
+        }
+        for directory in own_directories.iter().filter(|_| !self.from.is_empty()) {
+            if record.include(directory)? && !self.accept_loss {
+                return Err(invalid(format!(
+                    "{} has later transactions than every --from, so the copies may be out of date. Stop ZooKeeper and copy the dataDir \
+                     and dataLogDir of the servers again, including this one's, or pass --accept-loss",
+                    directory.display()
+                )));
+            }
+        }
+        Ok(record)
     }
 
     /// Reads every source, and keeps the one that ZooKeeper would elect.

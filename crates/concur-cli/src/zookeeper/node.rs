@@ -1,6 +1,8 @@
 //! Translates ZooKeeper's settings into a Concur node.
 
+use super::data_files::{DataEnd, VERSION_DIRECTORY};
 use super::ensemble::{Address, Ensemble, Server, is_host};
+use super::import_record::{ImportRecord, reject_newer_data};
 use super::settings::{Settings, invalid};
 use super::{TREE_NAMESPACE, authentication, own_host, tls};
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -101,20 +103,26 @@ impl ServerSpec {
         self.data_dir().join(DATA_SUBDIRECTORY).join("identity").exists()
     }
 
-    /// Refuses to start with an empty tree beside ZooKeeper's data: clients would take that for the loss of all nodes.
-    pub(super) fn reject_zookeeper_data(&self) -> CliResult {
-        let holds_data = |directory: &&PathBuf| {
-            let mut names = std::fs::read_dir(directory.join("version-2")).into_iter().flatten().flatten().map(|entry| entry.file_name());
-            names.any(|name| ["snapshot.", "log."].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)))
-        };
-        match self.directories.iter().find(holds_data).filter(|_| !self.has_data()) {
-            None => Ok(()),
-            Some(directory) => Err(invalid(format!(
-                "{} holds ZooKeeper's data, which this server would not serve. Stop ZooKeeper and convert the data with `concur import \
-                 zookeeper`, or move that directory away to start without it",
-                directory.join("version-2").display()
-            ))),
+    /// Refuses to start beside data of ZooKeeper that was not imported: clients would find their nodes missing. Returns notes.
+    pub(super) fn reject_zookeeper_data(&self, joins: bool) -> CliResult<Vec<String>> {
+        let directories = self.directories.each_ref().map(|directory| directory.join(VERSION_DIRECTORY));
+        if self.has_data() {
+            return reject_newer_data(&self.data_dir().join(DATA_SUBDIRECTORY), &directories);
         }
+        let remedy = if joins || self.options.joins {
+            "A server that joins copies the tree from the voters. Once they have run `concur import zookeeper`, move that directory away"
+        } else {
+            "Stop ZooKeeper and convert the data with `concur import zookeeper`, or move that directory away to start without it"
+        };
+        for directory in directories {
+            if DataEnd::read(&directory)?.is_some() {
+                return Err(invalid(format!(
+                    "{} holds ZooKeeper's data, which this server would not serve. {remedy}",
+                    directory.display()
+                )));
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Creates the data directory and opens the election port. If the server's own host is unknown, waits until another names it.
@@ -131,6 +139,9 @@ impl ServerSpec {
         if self.lacks_own_host() {
             let host = own_host::ask_other_servers(&self.ensemble, self.id, &data_dir)?;
             self.ensemble.servers.entry(self.id).and_modify(|server| server.peer.host = host);
+        }
+        if !self.has_data() {
+            ImportRecord::default().write(&data_dir.join(DATA_SUBDIRECTORY))?;
         }
         let mut node = self.to_node();
         let tree_listeners = node.options.trees.values_mut().flat_map(|tree| &mut tree.listen);

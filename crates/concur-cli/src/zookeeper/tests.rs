@@ -214,10 +214,10 @@ fn errors_name_the_line_and_the_key() {
 fn zookeepers_data_is_refused_until_it_is_imported() {
     let fixture = Fixture::new(1, "dataLogDir={dir}/logs");
     std::fs::create_dir_all(fixture.0.path().join("logs/version-2")).unwrap();
-    assert!(fixture.spec().reject_zookeeper_data().is_ok());
+    assert!(fixture.spec().reject_zookeeper_data(false).is_ok());
     fixture.write("logs/version-2/log.1", "");
-    assert!(fixture.spec().reject_zookeeper_data().unwrap_err().into_message().contains("concur import zookeeper"));
+    assert!(fixture.spec().reject_zookeeper_data(false).unwrap_err().into_message().contains("concur import zookeeper"));
     std::fs::create_dir(fixture.0.path().join("concur")).unwrap();
     fixture.write("concur/identity", "");
-    assert!(fixture.spec().reject_zookeeper_data().is_ok());
+    assert!(fixture.spec().reject_zookeeper_data(false).is_ok());
 }

@@ -9,10 +9,13 @@ use super::header::{DIGEST_VERSION, FILE_HEADER_BYTES, check_file_header};
 use crate::codec::jute::Reader;
 use crate::codec::{DecodeError, opcode};
 use bytes::Bytes;
-use concur_tree::Acl;
+use concur_tree::{Acl, Zxid};
+use std::io::{self, Read};
 
 const RECORD_HEADER_BYTES: usize = 12;
 const RECORD_END: u8 = b'B';
+/// A scan takes a longer record for damage. Concur serves no node of this size.
+const SCANNED_RECORD_BYTES_MAX: u32 = 256 << 20;
 const DIGEST_BYTES: usize = 12;
 
 // The types that no client sends.
@@ -70,6 +73,27 @@ impl<'a> LogReader<'a> {
     }
 }
 
+/// The zxid and the date, in milliseconds since 1970, of a log's last transaction before its padding or any damage. It holds one record
+/// in memory at a time.
+///
+/// # Errors
+///
+/// Fails if `log` does.
+pub fn last_transaction(mut log: impl Read) -> io::Result<Option<(Zxid, u64)>> {
+    let mut append = |buffer: &mut Vec<u8>, count: usize| log.by_ref().take(count as u64).read_to_end(buffer);
+    let (mut buffer, mut last) = (Vec::new(), None);
+    append(&mut buffer, FILE_HEADER_BYTES)?;
+    loop {
+        buffer.clear();
+        append(&mut buffer, RECORD_HEADER_BYTES)?;
+        let length = buffer.last_chunk().map(|length| u32::from_be_bytes(*length)).filter(|length| *length <= SCANNED_RECORD_BYTES_MAX);
+        append(&mut buffer, length.map_or(0, |length| length as usize + 1))?;
+        let header = valid_record(&buffer).and_then(|record| decode_header(&mut Reader::new(&Bytes::copy_from_slice(record))).ok());
+        let Some((_, zxid, time_ms)) = header else { return Ok(last) };
+        last = Some((Zxid(zxid), time_ms));
+    }
+}
+
 /// The checksum and the transaction of the record at the start of `bytes`, and the bytes from its end marker on.
 fn split_record(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (checksum, rest) = bytes.split_first_chunk()?;
@@ -92,9 +116,15 @@ fn is_padding(bytes: &[u8]) -> bool {
     bytes.iter().all(|&byte| byte == 0)
 }
 
+/// A transaction's session, zxid and date.
+fn decode_header(reader: &mut Reader<'_>) -> Result<(u64, u64, u64), DecodeError> {
+    let (session, _cxid) = (reader.unsigned_long()?, reader.int()?);
+    Ok((session, reader.unsigned_long()?, reader.unsigned_long()?))
+}
+
 fn decode_transaction(record: &Bytes) -> Result<Transaction, DecodeError> {
     let reader = &mut Reader::new(record);
-    let (session, _cxid, zxid, time_ms) = (reader.unsigned_long()?, reader.int()?, reader.unsigned_long()?, reader.unsigned_long()?);
+    let (session, zxid, time_ms) = decode_header(reader)?;
     let changes = match reader.int()? {
         opcode::MULTI => decode_multi(session, reader)?,
         CREATE_SESSION => vec![Change::OpenSession { timeout_ms: reader.int()? }],

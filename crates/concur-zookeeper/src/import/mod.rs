@@ -10,6 +10,7 @@ mod log;
 mod snapshot;
 
 pub use error::ImportError;
+pub use log::last_transaction;
 
 use bytes::Bytes;
 use concur_tree::{Tree, Zxid};

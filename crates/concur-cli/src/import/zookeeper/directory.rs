@@ -2,13 +2,10 @@
 
 use super::note;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use concur_tree::Zxid;
+use crate::zookeeper::data_files::{DataFile, VERSION_DIRECTORY, io_failure, list_files};
 use concur_zookeeper::import::{DigestCheck, Import, ImportError, ImportedTree};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
-
-const VERSION_DIRECTORY: &str = "version-2";
 
 /// The start of snappy-java's stream format. Two 32-bit versions follow, and then blocks that each have a 32-bit length.
 const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -36,14 +33,6 @@ impl ServerData {
     }
 }
 
-/// A snapshot or a log, with the zxid in its name.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct DataFile {
-    zxid: Zxid,
-    modified: SystemTime,
-    path: PathBuf,
-}
-
 impl ServerDirectories {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (data_dir, log_dir) = text.split_once(',').unwrap_or((text, text));
@@ -61,8 +50,13 @@ impl ServerDirectories {
             .map_or_else(|_| directory.display().to_string(), |id| id.trim().into()))
     }
 
+    /// The `version-2` directories of its snapshots and its logs.
+    pub(super) fn version_directories(&self) -> CliResult<[PathBuf; 2]> {
+        Ok([version_directory(&self.data_dir)?, version_directory(&self.log_dir)?])
+    }
+
     pub(super) fn read(&self, accepts_loss: bool) -> CliResult<ServerData> {
-        let (snapshot_dir, log_dir) = (version_directory(&self.data_dir)?, version_directory(&self.log_dir)?);
+        let [snapshot_dir, log_dir] = self.version_directories()?;
         let (snapshots, logs) = (list_files(&snapshot_dir, "snapshot.")?, list_files(&log_dir, "log.")?);
         let accept_loss = |path: &Path, problem: &str| {
             let problem = format!("{}: {problem}", path.display());
@@ -103,24 +97,6 @@ impl ServerDirectories {
 fn version_directory(directory: &Path) -> CliResult<PathBuf> {
     let path = if directory.ends_with(VERSION_DIRECTORY) { directory.to_owned() } else { directory.join(VERSION_DIRECTORY) };
     if path.is_dir() { Ok(path) } else { Err(invalid(format!("{} is not a directory; name one that ZooKeeper has used", path.display()))) }
-}
-
-/// The files with this prefix, in the order of their zxids. A copy with another suffix, such as `log.1.bak`, is ignored.
-fn list_files(directory: &Path, prefix: &str) -> CliResult<Vec<DataFile>> {
-    let list = || -> io::Result<Vec<DataFile>> {
-        let mut files = Vec::new();
-        for entry in std::fs::read_dir(directory)? {
-            let path = entry?.path();
-            let name = path.file_name().and_then(|name| name.to_str()?.strip_prefix(prefix)).unwrap_or_default();
-            let number = name.strip_suffix(".gz").or(name.strip_suffix(".snappy")).unwrap_or(name);
-            if let Ok(zxid) = u64::from_str_radix(number, 16) {
-                files.push(DataFile { zxid: Zxid(zxid), modified: path.metadata()?.modified()?, path });
-            }
-        }
-        files.sort();
-        Ok(files)
-    };
-    list().map_err(|error| io_failure(directory, &error))
 }
 
 fn read_snapshot(file: &DataFile) -> CliResult<Import> {
@@ -176,8 +152,4 @@ fn refusal(path: &Path, error: &ImportError) -> Failure {
 
 pub(super) fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(ExitStatus::InvalidInput, message)
-}
-
-pub(super) fn io_failure(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(ExitStatus::Failure, format!("cannot access {}: {error}", path.display()))
 }
