@@ -57,6 +57,7 @@ mod volume;
 mod wall_clock;
 mod watches;
 mod zoo_cfg;
+mod zookeeper_client;
 mod zookeeper_import;
 
 use concur_testkit::{Cluster, Server, TempDir, clean_command};

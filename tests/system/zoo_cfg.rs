@@ -1,9 +1,14 @@
 //! Servers that start from `zoo.cfg`, and the commands that reach their tree natively.
 
+use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{concur, repository_path};
 use concur_client::tree::Identity;
-use concur_testkit::{CommandExt, Process, TempDir, free_address, wait_for};
+use concur_testkit::{CommandExt, Process, Signal, TempDir, free_address, wait_for};
+use concur_zookeeper::codec::{ReconfigRequest, Request, code};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 const SUPER: &str = "super:s3cret";
 
@@ -11,6 +16,7 @@ const SUPER: &str = "super:s3cret";
 struct Server {
     process: Process,
     native_address: String,
+    client_address: String,
     dir: TempDir,
 }
 
@@ -18,6 +24,7 @@ impl Server {
     fn start(id: usize, config: &str, native_address: String) -> Self {
         let dir = TempDir::new(&format!("zoo-cfg-{id}"));
         let client_port = port_of(&free_address());
+        let client_address = format!("127.0.0.1:{client_port}");
         let super_digest = format!("DigestAuthenticationProvider.superDigest={}", Identity::digest(SUPER).id);
         let common =
             format!("dataDir=.\nclientPortAddress=127.0.0.1\nclientPort={client_port}\nconcur.electionTimeout=500\n{super_digest}\n");
@@ -26,7 +33,7 @@ impl Server {
         let mut command = concur();
         command.current_dir(&*dir).args(["zookeeper", "zoo.cfg", "--until-stdin-ends", "--native-address", &native_address]);
         command.env_remove("JVMFLAGS").env_remove("SERVER_JVMFLAGS");
-        Self { process: Process::start(&mut command, &dir.join("log")), native_address, dir }
+        Self { process: Process::start(&mut command, &dir.join("log")), native_address, client_address, dir }
     }
 
     /// A command from words that are separated by spaces.
@@ -36,10 +43,27 @@ impl Server {
         command
     }
 
+    async fn wait_for_answer(&mut self, word: &str, fragment: &str) {
+        self.process.wait_for_log("listening for ZooKeeper clients");
+        let mut answer = String::new();
+        let poll = async {
+            while !answer.contains(fragment) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                answer = four_letter_word(&self.client_address, word).await;
+            }
+        };
+        let result = tokio::time::timeout(Duration::from_secs(120), poll).await;
+        assert!(result.is_ok(), "{word} lacks {fragment:?}: {answer}");
+    }
+
     #[track_caller]
     fn run(&self, words: &str) -> String {
         self.command(words).assert_success()
     }
+}
+
+fn server_line((id, role): (usize, &str)) -> String {
+    format!("server.{id}={}:{}:{role}\n", free_address(), port_of(&free_address()))
 }
 
 fn port_of(address: &str) -> String {
@@ -131,7 +155,6 @@ fn certificate_subject_is_an_identity() {
 
 #[test]
 fn ensemble_admits_its_observer_and_can_be_administered() {
-    let server_line = |(id, role)| format!("server.{id}={}:{}:{role}\n", free_address(), port_of(&free_address()));
     let config: String = [(1, "participant"), (2, "participant"), (3, "observer")].map(server_line).concat();
     let mut servers = [1, 2, 3].map(|id| Server::start(id, &config, free_address()));
     servers.iter_mut().for_each(|server| server.process.wait_until_ready());
@@ -142,6 +165,88 @@ fn ensemble_admits_its_observer_and_can_be_administered() {
     let members = servers[0].command("members -n zookeeper").json_output();
     assert_eq!([0, 1, 2].map(|index| members[index]["role"].as_str().unwrap()), ["voter", "voter", "observer"]);
     wait_for(|| "a healthy status".into(), || servers[0].command("status").output().unwrap().status.success().then_some(()));
+}
+
+#[tokio::test]
+async fn voter_and_observer_report_a_hung_quorum() {
+    check_words_follow_the_quorum("raft").await;
+}
+
+#[tokio::test]
+#[ignore = "takes seconds per strategy; `cargo xtask full zookeeper` runs it"]
+async fn other_strategies_report_a_hung_quorum() {
+    for strategy in ["zab", "epaxos", "mencius"] {
+        check_words_follow_the_quorum(strategy).await;
+    }
+}
+
+async fn check_words_follow_the_quorum(strategy: &str) {
+    let lines = [(1, "participant"), (2, "participant"), (3, "observer")].map(server_line).concat();
+    let config = format!("{lines}4lw.commands.whitelist=*\nconcur.strategy={strategy}");
+    let [mut hung, mut voter, mut observer] = [1, 2, 3].map(|id| Server::start(id, &config, free_address()));
+    observer.wait_for_answer("srvr", "Mode: observer").await;
+    voter.wait_for_answer("isro", "rw").await;
+    hung.process.signal(Signal::STOP);
+    tokio::join!(voter.wait_for_answer("isro", "null"), observer.wait_for_answer("mntr", "not currently serving"));
+    assert_eq!(four_letter_word(&voter.client_address, "ruok").await, "imok");
+    hung.process.signal(Signal::CONT);
+    tokio::join!(voter.wait_for_answer("isro", "rw"), observer.wait_for_answer("isro", "rw"));
+}
+
+#[tokio::test]
+#[ignore = "waits seconds for a member to count as absent; `cargo xtask full zookeeper` runs it"]
+async fn leader_counts_only_live_observers() {
+    let config = [(1, "participant"), (2, "observer")].map(server_line).concat() + "4lw.commands.whitelist=*";
+    let [mut leader, observer] = [1, 2].map(|id| Server::start(id, &config, free_address()));
+    leader.wait_for_answer("mntr", "zk_learners\t1\nzk_synced_followers\t0\nzk_synced_observers\t1\n").await;
+    drop(observer);
+    leader.wait_for_answer("mntr", "zk_learners\t0\nzk_synced_followers\t0\nzk_synced_observers\t0\n").await;
+}
+
+#[tokio::test]
+async fn closed_connections_are_logged_with_their_reasons() {
+    let mut server = Server::start(1, &server_line((1, "participant")), free_address());
+    server.wait_for_answer("srvr", "Mode: standalone").await;
+    for (bytes, reason) in [
+        (&b"\0\x20\0\0"[..], "2097152 bytes, but the limit is 1048575; send less data, or raise jute.maxbuffer"),
+        (b"\0\0\0\x01x", "malformed frame"),
+        (b"\0\0\0\x08\0\0\0\x01\0\0\0\x63", "unsupported operation 99"),
+        (&Request::Auth { scheme: "none".into(), credential: "x".into() }.encode(1), "authentication failed"),
+    ] {
+        let mut client = Client::connect(&server.client_address, None).await;
+        client.send(bytes).await;
+        server.process.wait_for_log(reason);
+    }
+    let first = Client::connect(&server.client_address, None).await;
+    drop(Client::connect(&server.client_address, Some(&first.session)).await);
+    server.process.wait_for_log("the session has moved");
+    server.process.wait_for_log("disconnected without closing its session");
+    for prefix in [b"\x16\x03\x01\x02", b"gtmk"] {
+        let mut stream = TcpStream::connect(&server.client_address).unwrap();
+        stream.write_all(prefix).unwrap();
+        server.process.wait_for_log(&format!("client={}", stream.local_addr().unwrap()));
+        assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn only_one_reconfig_of_a_version_succeeds() {
+    let config =
+        [(1, "participant"), (2, "participant")].map(server_line).concat() + "reconfigEnabled=true\nskipACL=yes\n4lw.commands.whitelist=*";
+    let mut servers = [1, 2].map(|id| Server::start(id, &config, free_address()));
+    servers[0].wait_for_answer("conf", "version=").await;
+    let (mut first, mut second) =
+        tokio::join!(Client::connect(&servers[0].client_address, None), Client::connect(&servers[1].client_address, None));
+    for id in [10, 20] {
+        let text = second.get("/zookeeper/config").await.unwrap();
+        let from_version = i64::from_str_radix(str::from_utf8(&text).unwrap().rsplit_once("version=").unwrap().1, 16).unwrap();
+        let add =
+            |id| Request::Reconfig(ReconfigRequest { joining: Some(server_line((id, "observer"))), from_version, ..Default::default() });
+        let replies = tokio::join!(first.call(add(id)), second.call(add(id + 1)));
+        let mut errors = [replies.0.0.error, replies.1.0.error];
+        errors.sort();
+        assert_eq!(errors, [code::BAD_VERSION, code::OK]);
+    }
 }
 
 #[test]

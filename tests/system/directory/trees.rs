@@ -1,11 +1,9 @@
 //! Trees as namespaces, reached over ZooKeeper's protocol.
 
-mod client;
-
 use super::Fleet;
+use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
-use client::{Client, four_letter_word};
 use concur_testkit::{CommandExt, free_address, http, text, wait_until};
 use concur_tls::{Dialer, TlsOptions, TlsPolicy};
 use concur_tree::{Acl, Identity, Permissions};
