@@ -204,6 +204,22 @@ async fn leader_counts_only_live_observers() {
 }
 
 #[tokio::test]
+#[ignore = "waits five election timeouts; `cargo xtask full zookeeper` runs it"]
+async fn server_without_a_leader_turns_clients_away_until_it_has_one() {
+    let config = [(1, "participant"), (2, "participant")].map(server_line).concat();
+    let mut first = Server::start(1, &config, free_address());
+    first.wait_for_answer("srvr", "not currently serving").await;
+    let mut second = Server::start(2, &config, free_address());
+    let client = Client::connect(&first.client_address, None).await;
+    let (session, log_bytes) = (client.session.clone(), first.process.log().len());
+    second.process.signal(Signal::STOP);
+    client.assert_closed().await;
+    assert!(!first.process.log()[log_bytes..].contains("the client was silent"));
+    second.process.signal(Signal::CONT);
+    assert_eq!(Client::connect(&first.client_address, Some(&session)).await.session.session, session.session);
+}
+
+#[tokio::test]
 async fn closed_connections_are_logged_with_their_reasons() {
     let mut server = Server::start(1, &server_line((1, "participant")), free_address());
     server.wait_for_answer("srvr", "Mode: standalone").await;

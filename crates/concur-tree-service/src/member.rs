@@ -27,6 +27,7 @@ pub(crate) struct MemberView {
 pub(crate) struct MemberFacts {
     pub(crate) availability: Availability,
     epoch: u64,
+    pub(crate) knows_leader: bool,
     is_leader: bool,
     published_epoch: Option<u64>,
 }
@@ -44,6 +45,8 @@ impl MemberFacts {
         Self {
             availability,
             epoch: configuration.epoch.0,
+            // The cached status lags behind an election.
+            knows_leader: local.leader().is_some() || replica.inspect().leader.is_some(),
             is_leader: local.is_leader(),
             published_epoch: replica.machine().ensemble_epoch(),
         }

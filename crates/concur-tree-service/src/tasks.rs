@@ -44,6 +44,7 @@ pub(crate) struct TreeTasks {
     member: MemberView,
     facts: MemberFacts,
     info_built_at: Instant,
+    leaderless_since: Option<Instant>,
     /// The end of the journal when the subscribers were last notified.
     journal_end: JournalPosition,
     /// The origin of the server's times.
@@ -75,6 +76,7 @@ impl TreeTasks {
             member: MemberView::new(context),
             facts: MemberFacts::default(),
             info_built_at: Instant::now(),
+            leaderless_since: None,
             journal_end: machine.journal_end(),
             started_at: Instant::now(),
             close_log: CloseLog::default(),
@@ -224,7 +226,11 @@ impl TreeTasks {
         (self.facts, self.info_built_at) = (MemberFacts::of(local), local.now());
         self.tree.set_feature_level(local.replica().settings().configuration.level);
         self.tree.set_availability(if self.is_closed { Availability::Stopping } else { self.facts.availability });
-        self.member.info(self.facts, !self.is_closed && self.proposals.len() > 0, &self.tree, local)
+        self.leaderless_since = (!self.facts.knows_leader).then(|| self.leaderless_since.unwrap_or(local.now()));
+        let mut info = self.member.info(self.facts, !self.is_closed && self.proposals.len() > 0, &self.tree, local);
+        // Clients wait out an election. In a longer outage, they need the rest of their session timeout to find another member.
+        info.is_serving &= self.leaderless_since.is_none_or(|since| local.now() < since + local.write_stall_timeout());
+        info
     }
 
     fn set_info(&mut self, info: MemberInfo, now: Time, local: &mut LocalReplica<Tree>) {

@@ -53,7 +53,7 @@ pub enum CloseReason {
     SessionExpired,
     #[error("the session has moved to another connection")]
     SessionMoved,
-    #[error("this member is not serving clients; try another member")]
+    #[error("this member is not serving clients: it has no quorum, or is starting or leaving")]
     NotServing,
     #[error("this member has {limit} connections, which is the limit; raise maxCnxns")]
     TooManyConnections { limit: usize },
