@@ -41,7 +41,7 @@ impl ClientInner {
         let mut retry_count = 0;
         loop {
             let generation = self.auth.generation();
-            match request().await {
+            match Box::pin(request()).await {
                 Err(error) if self.options.login.is_some() && is_token_rejection(&error.reason()) => {}
                 result => return result,
             }

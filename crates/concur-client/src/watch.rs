@@ -111,7 +111,8 @@ impl Watcher {
             stream: None,
             buffered_changes: Vec::new(),
         };
-        watcher.resume().await?;
+        // Boxed, because locks and recipes hold several of these futures.
+        Box::pin(watcher.resume()).await?;
         Ok(watcher)
     }
 
@@ -126,7 +127,7 @@ impl Watcher {
         loop {
             match self.next_from_stream().await? {
                 Some(changes) => return Ok(changes),
-                None => self.resume().await?,
+                None => Box::pin(self.resume()).await?,
             }
         }
     }
