@@ -18,8 +18,10 @@ fn start_watches(cluster: &Cluster, timeout: &str) -> [Process; 2] {
     [("etcd.log", &[][..]), ("native.log", &["--namespace", "default"])].map(|(log, flags)| {
         let mut command = concur();
         command.args(["watch", "k/", "--prefix", "--revision", "1", "--timeout", timeout]).args(flags);
-        let mut watch =
-            Process::start(command.arg("--endpoints").arg(cluster.client_addresses().join(",")), cluster.dir().file(log).as_ref());
+        let mut watch = Process::start_with_output(
+            command.arg("--endpoints").arg(cluster.client_addresses().join(",")),
+            cluster.dir().file(log).as_ref(),
+        );
         watch.wait_for_log("k/first");
         watch
     })

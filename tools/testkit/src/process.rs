@@ -18,8 +18,17 @@ pub struct Process {
 impl Process {
     /// Starts a server that appends its standard error to `log`. Its standard input stays open, for `--until-stdin-ends`.
     pub fn start(command: &mut Command, log: &Path) -> Self {
+        Self::spawn(command.stdout(Stdio::null()), log)
+    }
+
+    /// Starts a command that appends both its standard output and its standard error to `log`.
+    pub fn start_with_output(command: &mut Command, log: &Path) -> Self {
+        Self::spawn(command.stdout(File::options().create(true).append(true).open(log).unwrap()), log)
+    }
+
+    fn spawn(command: &mut Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(file).spawn();
+        let child = command.stdin(Stdio::piped()).stderr(file).spawn();
         Self { child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")), log: log.into() }
     }
 
