@@ -81,13 +81,14 @@ fn violations(results: &Value) -> Vec<String> {
 
 fn summarize(results: &Value) -> String {
     let (number, flood) = (|value: &Value| value.as_f64().unwrap_or(f64::NAN), &results["phases"][2]);
+    let quiet_failures = number(&flood["quiet_failures"]);
     format!(
-        "offered {:3.0}% of the target, goodput {:3.0}% of {:5.0}/s, quiet p99 {:4.0} ms with {:3.0} failures, {:4.0} MiB, {}",
+        "offered {:3.0}% of the target, goodput {:3.0}% of {:5.0}/s, quiet p99 {:4.0} ms with {:4.1}% failures, {:4.0} MiB, {}",
         100.0 * number(&flood["offered_rate"]) / number(&flood["target_rate"]),
         100.0 * number(&flood["goodput"]) / number(&results["capacity"]),
         number(&results["capacity"]),
         number(&flood["quiet_latency"]["p99_us"]) / 1e3,
-        number(&flood["quiet_failures"]),
+        100.0 * quiet_failures / (quiet_failures + number(&flood["quiet_latency"]["count"])),
         number(&results["peak_resident_mib"]),
         results["recovery_seconds"].as_f64().map_or("no recovery".into(), |seconds| format!("normal after {seconds:.1} s")),
     )
