@@ -10,6 +10,9 @@ use super::read_throttle::Rank;
 const OVERDUE_AGE_MIN: Duration = Duration::from_millis(100);
 const OVERDUE_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// A request in a large batch may span this many pauses of the thread. They excuse at most a fifth of its timeout.
+const PAUSES_PER_REQUEST: u32 = 16;
+
 /// A rejection counts as recent for this long, which is the retry delay that clients are told.
 const REJECTION_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
@@ -77,7 +80,9 @@ impl ClientConnection {
     /// Records a success. It is late if it took half of its time.
     pub(super) fn record_success(&self, route: impl FnOnce() -> u64, started_at: Instant, deadline: Instant) {
         let now = Instant::now();
-        let is_late = now.saturating_duration_since(started_at) >= overdue_age(deadline.saturating_duration_since(started_at));
+        let late_latency = overdue_age(deadline.saturating_duration_since(started_at));
+        let is_late = now.saturating_duration_since(started_at) >= late_latency;
+        let pause_allowance = || (self.recent_thread_pause() * PAUSES_PER_REQUEST).min(late_latency * 2 / 5);
         let is_processor_bound = is_late && self.is_thread_busy();
         self.with_read_throttle(|throttle| {
             if is_late {
@@ -86,13 +91,13 @@ impl ClientConnection {
             if is_processor_bound {
                 throttle.start(now);
             }
-            throttle.record_success(route, started_at, now);
+            throttle.record_success(route, pause_allowance, started_at, now);
         });
     }
 
     /// Records a rejection, and returns whether there was another one recently.
     pub(super) fn record_rejection(&self, now: Instant) -> bool {
-        self.with_read_throttle(|throttle| throttle.record_rejection(now));
+        self.with_read_throttle(|throttle| throttle.record_queue_rejection(now));
         self.intake().last_rejection_at.replace(now).is_some_and(|previous| now < previous + REJECTION_INTERVAL_MIN)
     }
 }

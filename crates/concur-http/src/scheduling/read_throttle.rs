@@ -2,8 +2,8 @@
 //!
 //! Rejecting a request costs about half as much as serving it, so a thread that reads several times its capacity serves almost nothing.
 //! Once it has fallen behind, it reads busy connections only as fast as their requests succeed: a request costs one credit, and a success
-//! earns slightly more, or slightly less if it was slow. The rate therefore rises until requests queue inside the node, or a fifth of them are
-//! rejected. The rest stays in the sockets at no cost.
+//! earns up to two, or slightly less than one if it was slow. The rate therefore rises until requests queue inside the node, or its queues reject a
+//! fifth of them. The rest stays in the sockets at no cost.
 //!
 //! The connection that has delivered the fewest requests since it fell behind is read first (least attained service). Its requests are
 //! the most recent, and a connection with few requests never waits.
@@ -24,9 +24,13 @@ const PROBE_TIME: Duration = Duration::from_millis(500);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const REQUEST_COST: i64 = 4;
-const SUCCESS_CREDIT: i64 = 5;
+/// It must outweigh the overdue requests that a backlog contains, or the rate would decay although the node has room.
+const SUCCESS_CREDIT: i64 = 8;
+/// The credit within [`FULL_QUEUE_MEMORY`] of a rejection by a queue.
+const FULL_QUEUE_SUCCESS_CREDIT: i64 = 5;
+const FULL_QUEUE_MEMORY: Duration = Duration::from_millis(250);
 const SLOW_SUCCESS_CREDIT: i64 = 3;
-/// A success is slow if it took this much longer than the fastest one on its route.
+/// A success is slow if it took this much longer than the fastest one on its route, apart from the thread's pauses.
 const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(100);
 const CREDIT_MAX: i64 = 256 * REQUEST_COST;
 /// A connection may deliver this many requests before it has to wait.
@@ -44,6 +48,7 @@ pub(super) struct ReadThrottle<W> {
     episode: Option<Episode>,
     probe_ends_at: Option<Instant>,
     last_rejection_at: Option<Instant>,
+    last_queue_rejection_at: Option<Instant>,
     credit: i64,
     /// The lowest latency of each route in this episode.
     base_latencies: BTreeMap<u64, Duration>,
@@ -61,7 +66,15 @@ struct Episode {
 impl<W> Default for ReadThrottle<W> {
     fn default() -> Self {
         let (base_latencies, waiting) = (BTreeMap::new(), BTreeMap::new());
-        Self { episode: None, probe_ends_at: None, last_rejection_at: None, credit: 0, base_latencies, waiting }
+        Self {
+            episode: None,
+            probe_ends_at: None,
+            last_rejection_at: None,
+            last_queue_rejection_at: None,
+            credit: 0,
+            base_latencies,
+            waiting,
+        }
     }
 }
 
@@ -86,17 +99,36 @@ impl<W> ReadThrottle<W> {
     }
 
     /// Requests from before the episode earn nothing. The node's queues therefore drain, and the base latencies can be measured.
-    pub(super) fn record_success(&mut self, route: impl FnOnce() -> u64, started_at: Instant, now: Instant) {
+    pub(super) fn record_success(
+        &mut self,
+        route: impl FnOnce() -> u64,
+        pause_allowance: impl FnOnce() -> Duration,
+        started_at: Instant,
+        now: Instant,
+    ) {
         if self.episode.is_some_and(|episode| started_at >= episode.started_at) {
             let latency = now.saturating_duration_since(started_at);
             let base_latency = self.base_latencies.entry(route()).and_modify(|base| *base = latency.min(*base)).or_insert(latency);
-            let credit = if latency > *base_latency + EXCESS_LATENCY_MAX { SLOW_SUCCESS_CREDIT } else { SUCCESS_CREDIT };
+            let is_slow = latency > *base_latency + EXCESS_LATENCY_MAX + pause_allowance();
+            let credit = if is_slow {
+                SLOW_SUCCESS_CREDIT
+            } else if self.last_queue_rejection_at.is_some_and(|at| now < at + FULL_QUEUE_MEMORY) {
+                FULL_QUEUE_SUCCESS_CREDIT
+            } else {
+                SUCCESS_CREDIT
+            };
             self.credit = (self.credit + credit).min(CREDIT_MAX);
         }
     }
 
     pub(super) fn record_rejection(&mut self, now: Instant) {
         self.last_rejection_at = Some(now);
+    }
+
+    /// Records that the node had no room for a request. Unlike an overdue request, that shows that too many are read.
+    pub(super) fn record_queue_rejection(&mut self, now: Instant) {
+        self.last_queue_rejection_at = Some(now);
+        self.record_rejection(now);
     }
 
     /// Returns how many bytes a connection may read now. If that is zero, it is queued with `waker` until it is [removed](Self::remove).
@@ -167,7 +199,7 @@ mod tests {
         let mut throttle = throttled_since(now);
         assert_eq!([(500, 1), (20, 2), (90, 3)].map(|rank| ask(&mut throttle, rank, now)), [0; 3]);
         assert_eq!(throttle.next_reader(), None);
-        throttle.record_success(|| 0, now, now);
+        throttle.record_success(|| 0, Duration::default, now, now);
         assert_eq!((throttle.next_reader(), throttle.next_reader()), (Some(2), None));
         assert_eq!(ask(&mut throttle, (90, 3), now), 0);
         assert!(ask(&mut throttle, (20, 2), now) > 0);
@@ -184,22 +216,35 @@ mod tests {
                 (0..request_count).for_each(|_| throttle.record_request(Duration::ZERO, || now));
                 read_count += request_count;
             }
-            (0..read_count.min(capacity)).for_each(|_| throttle.record_success(|| 0, now, now));
+            (capacity..read_count).for_each(|_| throttle.record_queue_rejection(now));
+            (0..read_count.min(capacity)).for_each(|_| throttle.record_success(|| 0, Duration::default, now, now));
             assert!(round < 20 || (capacity..capacity * 4 / 3).contains(&read_count), "{read_count} requests in round {round}");
         }
+    }
+
+    #[test]
+    fn rate_rises_although_a_third_of_the_requests_are_overdue() {
+        let now = Instant::now();
+        let mut throttle = throttled_since(now);
+        (0..30).for_each(|_| throttle.record_request(Duration::ZERO, || now));
+        (0..10).for_each(|_| throttle.record_rejection(now));
+        (0..20).for_each(|_| throttle.record_success(|| 0, Duration::default, now, now));
+        assert!(ask(&mut throttle, (BUSY, 1), now) > SLICE_BYTES_MIN);
     }
 
     #[test]
     fn success_is_slow_only_compared_with_its_own_route() {
         let start = Instant::now() + Duration::from_secs(1);
         let mut throttle = throttled_since(start);
-        throttle.record_success(|| 0, start - Duration::from_millis(1), start);
+        throttle.record_success(|| 0, Duration::default, start - Duration::from_millis(1), start);
         assert_eq!(throttle.credit, 0);
         let credits = [(0, 1), (1, 300), (0, 101), (0, 102), (1, 400), (1, 401)].map(|(route, latency_ms)| {
-            throttle.record_success(|| route, start, start + Duration::from_millis(latency_ms));
+            throttle.record_success(|| route, Duration::default, start, start + Duration::from_millis(latency_ms));
             std::mem::take(&mut throttle.credit) > REQUEST_COST
         });
         assert_eq!(credits, [true, true, true, false, true, false]);
+        throttle.record_success(|| 0, || Duration::from_millis(200), start, start + Duration::from_millis(300));
+        assert_eq!(throttle.credit, SUCCESS_CREDIT, "reading less does not shorten pauses");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 tokio::task_local! {
     static CURRENT_TASK: TaskContext;
@@ -91,6 +91,10 @@ impl ClientConnection {
         lock(&self.scheduler.state).utilization.is_busy()
     }
 
+    pub(super) fn recent_thread_pause(&self) -> Duration {
+        lock(&self.scheduler.state).utilization.recent_pause()
+    }
+
     pub(super) fn is_thread_contended(&self) -> bool {
         lock(&self.scheduler.state).is_counting_turns
     }
@@ -159,7 +163,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[tokio::test]
     async fn other_tasks_overtake_waiting_connections_which_then_run_in_order() {

@@ -13,6 +13,7 @@ pub(super) struct Utilization {
     /// The longest poll does not count: it was probably preempted.
     longest_poll: Duration,
     is_busy: bool,
+    previous_longest_poll: Duration,
 }
 
 impl Utilization {
@@ -21,8 +22,13 @@ impl Utilization {
         let window = now.saturating_duration_since(*self.window_started_at.get_or_insert(now));
         if window >= WINDOW {
             let is_busy = self.polled_time - self.longest_poll >= window / BUSY_DIVISOR;
-            *self = Self { window_started_at: Some(now), is_busy, ..Self::default() };
+            *self = Self { window_started_at: Some(now), is_busy, previous_longest_poll: self.longest_poll, ..Self::default() };
         }
+    }
+
+    /// The longest recent poll. Polls do little work, so it shows how long the thread is paused.
+    pub(super) fn recent_pause(&self) -> Duration {
+        self.longest_poll.max(self.previous_longest_poll)
     }
 
     /// Whether the connections took a large part of the last window.
