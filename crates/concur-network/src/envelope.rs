@@ -169,6 +169,11 @@ pub enum Body {
         /// Whether it rejects commands that need space.
         is_full: bool,
     },
+    /// The sender is short of processor time. It precedes the [`Body::Speed`] that the pauses have affected.
+    ProcessPause {
+        /// The length of its recurring pauses.
+        pause_ms: u32,
+    },
 }
 
 /// How fast a voter's disk and links are.
@@ -347,6 +352,7 @@ impl Body {
             | Self::LeaderReport { .. }
             | Self::DistanceProbe { .. }
             | Self::DistanceEcho { .. }
+            | Self::ProcessPause { .. }
             | Self::Term { .. } => false,
         }
     }
@@ -380,6 +386,7 @@ impl Body {
             | Self::LeaderQuery {}
             | Self::NotAMember {}
             | Self::LeaderReport { .. }
+            | Self::ProcessPause { .. }
             | Self::Term { .. } => 64,
         }
     }
@@ -442,6 +449,7 @@ wire_enum!(Body {
     25 => DistanceProbe { sent_at },
     26 => DistanceEcho { sent_at, is_upstream },
     27 => DiskSpace { is_full },
+    28 => ProcessPause { pause_ms },
 });
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! Urgent envelopes go first. Data comes next, and snapshot chunks last, with a minimum share. Large envelopes are sent in fragments, so an
 //! urgent envelope waits for at most one fragment. Envelopes of one class keep their order.
+//!
+//! A wait counts only while the link refuses bytes. Envelopes also wait for a paused process, and sending less would not help against that.
 
 use crate::Envelope;
 use bytes::Bytes;
@@ -66,12 +68,15 @@ pub struct SendQueue {
     data_credit_bytes: usize,
     peak_delay: Duration,
     last_sent_at: Time,
+    /// The total time for which the link refused bytes before `blocked_since`.
+    past_blocked_time: Duration,
+    blocked_since: Option<Time>,
 }
 
 #[derive(Debug, Default)]
 struct ClassQueue {
-    /// The unsent bytes of each envelope, and when it was queued.
-    envelopes: VecDeque<(Bytes, Time)>,
+    /// The unsent bytes of each envelope, and the link's blocked time when it was queued.
+    envelopes: VecDeque<(Bytes, Duration)>,
     bytes: usize,
     is_partly_sent: bool,
 }
@@ -79,12 +84,22 @@ struct ClassQueue {
 impl SendQueue {
     /// Queues an encoded envelope.
     pub fn push(&mut self, is_urgent: bool, envelope: Bytes, now: Time) {
+        let blocked_time = self.blocked_time(now);
         let queue = match is_urgent {
             true => &mut self.urgent,
             false if Envelope::is_snapshot_chunk(&envelope) => &mut self.snapshot,
             false => &mut self.data,
         };
-        queue.push(envelope, now);
+        queue.push(envelope, blocked_time);
+    }
+
+    /// Records whether the link refuses further bytes. The clock is read only if that has changed.
+    pub fn set_blocked(&mut self, is_blocked: bool, now: impl FnOnce() -> Time) {
+        if is_blocked {
+            self.blocked_since.get_or_insert_with(now);
+        } else if let Some(since) = self.blocked_since.take() {
+            self.past_blocked_time += now().since(since);
+        }
     }
 
     /// Takes the next bytes to send. An envelope above `fragment_bytes` is split, unless it is urgent.
@@ -97,7 +112,7 @@ impl SendQueue {
             self.data_credit_bytes = fragment.bytes.len() * DATA_PER_SNAPSHOT_BYTE;
             fragment
         } else {
-            self.peak_delay = self.peak_delay.max(self.data.delay(now));
+            self.peak_delay = self.peak_delay.max(self.data.delay(self.blocked_time(now)));
             let fragment = self.data.pop(MessageClass::Data, fragment_bytes)?;
             self.data_credit_bytes = self.data_credit_bytes.saturating_sub(fragment.bytes.len());
             fragment
@@ -112,8 +127,8 @@ impl SendQueue {
         if now.since(self.last_sent_at) >= STALL_TIMEOUT {
             return LinkLoad::default();
         }
-        let data_delay = self.data.delay(now);
-        LinkLoad { peak_delay: peak_delay.max(data_delay), data_delay, snapshot_delay: self.snapshot.delay(now) }
+        let [data_delay, snapshot_delay] = [&self.data, &self.snapshot].map(|queue| queue.delay(self.blocked_time(now)));
+        LinkLoad { peak_delay: peak_delay.max(data_delay), data_delay, snapshot_delay }
     }
 
     /// The number of envelopes that are not fully sent.
@@ -130,12 +145,16 @@ impl SendQueue {
     pub fn bytes(&self) -> usize {
         self.urgent.bytes + self.data.bytes + self.snapshot.bytes
     }
+
+    fn blocked_time(&self, now: Time) -> Duration {
+        self.past_blocked_time + self.blocked_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
 }
 
 impl ClassQueue {
-    fn push(&mut self, envelope: Bytes, now: Time) {
+    fn push(&mut self, envelope: Bytes, blocked_time: Duration) {
         self.bytes += envelope.len();
-        self.envelopes.push_back((envelope, now));
+        self.envelopes.push_back((envelope, blocked_time));
         let oldest = usize::from(self.is_partly_sent);
         let bytes_through_oldest = |queue: &Self| queue.envelopes.iter().take(oldest + 1).map(|(bytes, _)| bytes.len()).sum::<usize>();
         while self.envelopes.len() > ENVELOPES_MAX || self.bytes - bytes_through_oldest(self) > QUEUED_BYTES_MAX {
@@ -151,8 +170,8 @@ impl ClassQueue {
         Some(Fragment { class, is_first: !std::mem::replace(&mut self.is_partly_sent, !is_last), is_last, bytes })
     }
 
-    fn delay(&self, now: Time) -> Duration {
-        self.envelopes.front().map_or(Duration::ZERO, |(_, queued_at)| now.since(*queued_at))
+    fn delay(&self, blocked_time: Duration) -> Duration {
+        self.envelopes.front().map_or(Duration::ZERO, |(_, blocked_before)| blocked_time.saturating_sub(*blocked_before))
     }
 }
 
@@ -207,8 +226,21 @@ mod tests {
     }
 
     #[test]
+    fn wait_counts_only_while_the_link_refuses_bytes() {
+        let (mut queue, at) = (SendQueue::default(), Time::from_millis);
+        queue.push(false, data(15), at(0));
+        queue.pop(10, at(300));
+        assert_eq!(queue.sample_load(at(300)), LinkLoad::default());
+        queue.set_blocked(true, || at(300));
+        queue.set_blocked(false, || at(320));
+        queue.pop(10, at(600));
+        assert_eq!(queue.sample_load(at(600)).peak_delay, Duration::from_millis(20));
+    }
+
+    #[test]
     fn slow_link_reports_its_delay_and_stalled_link_does_not() {
         let (mut queue, at, millis) = (SendQueue::default(), Time::from_millis, Duration::from_millis);
+        queue.set_blocked(true, || at(0));
         queue.push(false, data(15), at(0));
         queue.push(false, data(15), at(250));
         queue.pop(10, at(100));

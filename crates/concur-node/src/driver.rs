@@ -23,6 +23,7 @@ mod local_replica;
 mod log_writer;
 mod member_ids;
 mod notices;
+mod pause_meter;
 mod proxy;
 mod replica_group;
 mod reports;

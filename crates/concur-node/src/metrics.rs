@@ -97,7 +97,7 @@ impl NodeMetrics {
         let (committed_total, applied_total) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
         let (sent_messages, sent_bytes) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
         let (acknowledged, rejected) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
-        let queue_delay = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        let (queue_delay, congestion_window) = (Family::<Labels, Gauge<f64, AtomicU64>>::default(), GaugeFamily::default());
         let mut gauges: BTreeMap<&str, GaugeFamily> = BTreeMap::new();
         let mut epoch_totals = self.epoch_totals.lock().unwrap_or_else(PoisonError::into_inner);
         for group in groups {
@@ -111,11 +111,14 @@ impl NodeMetrics {
             sent_messages.get_or_create(&labels).inc_by(group.sent_messages);
             sent_bytes.get_or_create(&labels).inc_by(group.sent_bytes);
             queue_delay.get_or_create(&labels).set(group.queue_delay.as_secs_f64());
+            congestion_window.get_or_create(&labels).set(group.congestion_window_bytes.unwrap_or(0) as u64);
             acknowledged.get_or_create(&labels).inc_by(group.acknowledged_commands);
             for (&cause, &count) in &group.rejected_commands {
                 rejected.get_or_create(&[&labels[..], &[("cause", cause.into())]].concat()).inc_by(count);
             }
-            for (member, cause) in group.members.iter().flat_map(|member| ["disk", "link"].map(|cause| (member.name().to_owned(), cause))) {
+            for (member, cause) in
+                group.members.iter().flat_map(|member| ["disk", "link", "processor"].map(|cause| (member.name().to_owned(), cause)))
+            {
                 let is_slow = group.slow_members.contains(&(member.clone(), cause));
                 slow_member.get_or_create(&[&labels[..], &[("member", member), ("cause", cause.into())]].concat()).set(u64::from(is_slow));
             }
@@ -131,9 +134,10 @@ impl NodeMetrics {
         registry.register("sent_messages", "Total number of messages sent to other members", sent_messages);
         registry.register("sent_bytes", "Total size of the messages sent to other members", sent_bytes);
         registry.register("queue_delay_seconds", "Time that the oldest queued command has waited for a batch", queue_delay);
+        registry.register("congestion_window_bytes", "Limit on the size of uncommitted writes, or 0 if there is none", congestion_window);
         registry.register("acknowledged_commands", "Total number of commands whose clients got a successful reply", acknowledged);
         registry.register("rejected_commands", "Total number of commands rejected under overload", rejected);
-        registry.register("slow_member", "Whether a voter's disk or link is much slower than the others'", slow_member);
+        registry.register("slow_member", "Whether a voter's disk, link or processor is much slower than the others'", slow_member);
         gauges.into_iter().for_each(|(name, family)| registry.register(name, format!("The state machine's current {name}"), family));
         registry
     }

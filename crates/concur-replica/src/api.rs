@@ -638,6 +638,8 @@ pub enum SlowResource {
     Disk,
     /// Its links have a low rate or a high latency.
     Link,
+    /// Its process is often paused, for example by a CPU quota.
+    Processor,
 }
 
 impl SlowResource {
@@ -646,6 +648,7 @@ impl SlowResource {
         match self {
             Self::Disk => "disk",
             Self::Link => "link",
+            Self::Processor => "processor",
         }
     }
 }
@@ -657,6 +660,8 @@ pub struct LoadStatus {
     pub queue_delay: Duration,
     /// How long batches have been in flight without any of them being applied.
     pub stalled_for: Duration,
+    /// The bytes that may be in flight, while a saturated link or disk limits them.
+    pub congestion_window_bytes: Option<usize>,
     /// The total number of commands rejected because the queueing delay exceeded its target.
     pub rejected_by_delay: u64,
     /// The total number of commands rejected because they would have waited beyond their deadline.

@@ -55,16 +55,22 @@ impl Congestion {
         self.backlogged_peers = members.iter().filter(|&peer| link_to(peer).data_delay >= SATURATION_DELAY).collect();
         self.snapshot_peers = members.iter().filter(|&peer| link_to(peer).snapshot_delay >= SATURATION_DELAY).collect();
         self.quorum_delay = quorum_delay(delay_to, cx);
-        if !load.is_disk_saturated && members.iter().all(|peer| delay_to(peer).is_zero()) {
+        // The time of a sync includes the pauses of the log's thread.
+        let is_disk_saturated = load.is_disk_saturated && load.sync_latency >= cx.pause_allowance();
+        if !is_disk_saturated && members.iter().all(|peer| delay_to(peer).is_zero()) {
             return;
         }
-        self.saturated_at = Some(cx.now);
+        // A full socket also stays full while the process at either end is paused.
+        let is_saturated = is_disk_saturated || members.iter().any(|peer| delay_to(peer) >= SATURATION_DELAY + cx.process_pause * 2);
+        if is_saturated {
+            self.saturated_at = Some(cx.now);
+        }
         self.group_delay.record(self.quorum_delay, cx);
         for peer in members.iter() {
             self.links.entry(peer).or_default().outbound_delay.record(delay_to(peer), cx);
             if cx.handles_gray_failures() {
                 let (receiver_delay_ms, quorum_delay_ms) = (to_millis(delay_to(peer)), to_millis(self.quorum_delay));
-                cx.send_body(ReplicaSet::one(peer), true, Body::Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated: true }, out);
+                cx.send_body(ReplicaSet::one(peer), true, Body::Congestion { receiver_delay_ms, quorum_delay_ms, is_saturated }, out);
             }
         }
     }

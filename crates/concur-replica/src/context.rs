@@ -14,6 +14,9 @@ pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
 /// The first feature level with messages about congestion, the members' speed, and relays.
 const GRAY_FAILURE_LEVEL: u32 = 4;
 
+/// A commit passes through about this many steps, each of which may wait for a paused process.
+const PAUSES_PER_COMMIT: u32 = 4;
+
 /// The state that every component reads.
 pub(crate) struct Context {
     pub(crate) settings: Settings,
@@ -25,6 +28,8 @@ pub(crate) struct Context {
     pub(crate) rng: Rng,
     /// The queueing delays of saturated links.
     pub(crate) link_delays: LinkDelays,
+    /// The length of this process's recurring pauses. Every delay that it measures includes some of them.
+    pub(crate) process_pause: Duration,
     /// The members to which the driver has no connection.
     pub(crate) disconnected_members: ReplicaSet,
     /// A member of a later epoch has reported that this replica was removed, and it lags too far to apply that entry.
@@ -106,6 +111,11 @@ impl Context {
         let next_epoch = Epoch(self.epoch().0 + 1);
         Configuration::from_bytes(&reconfig.body)
             .is_ok_and(|configuration| self.settings.is_valid_configuration(&configuration, next_epoch))
+    }
+
+    /// The part of a commit's latency that pauses explain.
+    pub(crate) fn pause_allowance(&self) -> Duration {
+        self.process_pause * PAUSES_PER_COMMIT
     }
 
     /// The minimum interval between retries while the protocol knows no leader.

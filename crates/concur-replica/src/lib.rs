@@ -30,7 +30,7 @@
 //! | `peers` | tracks the other members' liveness and progress |
 //! | `congestion` | tracks the queueing delays of the members' links |
 //! | `full_disks` | tracks which members have run out of disk space |
-//! | `slow_members` | finds the voters whose disk or links are much slower than the others' |
+//! | `slow_members` | finds the voters whose disk, links or processor are much slower than the others' |
 //! | `relay` | reaches the leader through another voter |
 //! | `residency` | keeps keys and values inside the group's allowed regions |
 //! | `membership` | proposes membership changes and leadership transfers, and derives the term |

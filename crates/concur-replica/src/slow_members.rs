@@ -1,4 +1,4 @@
-//! `SlowMembers` finds the voters whose disk or links are much slower than the others'.
+//! `SlowMembers` finds the voters whose disk, links or processor are much slower than the others'.
 //!
 //! Slow writes do not show which member is at fault, and a follower's links carry too little to show their rate. So a voter whose writes are
 //! slow starts a *round*: every voter sends a probe to all others, times it until a majority has acknowledged it, and broadcasts that time
@@ -6,6 +6,9 @@
 //!
 //! A verdict has hysteresis: it takes three bad rounds, and as many good ones clear it. If all members are equally slow or overloaded, none
 //! is flagged. Neither is a member that is only far away: its links are compared with those in other regions only if they have degraded.
+//!
+//! A paused process measures slow syncs and probes. A voter therefore also reports its pauses, and a time that they explain is attributed to
+//! its processor.
 
 use crate::api::{Output, SlowResource};
 use crate::congestion::Congestion;
@@ -20,6 +23,10 @@ use std::time::Duration;
 const SLOWDOWN_FACTOR: u32 = 4;
 const SYNC_MARGIN_MS: u32 = 50;
 const PROBE_MARGIN_MS: u32 = 100;
+/// A sync or a probe may span this many pauses.
+const PAUSES_PER_MEASUREMENT: u32 = 8;
+/// The first feature level with [`Body::ProcessPause`].
+const PAUSE_REPORT_LEVEL: u32 = 5;
 /// The number of bad rounds that flag a member, and of good rounds that clear it.
 const STRIKES_MAX: u32 = 3;
 /// The size of a probe. It takes 100 ms at 20 Mbit/s.
@@ -44,6 +51,8 @@ const SPEED_TTL: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub(crate) struct SlowMembers {
     by_voter: BTreeMap<ReplicaId, Verdict>,
+    /// The pause that belongs to each voter's next report.
+    announced_pauses_ms: BTreeMap<ReplicaId, u32>,
     sync_latency: Duration,
     /// The lowest commit latency of this replica's batches: in the current period, in the last period that had any, and ever.
     period_latency: Option<Duration>,
@@ -59,6 +68,7 @@ pub(crate) struct SlowMembers {
 #[derive(Debug)]
 struct Verdict {
     speed: MemberSpeed,
+    pause_ms: u32,
     reported_at: Time,
     strikes: u32,
     slow_resource: Option<SlowResource>,
@@ -131,7 +141,7 @@ impl SlowMembers {
         // The first report of a round may have had nothing current to be compared with, so each is compared again.
         let is_changing = |(&id, verdict): (&ReplicaId, &Verdict)| match verdict.slow_resource {
             Some(_) => verdict.strikes < STRIKES_MAX,
-            None => verdict.strikes > 0 || self.find_slow_resource(id, verdict.speed, cx).is_some(),
+            None => verdict.strikes > 0 || self.find_slow_resource(id, verdict.speed, verdict.pause_ms, cx).is_some(),
         };
         let interval = match () {
             () if self.by_voter.iter().any(is_changing) || (is_slow && has_worsened) => ROUND_INTERVAL_MIN,
@@ -177,8 +187,19 @@ impl SlowMembers {
         let has_slowed_down = self.best_latency.is_some_and(|best_latency| self.recent_latency >= best_latency * SLOWDOWN_FACTOR);
         let is_degraded = has_slowed_down || !congestion.quorum_delay().is_zero();
         let speed = MemberSpeed { sync_ms: to_millis(self.sync_latency), probe_ms: to_millis(probe_time), is_degraded };
+        let pause_ms = to_millis(cx.process_pause);
+        if pause_ms > 0 && cx.settings.configuration.level >= PAUSE_REPORT_LEVEL {
+            cx.send_body(cx.other_members(), true, Body::ProcessPause { pause_ms }, out);
+            self.handle_pause(cx.me(), pause_ms, cx);
+        }
         cx.send_body(cx.other_members(), true, Body::Speed(speed), out);
         self.handle_speed(cx.me(), speed, cx);
+    }
+
+    pub(crate) fn handle_pause(&mut self, from: ReplicaId, pause_ms: u32, cx: &Context) {
+        if cx.settings.config.voters().contains(from) {
+            self.announced_pauses_ms.insert(from, pause_ms);
+        }
     }
 
     /// Compares a voter's speed with the other voters' last reports.
@@ -186,9 +207,11 @@ impl SlowMembers {
         if !cx.settings.config.voters().contains(from) {
             return;
         }
-        let slow_resource = self.find_slow_resource(from, speed, cx);
-        let verdict = self.by_voter.entry(from).or_insert(Verdict { speed, reported_at: cx.now, strikes: 0, slow_resource: None });
-        (verdict.speed, verdict.reported_at) = (speed, cx.now);
+        let pause_ms = self.announced_pauses_ms.remove(&from).unwrap_or(0);
+        let slow_resource = self.find_slow_resource(from, speed, pause_ms, cx);
+        let verdict =
+            self.by_voter.entry(from).or_insert(Verdict { speed, pause_ms, reported_at: cx.now, strikes: 0, slow_resource: None });
+        (verdict.speed, verdict.pause_ms, verdict.reported_at) = (speed, pause_ms, cx.now);
         verdict.strikes = if slow_resource.is_some() { (verdict.strikes + 1).min(STRIKES_MAX) } else { verdict.strikes.saturating_sub(1) };
         if verdict.strikes == 0 || verdict.strikes == STRIKES_MAX {
             verdict.slow_resource = slow_resource;
@@ -226,14 +249,21 @@ impl SlowMembers {
         self.recent_latency.max(self.sync_latency).max(SLOW_LATENCY / 2)
     }
 
-    fn find_slow_resource(&self, id: ReplicaId, speed: MemberSpeed, cx: &Context) -> Option<SlowResource> {
+    fn find_slow_resource(&self, id: ReplicaId, speed: MemberSpeed, pause_ms: u32, cx: &Context) -> Option<SlowResource> {
         let region_of = |id: ReplicaId| cx.settings.configuration.member(id).map(|member| &member.region);
         let others = self.by_voter.iter().filter(|(other, _)| **other != id);
-        if is_outlier(speed.sync_ms, others.clone().map(|(_, verdict)| verdict.speed.sync_ms), SYNC_MARGIN_MS) {
-            return Some(SlowResource::Disk);
+        let comparable = others.clone().filter(|(other, _)| speed.is_degraded || region_of(**other) == region_of(id));
+        let (resource, time_ms) = if is_outlier(speed.sync_ms, others.clone().map(|(_, verdict)| verdict.speed.sync_ms), SYNC_MARGIN_MS) {
+            (SlowResource::Disk, speed.sync_ms)
+        } else if is_outlier(speed.probe_ms, comparable.map(|(_, verdict)| verdict.speed.probe_ms), PROBE_MARGIN_MS) {
+            (SlowResource::Link, speed.probe_ms)
+        } else {
+            return None;
+        };
+        if time_ms > pause_ms.saturating_mul(PAUSES_PER_MEASUREMENT) {
+            return Some(resource);
         }
-        let comparable = others.filter(|(other, _)| speed.is_degraded || region_of(**other) == region_of(id));
-        is_outlier(speed.probe_ms, comparable.map(|(_, verdict)| verdict.speed.probe_ms), PROBE_MARGIN_MS).then_some(SlowResource::Link)
+        is_outlier(pause_ms, others.map(|(_, verdict)| verdict.pause_ms), 0).then_some(SlowResource::Processor)
     }
 }
 

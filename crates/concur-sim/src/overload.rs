@@ -1,4 +1,4 @@
-//! Runs with floods, slow links, slow disks and a follower that is cut off from its leader.
+//! Runs with floods, slow links, slow disks, CPU quotas and a follower that is cut off from its leader.
 //!
 //! An [`OverloadSchedule`] adds limited resources and open-loop clients to an ordinary [`Schedule`](crate::Schedule), with the timeouts
 //! and limits of a real node. All safety checkers of an ordinary run apply. Every run has the same phases:
@@ -6,7 +6,7 @@
 //! | time | phase |
 //! | --- | --- |
 //! | 3 s | a lease is granted, and is renewed from then on. A few *planned writes* measure the cost of a write without overload |
-//! | 6 s | the *disturbance*: a [`Flood`], a [`Degradation`], or both |
+//! | 6 s | the *disturbance*: any of a [`Flood`], a [`ClosedLoop`] and a [`Degradation`] |
 //! | afterwards | recovery: the run continues until every member has served at normal latency for two seconds |
 //!
 //! Each member has a *quiet client*, which writes and reads five times per second. [`Measurements`] lists the limits that a run must meet.
@@ -33,4 +33,4 @@ pub(crate) mod schedule;
 pub use measurements::Measurements;
 pub use report::{report, report_seed};
 pub use run::run;
-pub use schedule::{Degradation, Flood, OverloadSchedule, Scope};
+pub use schedule::{ClosedLoop, Degradation, Flood, OverloadSchedule, Scope};

@@ -200,6 +200,7 @@ impl World<'_> {
             Event::Heal => self.heal_all_faults(),
             Event::PeriodicCheck => self.run_periodic_checks(),
             Event::PacketSent { node, boot } => self.handle_packet_sent(node, boot),
+            Event::QuotaRefilled { node, boot } => self.handle_quota_refilled(node, boot),
             Event::Overload(event) => self.handle_overload_event(event),
         }
     }

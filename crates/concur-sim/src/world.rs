@@ -7,6 +7,7 @@ pub(crate) mod active_episode;
 pub(crate) mod chase;
 pub(crate) mod client;
 pub(crate) mod clock;
+pub(crate) mod cpu_account;
 pub(crate) mod egress;
 pub(crate) mod engine_state;
 pub(crate) mod events;

@@ -5,6 +5,7 @@ use super::fair_shares::{Demand, FairShares};
 use super::group::{Group, GroupIo, GroupLaunch, GroupNotice, TICK_INTERVAL, next_tick};
 use super::host_link::HostLink;
 use super::notices::Notice;
+use super::pause_meter::PauseMeter;
 use super::reports::{Report, ReportSink};
 use super::scheduler::Scheduler;
 use super::views::{ViewEvent, Views};
@@ -25,6 +26,7 @@ const STEPS_MAX: usize = 64;
 pub(crate) struct Driver {
     groups: Scheduler,
     fair_shares: FairShares,
+    pause_meter: PauseMeter,
     resources: Resources,
     clock: Clock,
     timer: Pin<Box<Sleep>>,
@@ -61,6 +63,7 @@ impl Driver {
         Self {
             groups,
             fair_shares: FairShares::default(),
+            pause_meter: PauseMeter::default(),
             resources,
             clock,
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
@@ -78,16 +81,16 @@ impl Driver {
     async fn run_loop(&mut self) -> Result<(), NodeError> {
         self.perform_effects().await?;
         while !self.is_stopped {
-            self.wait_for_events().await?;
-            self.run_iteration().await?;
+            let woken_at = self.wait_for_events().await?;
+            self.run_iteration(woken_at).await?;
         }
         self.groups.activate_all();
         self.groups.for_each_active(|group| group.close(&mut self.resources.group_io()));
         self.resources.host.close()
     }
 
-    /// Waits for an event, then collects all others that are ready.
-    async fn wait_for_events(&mut self) -> Result<(), NodeError> {
+    /// Waits for an event, then collects all others that are ready. Returns when the wait ended.
+    async fn wait_for_events(&mut self) -> Result<Instant, NodeError> {
         let wake_at = self.clock.instant_of(self.groups.next_timer().map_or(self.next_tick_at, |timer| timer.min(self.next_tick_at)));
         let deadline = self.timer.deadline().into_std();
         if wake_at < deadline || self.timer.is_elapsed() || wake_at > deadline + TICK_INTERVAL {
@@ -102,13 +105,14 @@ impl Driver {
             Poll::Pending
         })
         .await?;
+        let woken_at = Instant::now();
         // The other tasks have already run, and polling the sockets again would only delay a single pending request.
         self.deliver_notices();
         if has_yielded && self.groups.active().map(Group::waiter_count).sum::<usize>() <= 1 {
-            return Ok(());
+            return Ok(woken_at);
         }
         tokio::task::yield_now().await;
-        poll_fn(|cx| Poll::Ready(self.poll_events(cx).map(drop))).await
+        poll_fn(|cx| Poll::Ready(self.poll_events(cx).map(|_| woken_at))).await
     }
 
     /// Polls the host, the groups that were woken, and views. Returns whether there is work.
@@ -125,7 +129,7 @@ impl Driver {
     }
 
     /// Steps the active replicas with all received events until no work is left.
-    async fn run_iteration(&mut self) -> Result<(), NodeError> {
+    async fn run_iteration(&mut self, woken_at: Instant) -> Result<(), NodeError> {
         for _ in 0..STEPS_MAX {
             self.deliver_notices();
             if !self.step_replicas() && !self.resources.host.needs_flush() {
@@ -139,6 +143,7 @@ impl Driver {
         }
         let now = Instant::now();
         let time = self.clock.time_of(now);
+        self.pause_meter.record_iteration(now - woken_at);
         self.groups.activate_due(time);
         self.groups.finish_iteration(|group| {
             group.end_iteration(now, &self.clock, &mut self.resources.group_io());
@@ -157,7 +162,7 @@ impl Driver {
     fn step_replicas(&mut self) -> bool {
         let (now, mut has_effects) = (self.clock.now(), false);
         self.groups.activate_due(now);
-        self.groups.for_each_active(|group| has_effects |= group.step_if_due(now, &self.clock));
+        self.groups.for_each_active(|group| has_effects |= group.step_if_due(now, self.pause_meter.typical_pause(), &self.clock));
         has_effects
     }
 
@@ -172,6 +177,7 @@ impl Driver {
     }
 
     fn tick(&mut self, now: Time) {
+        self.pause_meter.record_tick(now.since(self.next_tick_at));
         self.next_tick_at = next_tick(now);
         let flush_result = self.resources.write_behind.lock().flush();
         if let Err(error) = flush_result {

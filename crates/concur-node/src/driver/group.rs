@@ -36,7 +36,7 @@ pub(crate) trait Group {
     fn handle_view_chunk(&mut self, view: u64, chunk: Option<ViewChunk>);
 
     /// Steps the replica if it has new events or a due timer. Returns whether there are effects to perform.
-    fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool;
+    fn step_if_due(&mut self, now: Time, process_pause: Duration, clock: &Clock) -> bool;
     /// Reports the step's messages.
     fn send_messages(&mut self, io: &mut GroupIo<'_>);
     /// Sends the step's replies, and reports its log records. Returns whether there were replies.

@@ -21,6 +21,7 @@ impl<M: StateMachine> LocalReplica<M> {
         let is_stalled = load.stalled_for >= self.write_stall_timeout();
         GroupStatus {
             queue_delay: load.queue_delay,
+            congestion_window_bytes: load.congestion_window_bytes,
             unchanged_for: self.cached_status.tenure.map(|(_, started_at)| started_at.elapsed()).unwrap_or_default(),
             executes_everywhere: self.executes_everywhere,
             is_thrifty: self.replica.settings().fanout == concur_network::Fanout::Thrifty,

@@ -95,10 +95,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         self.local.enqueue_event(Event::ViewChunkRead(view, chunk));
     }
 
-    fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool {
+    fn step_if_due(&mut self, now: Time, process_pause: Duration, clock: &Clock) -> bool {
         if !self.has_effects && (self.local.has_new_events || self.local.replica.wake_at() <= now) {
             self.output.clear();
             (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
+            self.local.replica.set_process_pause(process_pause);
             self.local.replica.step(clock.now(), clock.wall_clock_ms(), &mut self.output);
             self.has_changed |= self.output.has_state_changed;
             self.check_quorum_space();

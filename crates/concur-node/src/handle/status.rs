@@ -104,6 +104,9 @@ pub struct GroupStatus {
     /// How long the oldest queued command has waited for a batch.
     #[serde(skip)]
     pub queue_delay: Duration,
+    /// The bytes that this member may have in flight, while a saturated link or disk limits them.
+    #[serde(skip)]
+    pub congestion_window_bytes: Option<usize>,
     /// The total number of commands whose clients got a successful reply.
     #[serde(skip)]
     pub acknowledged_commands: u64,
@@ -113,7 +116,7 @@ pub struct GroupStatus {
     /// If this node's proposals have not been committed for several election timeouts: a description of that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_stall: Option<String>,
-    /// The voters whose `disk` or `link` is much slower than the others', by name.
+    /// The voters whose `disk`, `link` or `processor` is much slower than the others', by name.
     #[serde(skip)]
     pub slow_members: Vec<(String, &'static str)>,
     /// Descriptions of conditions that slow the group down without stopping it.

@@ -4,6 +4,7 @@ use crate::api::{ClientId, Priority, RequestId};
 use crate::batch_item::Item;
 use concur_core::{Footprint, Frontier, Time};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The commands that wait for a batch.
 #[derive(Debug, Default)]
@@ -36,6 +37,11 @@ impl QueuedCommand {
         let priority = if request_id.is_some() { Priority::Normal } else { Priority::Maintenance };
         Self { request_id, item, deadline, priority, client: ClientId(0), queued_at: Time(0), footprint: None, required_frontier: None }
     }
+
+    /// The time that it had left when it entered the queue.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.deadline.since(self.queued_at)
+    }
 }
 
 impl CommandQueue {
@@ -50,6 +56,11 @@ impl CommandQueue {
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The commands that are not blocked, from the oldest.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &QueuedCommand> {
+        self.commands.iter()
     }
 
     /// When the next command entered the queue.
@@ -94,6 +105,18 @@ impl CommandQueue {
         }
         self.bytes -= size;
         self.commands.pop_front()
+    }
+
+    /// Removes the oldest commands that `may_reject` selects, until the queue holds at most `bytes_max`.
+    pub(crate) fn trim(&mut self, bytes_max: usize, may_reject: impl Fn(&QueuedCommand) -> bool, mut on_rejected: impl FnMut(RequestId)) {
+        self.commands.retain(|command| {
+            let is_rejected = self.bytes > bytes_max && may_reject(command);
+            if is_rejected {
+                self.bytes -= command.item.size_bytes();
+                command.request_id.into_iter().for_each(&mut on_rejected);
+            }
+            !is_rejected
+        });
     }
 
     /// Removes the commands whose deadline has passed.

@@ -9,6 +9,7 @@
 //! signal by itself: a large value is late on idle links, and without a leader the member whose link is full sees less delay than the others,
 //! who would yield to it. Only a far higher latency shrinks the window without a report. Latency alone never limits an unlimited window:
 //! smaller batches do not help against a busy processor or a disk that is slow for any size.
+//! For the same reason, the latency that the process's pauses explain does not count, and a paused process sends fewer, larger batches.
 //!
 //! Batches are paced over the commit latency. Sent together, they would leave each link and disk idle while they cross the others.
 
@@ -23,6 +24,10 @@ const GROWTH_BYTES: usize = 8 << 10;
 const DECREASE_PERCENT: usize = 80;
 /// The number of batches into which a window is divided.
 const BATCHES_PER_WINDOW: usize = 16;
+/// Small commands are not divided into smaller batches, which would multiply their processor time. Large commands have no such floor: they
+/// gain little from batching, and a slow link needs several batches in flight.
+const BATCH_BYTES_MIN: usize = 16 << 10;
+const SMALL_COMMAND_BYTES_MAX: usize = 1 << 10;
 /// A window is paced over this share of the commit latency, so that pacing itself does not limit the rate.
 const PACING_PERCENT: u32 = 90;
 /// A batch is late if it takes longer than an unloaded one by this much, and twice as long.
@@ -37,7 +42,7 @@ const FAST_GROWTH_DELAY: Duration = Duration::from_secs(1);
 const BASE_LATENCY_MAX: Duration = Duration::from_millis(400);
 /// The window is lifted once nothing has been saturated for this long.
 pub(crate) const HOLD_TIME: Duration = Duration::from_secs(30);
-/// It is lifted after this shorter time if even the smallest window is overdue.
+/// It is lifted after this shorter time if even the smallest window is overdue, or if the process is short of processor time.
 const FUTILE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -49,6 +54,8 @@ pub(super) struct CongestionWindow {
     /// A moving average of the commit latency.
     smoothed_latency: Duration,
     paced_until: Time,
+    /// The part of a commit's latency that the process's pauses explain.
+    pause_allowance: Duration,
 }
 
 #[derive(Debug)]
@@ -77,8 +84,12 @@ impl CongestionWindow {
     }
 
     /// The size of a batch, if the window is limited. A queue that fills one is proposed without waiting for a commit.
-    pub(super) fn batch_bytes(&self, batches_in_flight_max: usize) -> Option<usize> {
-        self.bytes_max().map(|bytes| bytes / batches_in_flight_max.clamp(1, BATCHES_PER_WINDOW))
+    pub(super) fn batch_bytes(&self, batches_in_flight_max: usize, mean_command_bytes: usize) -> Option<usize> {
+        let window_bytes = self.bytes_max()?;
+        let batches_max = self.smoothed_latency.as_millis().checked_div(self.pause_allowance.as_millis()).unwrap_or(u128::MAX);
+        let batch_count = batches_max.min(batches_in_flight_max.min(BATCHES_PER_WINDOW) as u128) as usize;
+        let bytes_min = if mean_command_bytes <= SMALL_COMMAND_BYTES_MAX { BATCH_BYTES_MIN } else { 0 };
+        Some((window_bytes / batch_count.max(1)).max(bytes_min))
     }
 
     /// The earliest time at which a batch may join those in flight.
@@ -88,6 +99,10 @@ impl CongestionWindow {
 
     pub(super) fn record_saturation(&mut self, saturated_at: Option<Time>) {
         self.saturated_at = saturated_at;
+    }
+
+    pub(super) fn set_pause_allowance(&mut self, pause_allowance: Duration) {
+        self.pause_allowance = pause_allowance;
     }
 
     pub(super) fn record_proposal(&mut self, bytes: usize, now: Time) {
@@ -105,14 +120,16 @@ impl CongestionWindow {
             return self.unloaded_latency = Some(sample.min_latency);
         }
         let base_latency = self.base_latency().min(sample.min_latency);
-        let [late_latency, overdue_latency] = [LATE_MARGIN, OVERDUE_MARGIN].map(|margin| latency_threshold(base_latency, margin));
+        let [late_latency, overdue_latency] = [LATE_MARGIN, OVERDUE_MARGIN].map(|margin| self.latency_threshold(base_latency, margin));
         let (is_late, is_overdue) = (latency > late_latency, latency > overdue_latency);
-        let has_spare_capacity = unsaturated_for >= FAST_GROWTH_DELAY && latency < base_latency + FAST_GROWTH_MARGIN.max(base_latency / 2);
+        let has_spare_capacity = unsaturated_for >= FAST_GROWTH_DELAY
+            && latency < base_latency + self.pause_allowance + FAST_GROWTH_MARGIN.max(base_latency / 2);
         let bytes = match &self.limit {
             None if is_late => shrink_to_fit(sample.bytes_in_flight, late_latency, latency),
             None => return,
             Some(limit) if sample.proposed_at < limit.changed_at => return,
             Some(_) if unsaturated_for >= HOLD_TIME => return self.limit = None,
+            Some(_) if !self.pause_allowance.is_zero() && unsaturated_for >= FUTILE_TIME => return self.limit = None,
             Some(limit) if is_overdue && limit.bytes == WINDOW_BYTES_MIN && unsaturated_for >= FUTILE_TIME => return self.limit = None,
             Some(limit) if is_overdue => shrink_to_fit(limit.bytes, overdue_latency, latency),
             Some(limit) if is_late && self.saturated_at >= Some(limit.changed_at) => shrink(limit.bytes),
@@ -127,7 +144,7 @@ impl CongestionWindow {
     /// Limits the window as soon as the oldest batch in flight is late. Until it commits, many more could join it.
     pub(super) fn record_uncommitted(&mut self, proposed_at: Time, bytes_in_flight: usize, now: Time) {
         let base_latency = self.base_latency();
-        let (latency, late_latency) = (now.since(proposed_at), latency_threshold(base_latency, LATE_MARGIN));
+        let (latency, late_latency) = (now.since(proposed_at), self.latency_threshold(base_latency, LATE_MARGIN));
         if self.limit.is_none() && latency > late_latency && self.unsaturated_for(now) < FUTILE_TIME {
             self.limit = Some(Limit { bytes: shrink_to_fit(bytes_in_flight, late_latency, latency), base_latency, changed_at: now });
         }
@@ -141,11 +158,11 @@ impl CongestionWindow {
     fn unsaturated_for(&self, now: Time) -> Duration {
         self.saturated_at.map_or(Duration::MAX, |saturated_at| now.since(saturated_at))
     }
-}
 
-/// The latency that exceeds the base by the margin, and is at least twice as high.
-fn latency_threshold(base_latency: Duration, margin: Duration) -> Duration {
-    base_latency + base_latency.max(margin)
+    /// The latency that, without pauses, exceeds the base by the margin and is at least twice as high.
+    fn latency_threshold(&self, base_latency: Duration, margin: Duration) -> Duration {
+        base_latency + base_latency.max(margin) + self.pause_allowance
+    }
 }
 
 fn shrink(bytes: usize) -> usize {
@@ -227,7 +244,21 @@ mod tests {
         window.record_saturation(Some(at(1200)));
         window.record_uncommitted(at(1000), 1 << 20, at(1208));
         assert_eq!(window.bytes_max(), Some(1 << 18));
-        assert_eq!([1, 4, 64].map(|batches_max| window.batch_bytes(batches_max)), [1 << 18, 1 << 16, 1 << 14].map(Some));
+        assert_eq!([1, 4, 64].map(|batches_max| window.batch_bytes(batches_max, 100)), [1 << 18, 1 << 16, 1 << 14].map(Some));
+    }
+
+    #[test]
+    fn pauses_neither_limit_nor_divide_the_window() {
+        let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
+        let sample = CommitSample { proposed_at: at(0), bytes_in_flight: 1 << 20, min_latency: BASE_LATENCY };
+        window.set_pause_allowance(Duration::from_millis(400));
+        window.record_saturation(Some(at(100)));
+        window.record_commit(sample, 1, at(450));
+        assert_eq!(window.bytes_max(), None);
+        window.record_commit(sample, 1, at(904));
+        assert_eq!([window.bytes_max(), window.batch_bytes(64, 100)], [Some(1 << 19); 2], "the pauses explain only a part of this latency");
+        window.record_commit(CommitSample { proposed_at: at(1000), ..sample }, 1, at(100) + FUTILE_TIME);
+        assert_eq!(window.bytes_max(), None, "nothing is saturated any more");
     }
 
     #[test]
@@ -238,6 +269,7 @@ mod tests {
         window.limit = Some(Limit { bytes: 40_000, base_latency: BASE_LATENCY, changed_at: at(0) });
         window.record_proposal(10_000, at(1000));
         assert_eq!(window.paced_until(), at(1045));
+        assert_eq!([256, 4096].map(|command_bytes| window.batch_bytes(64, command_bytes)), [BATCH_BYTES_MIN, 2500].map(Some));
     }
 
     #[test]

@@ -146,6 +146,11 @@ impl InflightBatches {
         self.batches(lane).map(|(_, batch)| batch.value.size_bytes()).sum()
     }
 
+    /// The number of commands in a lane's in-flight batches.
+    pub(crate) fn command_count(&self, lane: Lane) -> usize {
+        self.batches(lane).map(|(_, batch)| batch.waiting_clients.len()).sum()
+    }
+
     /// Postpones the resubmission of batches that have timed out but may still be waiting on a saturated link.
     pub(crate) fn postpone_timeouts(&mut self, cx: &Context) {
         for batch in self.by_number.values_mut().filter(|batch| batch.retry_at <= cx.now && !batch.is_rejected) {

@@ -16,6 +16,7 @@ mod bundler;
 mod client_usage;
 pub(crate) mod command_queue;
 pub(crate) mod congestion_window;
+mod demand_trend;
 mod forwarding;
 mod inflight;
 mod lane;
@@ -90,6 +91,13 @@ impl Proposer {
             return Some(Refused::Busy);
         }
         let target = cx.settings.queue_delay_target.filter(|_| command.priority == Priority::Normal)?;
+        let (inflight, queue) = (&self.inflight, &mut self.queues[lane as usize]);
+        if self.load_shedder.detect_flood(command, queue, || inflight.command_count(lane), cx.now) {
+            self.load_shedder.trim(queue, target, |request_id| {
+                self.load_status.rejected_by_delay += 1;
+                out.replies.push((request_id, Err(Refused::Busy)));
+            });
+        }
         let time_left = command.deadline.since(cx.now).saturating_sub(self.pacer.min_latency());
         match self.load_shedder.check(command, queue, time_left, target, cx.now)? {
             Overload::Delay => self.load_status.rejected_by_delay += 1,
@@ -152,6 +160,7 @@ impl Proposer {
             out.trace_notes.push(("bundle wait timed out", None));
         }
         replication.push_inputs(self.bundler.take_ready(cx.now).into_iter().map(AnyInput::Submit));
+        self.window.set_pause_allowance(cx.pause_allowance());
         if let Some((_, oldest)) = self.inflight.batches(Lane::Normal).next() {
             self.window.record_uncommitted(oldest.proposed_at, oldest.bytes_in_flight, cx.now);
         }
@@ -182,13 +191,17 @@ impl Proposer {
         }
         let has_room = || self.spare_capacity(lane, cx.now).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
         let is_batch_full = self.window_batch_bytes(lane, cx).is_some_and(|bytes| self.queues[lane as usize].bytes() >= bytes);
-        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, cx.settings.batch_spacing, limit) };
+        // Pauses raise the latency as distance does, but more batches would only use more processor time.
+        let spacing = cx.settings.batch_spacing.max(if lane == Lane::Normal { cx.pause_allowance() } else { Duration::ZERO });
+        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, spacing, limit) };
         at.filter(|_| has_room()).map(|at| if lane == Lane::Normal { at.max(self.window.paced_until()) } else { at })
     }
 
     /// The size of a lane's batches, if the congestion window limits it.
     fn window_batch_bytes(&self, lane: Lane, cx: &Context) -> Option<usize> {
-        self.window.batch_bytes(batches_in_flight_max(&cx.settings)).filter(|_| lane == Lane::Normal)
+        let queue = &self.queues[lane as usize];
+        let mean_command_bytes = queue.bytes() / queue.total_len().max(1);
+        self.window.batch_bytes(batches_in_flight_max(&cx.settings), mean_command_bytes).filter(|_| lane == Lane::Normal)
     }
 
     /// The further commands and bytes that a lane may have in flight; `None` if there is no limit.
@@ -198,8 +211,7 @@ impl Proposer {
         }
         let commands_max = self.commands_in_flight_max.unwrap_or(usize::MAX);
         let bytes_max = self.window.bytes_max().unwrap_or_else(|| self.slow_start.bytes_max(now));
-        let command_count: usize = self.inflight.batches(lane).map(|(_, batch)| batch.waiting_clients.len()).sum();
-        Some((commands_max.saturating_sub(command_count), bytes_max.saturating_sub(self.inflight.bytes(lane))))
+        Some((commands_max.saturating_sub(self.inflight.command_count(lane)), bytes_max.saturating_sub(self.inflight.bytes(lane))))
     }
 
     /// Whether commands wait because of the congestion window. Pacing often leaves it less than full.
@@ -331,7 +343,7 @@ impl Proposer {
         let queue_delay = self.queues.iter().filter_map(CommandQueue::oldest_queued_at).min().map_or(Duration::ZERO, |at| now.since(at));
         let oldest_batch = self.inflight.by_number.values().find(|batch| !batch.value.is_reconfig());
         let stalled_for = oldest_batch.map_or(Duration::ZERO, |batch| now.since(batch.proposed_at.max(self.last_completion_at)));
-        LoadStatus { queue_delay, stalled_for, ..self.load_status }
+        LoadStatus { queue_delay, stalled_for, congestion_window_bytes: self.window.bytes_max(), ..self.load_status }
     }
 
     /// The number of uncommitted batches.

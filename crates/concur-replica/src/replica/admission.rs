@@ -164,6 +164,7 @@ impl<M: StateMachine> Replica<M> {
             Body::SpeedProbeAck { id } => self.slow_members.handle_probe_ack(from, id, &self.congestion, &self.cx, out),
             Body::DistanceProbe { sent_at } => self.feeds.receiver.handle_distance_probe(from, sent_at, &self.cx, out),
             Body::DistanceEcho { sent_at, is_upstream } => self.feeds.receiver.handle_distance_echo(from, sent_at, is_upstream, &self.cx),
+            Body::ProcessPause { pause_ms } => self.slow_members.handle_pause(from, pause_ms, &self.cx),
             Body::Speed(speed) => self.slow_members.handle_speed(from, speed, &self.cx),
             // A barrier's frontier carries its own epoch.
             Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),

@@ -119,6 +119,11 @@ impl<M: StateMachine> Replica<M> {
         self.membership.report_configuration(&self.cx, out);
     }
 
+    /// Sets the length of the process's recurring pauses, so that the replica does not take them for a slow link or disk.
+    pub fn set_process_pause(&mut self, pause: std::time::Duration) {
+        self.cx.process_pause = pause;
+    }
+
     /// The deadline for the next [`Replica::step`], unless an event is offered earlier.
     pub fn wake_at(&self) -> Time {
         if self.cx.lifecycle.is_outdated() {

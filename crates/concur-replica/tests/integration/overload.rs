@@ -2,8 +2,9 @@
 
 use crate::test_cluster::{Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::Strategy;
-use concur_replica::{Refused, Request, RequestId};
+use concur_core::{ReplicaId, Strategy};
+use concur_network::{Body, Envelope, MemberSpeed};
+use concur_replica::{ClientId, CommandOptions, Event, Refused, Request, RequestId, SlowResource};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -27,11 +28,30 @@ fn shedding_cluster(strategy: Strategy) -> TestCluster {
 fn offer_load(cluster: &mut TestCluster, count: usize, seconds: u32, timeout: Duration) -> Vec<RequestId> {
     let mut request_ids = Vec::new();
     for _ in 0..seconds * 100 {
-        let request = || Request::Command { session: None, body: Bytes::from_static(&[1, 1]), timeout };
-        request_ids.extend((0..count).map(|_| cluster.send_request(1, request())));
+        request_ids.extend((0..count).map(|_| cluster.send_request(1, increment(timeout))));
         cluster.run_for(TICK);
     }
     request_ids
+}
+
+/// Lets each client send its next command once it has a reply, for `seconds`. Returns the number of failures.
+fn run_closed_loop(cluster: &mut TestCluster, clients: &mut [Option<RequestId>], seconds: u32, timeout: Duration) -> usize {
+    let mut failure_count = 0;
+    for _ in 0..seconds * 100 {
+        for client in clients.iter_mut() {
+            let reply = client.and_then(|request_id| cluster.replies.remove(&request_id));
+            if client.is_none() || reply.is_some() {
+                failure_count += usize::from(matches!(reply, Some(Err(_))));
+                *client = Some(cluster.send_request(1, increment(timeout)));
+            }
+        }
+        cluster.run_for(TICK);
+    }
+    failure_count
+}
+
+fn increment(timeout: Duration) -> Request {
+    Request::Command { session: None, body: Bytes::from_static(&[1, 1]), timeout }
 }
 
 fn count_replies(cluster: &TestCluster, request_ids: &[RequestId], error: Option<Refused>) -> usize {
@@ -69,10 +89,58 @@ fn nothing_is_rejected_in_a_short_burst_or_after_the_overload() {
 }
 
 #[test]
+fn closed_loop_that_meets_its_deadlines_is_not_rejected() {
+    let mut cluster = shedding_cluster(concur_decision::registry()[0]);
+    assert_eq!(run_closed_loop(&mut cluster, &mut [None; 256], 8, Duration::from_secs(3)), 0);
+    assert!(cluster.replica(1).status().load.queue_delay > Duration::from_secs(1));
+}
+
+#[test]
+fn retries_of_a_closed_loop_do_not_prolong_a_flood() {
+    let (mut cluster, mut clients) = (shedding_cluster(concur_decision::registry()[0]), [None; 64]);
+    offer_load(&mut cluster, 10, 2, Duration::from_secs(1));
+    assert!(run_closed_loop(&mut cluster, &mut clients, 10, LONG_TIMEOUT) > 0);
+    assert_eq!(run_closed_loop(&mut cluster, &mut clients, 3, LONG_TIMEOUT), 0);
+}
+
+#[test]
+fn quiet_client_is_served_at_the_onset_of_a_flood() {
+    let (mut cluster, timeout) = (shedding_cluster(concur_decision::registry()[0]), Duration::from_secs(1));
+    let quiet_ids: Vec<RequestId> = (0..20).map(|number| RequestId(1_000_000 + number)).collect();
+    for &request_id in &quiet_ids {
+        let options = CommandOptions { client: ClientId(1), ..CommandOptions::default() };
+        cluster.offer(1, Event::Command { request_id, request: increment(timeout), options });
+        for _ in 0..50 {
+            cluster.send_request(1, increment(timeout));
+            cluster.run_for(TICK / 5);
+        }
+    }
+    cluster.run_for(timeout);
+    assert!(count_replies(&cluster, &quiet_ids, None) >= 19);
+}
+
+#[test]
+fn paused_member_is_not_reported_as_a_slow_link() {
+    use SlowResource::{Link, Processor};
+    for (pauses_ms, expected) in [([0, 0], Some(Link)), ([0, 20], Some(Link)), ([0, 90], Some(Processor)), ([80, 90], None)] {
+        let mut cluster = shedding_cluster(concur_decision::registry()[0]);
+        let config = cluster.replica(1).settings().config.clone();
+        for (from, probe_ms, pause_ms) in [(0, 5, pauses_ms[0]), (2, 300, pauses_ms[1])].repeat(3) {
+            for body in [Body::ProcessPause { pause_ms }, Body::Speed(MemberSpeed { sync_ms: 1, probe_ms, is_degraded: true })] {
+                let bytes = Envelope { group: config.group, epoch: config.epoch, body }.encode();
+                cluster.offer(1, Event::Message { from: ReplicaId(from), bytes });
+            }
+        }
+        cluster.run_for(TICK);
+        assert_eq!(cluster.replica(1).status().slow_members.first().map(|(_, resource)| *resource), expected, "{pauses_ms:?}");
+    }
+}
+
+#[test]
 fn high_priority_command_overtakes_a_backlog() {
     for &strategy in concur_decision::registry() {
         let mut cluster = shedding_cluster(strategy);
-        offer_load(&mut cluster, 10, 2, LONG_TIMEOUT);
+        offer_load(&mut cluster, 10, 1, LONG_TIMEOUT);
         assert!(cluster.replica(1).status().pending_command_count > 200, "{strategy:?}");
         let request_id = cluster.submit_with_high_priority(1, &[2, 1]);
         cluster.run_for(Duration::from_millis(400));

@@ -66,9 +66,13 @@ impl World<'_> {
             Some(Degradation::SlowSyncs { scope: Scope::Leader, .. } | Degradation::SlowLinks { scope: Scope::Leader, .. })
         );
         let expected_transfers = u64::from(has_slow_leader && self.schedule.strategy.traits.has_leader && self.schedule.replicas > 1);
+        // Whether a quota makes the leader slow depends on its load.
+        let may_transfer = matches!(overload.schedule.degradation, Some(Degradation::CpuQuota { scope: Scope::Leader, .. }));
+        let transfer_count = transfer_count.map(|count| count.saturating_sub(may_transfer.into()));
         let limits = [
             ("election", election_count.is_some_and(|count| count > 0), "no election".to_owned()),
             ("transfer", transfer_count.is_some_and(|count| count != expected_transfers), format!("{expected_transfers} transfers")),
+            ("rejection", overload.measurements.closed_loop_rejection_count > Some(0), "no rejection of a closed loop".to_owned()),
             ("traffic", traffic_percent > Some(TRAFFIC_PERCENT_MAX), format!("traffic of at most {TRAFFIC_PERCENT_MAX}%")),
             (
                 "goodput",

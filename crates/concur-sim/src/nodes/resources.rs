@@ -1,4 +1,4 @@
-//! The limited links and disks of an overload run, and a node's reports about them.
+//! The limited links, disks and processors of an overload run, and a node's reports about them.
 
 use crate::checkers::ledger::Violation;
 use crate::world::World;
@@ -6,7 +6,7 @@ use crate::world::events::Event;
 use crate::world::overload_state::{BULK_BYTES_MIN, transfer_time};
 use concur_core::Health;
 use concur_network::{Body, Envelope};
-use concur_replica::{Event as ReplicaEvent, OutgoingMessage};
+use concur_replica::{Event as ReplicaEvent, OutgoingMessage, Output};
 use std::time::Duration;
 
 impl World<'_> {
@@ -39,6 +39,27 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Charges a step to the machine's CPU quota, if it has one.
+    pub(crate) fn charge_step(&mut self, node: usize, out: &Output) {
+        let limit = self.overload.as_ref().and_then(|overload| overload.cpu_quota(node));
+        let (Some((quota, period)), Some(process)) = (limit, &mut self.nodes[node].process) else { return };
+        if process.cpu.charge(out, quota, period, self.now) {
+            process.egress.pause();
+            let (at, boot) = (process.cpu.paused_until, self.nodes[node].boot_count);
+            self.coverage.insert("paused by the CPU quota");
+            self.schedule_at(at, Event::QuotaRefilled { node, boot });
+        }
+    }
+
+    /// Sends the messages that waited for the paused process.
+    pub(crate) fn handle_quota_refilled(&mut self, node: usize, boot: u64) -> Result<(), Violation> {
+        if let (true, Some(process)) = (self.is_running(node, boot), &mut self.nodes[node].process) {
+            process.egress.resume(self.now);
+            self.start_packet(node);
+        }
+        Ok(())
+    }
+
     /// The duration of a sync of `bytes` that would take `latency` on an unlimited disk.
     pub(crate) fn limit_sync(&mut self, node: usize, bytes: usize, latency: Duration) -> Duration {
         let (Some(overload), Some(process)) = (&mut self.overload, &mut self.nodes[node].process) else { return latency };
@@ -46,7 +67,7 @@ impl World<'_> {
             overload.usage[node].logged_bytes += bytes as u64;
         }
         let transfer_time = transfer_time(bytes, overload.schedule.disk_bytes_per_s);
-        let duration = latency + overload.extra_sync_latency(node) + transfer_time;
+        let duration = latency + overload.extra_sync_latency(node) + transfer_time + process.cpu.paused_until.since(self.now);
         process.resource_monitor.record_sync(duration, transfer_time);
         duration
     }

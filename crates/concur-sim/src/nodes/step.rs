@@ -68,6 +68,7 @@ impl World<'_> {
         process.next_step_at = None;
         assert!(process.last_step_at <= local_time, "the monotonic clock of r{node_index} went backwards");
         process.last_step_at = local_time;
+        let process_pause = process.cpu.recent_pause(self.now);
         // A timer that was set before the clock's rate changed may find no replica due. In that case all replicas step.
         let is_none_due = !process.running_drivers().any(|(_, driver)| driver.is_due(local_time));
         for group in 0..self.groups.len() {
@@ -76,7 +77,9 @@ impl World<'_> {
             };
             let mut out = std::mem::take(&mut self.step_output);
             out.clear();
+            driver.replica.set_process_pause(process_pause);
             driver.step(local_time, wall_ms, &mut out);
+            self.charge_step(node_index, &out);
             self.perform_output(group, node_index, &mut out).map_err(|violation| self.add_group_prefix(group, violation))?;
             self.step_output = out;
         }
@@ -123,7 +126,7 @@ impl World<'_> {
         let step_max = self.schedule.tuning.step_max.as_nanos() as u64;
         let duration = if step_max == 0 { 0 } else { self.rng.below(step_max) };
         if let Some(process) = &mut self.nodes[node_index].process {
-            process.busy_until = self.now + Duration::from_nanos(duration);
+            process.busy_until = (self.now + Duration::from_nanos(duration)).max(process.cpu.paused_until);
             self.schedule_wake(node_index);
         }
         Ok(())

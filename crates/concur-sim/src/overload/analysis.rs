@@ -28,6 +28,12 @@ impl World<'_> {
         measurements.transfer_count = Some(transfer_count);
         measurements.election_count = self.schedule.strategy.traits.has_leader.then(|| new_term_count.saturating_sub(transfer_count));
         measurements.renewal_latency_max = self.requests_for(Purpose::LeaseRenewal).filter_map(OpenLoopRequest::latency).max();
+        if overload.schedule.closed_loop.is_some() {
+            let writes = overload.requests.iter().filter(|request| matches!(request.purpose, Purpose::ClosedLoopWrite { .. }));
+            measurements.closed_loop_write_count = Some(writes.clone().filter_map(OpenLoopRequest::latency).count() as u64);
+            measurements.closed_loop_rejection_count =
+                overload.schedule.flood.is_none().then(|| writes.filter(|request| request.is_rejected).count() as u64);
+        }
         let flood = overload.schedule.flood.filter(|_| overload.schedule.degradation.is_none());
         measurements.traffic_percent = flood.and_then(|flood| self.traffic_percent(&flood));
         let (duration, end) = (overload.schedule.disturbance_duration(), START_TIME + self.schedule.healed);

@@ -1,4 +1,4 @@
-//! The open-loop clients of an overload run: the flood, the planned writes, the quiet clients and the lease holder.
+//! The clients of an overload run: the flood, the closed loop, the planned writes, the quiet clients and the lease holder.
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{HistoryEntry, OpId, ReadQuery};
@@ -24,11 +24,12 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(200);
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl World<'_> {
-    /// Sends an attempt of a planned write or of the flood, to the member whose turn it is.
+    /// Sends an attempt of a planned write, the flood or the closed loop to the member whose turn it is.
     pub(super) fn send_write(&mut self, purpose: Purpose, number: u32) {
         let (overload, members) = (self.overload(), self.serving_machines());
-        let rotates = overload.schedule.flood.is_some_and(|flood| flood.reaches_all_members) && !members.is_empty();
-        let node = if rotates { members[number as usize % members.len()] } else { overload.follower };
+        let rotates =
+            matches!(purpose, Purpose::ClosedLoopWrite { .. }) || overload.schedule.flood.is_some_and(|flood| flood.reaches_all_members);
+        let node = if rotates && !members.is_empty() { members[number as usize % members.len()] } else { overload.follower };
         self.send_open_loop_request(purpose, node);
     }
 
@@ -58,6 +59,9 @@ impl World<'_> {
         let bulk_key = 1 + (index % usize::from(spec.keys - 1)) as u8;
         let (key, value_bytes, timeout) = match (purpose, overload.schedule.flood) {
             (Purpose::FloodWrite { .. }, Some(flood)) => (bulk_key, flood.value_bytes, flood.timeout),
+            (Purpose::ClosedLoopWrite { .. }, _) => {
+                (bulk_key, overload.schedule.closed_loop.map_or(0, |clients| clients.value_bytes), TIMEOUT)
+            }
             (Purpose::PlannedWrite, _) => (bulk_key, PLANNED_VALUE_BYTES, TIMEOUT),
             _ => (0, 0, TIMEOUT),
         };
@@ -67,7 +71,9 @@ impl World<'_> {
             Purpose::LeaseGrant => Some(lease_grant(own_lease, overload.schedule.lease_ttl.as_secs())),
             // The second lease does not exist; it only makes the encoding unique.
             Purpose::LeaseRenewal => Some(lease_renewal(overload.lease.into_iter().chain([own_lease]).collect())),
-            Purpose::PlannedWrite | Purpose::FloodWrite { .. } | Purpose::QuietWrite => Some(padded_put(id, key, value_bytes)),
+            Purpose::PlannedWrite | Purpose::FloodWrite { .. } | Purpose::ClosedLoopWrite { .. } | Purpose::QuietWrite => {
+                Some(padded_put(id, key, value_bytes))
+            }
         };
         let act = if command.is_some() { OperationKind::Put } else { OperationKind::Get };
         let operation = Operation { number: id.number, act, key, think: Duration::ZERO, padding: 0 };
@@ -100,6 +106,12 @@ impl World<'_> {
     }
 
     pub(crate) fn handle_open_loop_reply(&mut self, index: usize, result: Result<Reply, Refused>) -> Result<(), Violation> {
+        if let Purpose::ClosedLoopWrite { client } = self.overload().requests[index].purpose
+            && self.overload().is_disturbed
+        {
+            let delay = if result.is_ok() { Duration::ZERO } else { RETRY_DELAY_MAX };
+            self.schedule_after(delay, Event::Overload(OverloadEvent::ClosedLoopWrite { client }));
+        }
         let (overload, ledger) = (self.overload.as_mut().expect("only an overload run has open-loop clients"), &mut self.groups[0].ledger);
         let request = &mut overload.requests[index];
         let (id, command) = (request.entry.id, request.command.take());

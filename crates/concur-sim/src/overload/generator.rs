@@ -1,7 +1,7 @@
 //! Generates an overload schedule from its seed.
 
 use crate::kind::Ordering;
-use crate::overload::schedule::{DISTURBANCE_START, Degradation, Flood, OverloadSchedule, Scope};
+use crate::overload::schedule::{ClosedLoop, DISTURBANCE_START, Degradation, Flood, OverloadSchedule, Scope};
 use crate::schedule::{NON_EXPIRING_SESSION_TTL, Options, Schedule};
 use concur_core::{Rng, Strategy};
 use concur_network::Fanout;
@@ -37,6 +37,13 @@ impl OverloadSchedule {
         let peer_count = replicas.max(2) as u64 - 1;
         let mut schedule;
         match rng.below(10) {
+            _ if seed % 10 == 1 => {
+                schedule = Self::from_base(base, FLOOD_DURATION);
+                let period = Duration::from_millis(rng.between(20, 100));
+                schedule.degradation = Some(Degradation::CpuQuota { scope: Scope::All, quota: period / 50 * peer_count as u32, period });
+                let (client_count, value_bytes) = [(256, 256), (64, 2_000), (16, 20_000)][rng.below(3) as usize];
+                schedule.closed_loop = Some(ClosedLoop::new(client_count, value_bytes));
+            }
             0..=3 => {
                 schedule = Self::from_base(base, FLOOD_DURATION);
                 schedule.link_bytes_per_s = rng.between(10, 20) * MBIT_BYTES;
@@ -100,6 +107,7 @@ impl OverloadSchedule {
             batch_bytes_max: 1 << 20,
             lease_ttl: NON_EXPIRING_LEASE_TTL,
             flood: None,
+            closed_loop: None,
             degradation: None,
         };
         if !schedule.has_other_faults() {

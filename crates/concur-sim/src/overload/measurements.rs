@@ -22,6 +22,10 @@ pub struct Measurements {
     pub quiet_success_percent: Option<u64>,
     /// The median latency of those requests, at the worst member.
     pub quiet_median_latency: Option<Duration>,
+    /// The closed loop's acknowledged writes.
+    pub closed_loop_write_count: Option<u64>,
+    /// Its rejected writes, in a run without a flood. Must be 0.
+    pub closed_loop_rejection_count: Option<u64>,
     /// The highest latency of a lease renewal.
     pub renewal_latency_max: Option<Duration>,
     /// The elections since the planned writes began, if the strategy has a leader. Must be 0.
@@ -38,6 +42,8 @@ impl fmt::Display for Measurements {
             self.traffic_percent.map(|percent| format!("traffic {percent}%")),
             self.quiet_success_percent.map(|percent| format!("quiet successes {percent}%")),
             self.quiet_median_latency.map(|latency| format!("quiet median {latency:.0?}")),
+            self.closed_loop_write_count.map(|count| format!("closed-loop writes {count}")),
+            self.closed_loop_rejection_count.map(|count| format!("closed-loop rejections {count}")),
             self.renewal_latency_max.map(|latency| format!("slowest renewal {latency:.0?}")),
             self.election_count.map(|count| format!("elections {count}")),
             self.transfer_count.map(|count| format!("transfers {count}")),

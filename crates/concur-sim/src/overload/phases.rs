@@ -27,6 +27,7 @@ impl World<'_> {
             OverloadEvent::Tick { number } => return self.handle_tick(number),
             OverloadEvent::PlannedWrite { number } => self.send_write(Purpose::PlannedWrite, number),
             OverloadEvent::FloodWrite { number, attempt } => self.handle_flood_write(number, attempt),
+            OverloadEvent::ClosedLoopWrite { client } => self.send_write(Purpose::ClosedLoopWrite { client }, client),
             OverloadEvent::QuietRequest { node, purpose } => self.send_open_loop_request(purpose, node),
         }
         Ok(())
@@ -52,6 +53,9 @@ impl World<'_> {
         overload.planned_usage = overload.usage.iter_mut().map(std::mem::take).collect();
         self.trace_note(0, || "the disturbance begins".to_owned());
         self.handle_flood_write(0, 0);
+        for client in 0..self.overload().schedule.closed_loop.map_or(0, |clients| clients.client_count) {
+            self.send_write(Purpose::ClosedLoopWrite { client }, client);
+        }
     }
 
     fn end_disturbance(&mut self) {

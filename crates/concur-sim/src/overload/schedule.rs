@@ -25,6 +25,8 @@ pub struct OverloadSchedule {
     pub lease_ttl: Duration,
     /// The excess load.
     pub flood: Option<Flood>,
+    /// The load that is no overload.
+    pub closed_loop: Option<ClosedLoop>,
     /// The resource that is slow or missing.
     pub degradation: Option<Degradation>,
 }
@@ -44,6 +46,23 @@ pub struct Flood {
     pub client_count: u32,
     /// Whether the writes rotate among all members. Otherwise they all go to the follower that renews the lease.
     pub reaches_all_members: bool,
+}
+
+/// Closed-loop clients, spread over all members: each waits up to 7 s for a reply, and then writes again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClosedLoop {
+    /// The number of clients.
+    pub client_count: u32,
+    /// The size of a value.
+    pub value_bytes: usize,
+}
+
+impl ClosedLoop {
+    /// Clients that write throughout the disturbance.
+    pub fn new(client_count: u32, value_bytes: usize) -> Self {
+        Self { client_count, value_bytes }
+    }
 }
 
 /// A resource that is slow or missing during the disturbance. In a leaderless group, the first machine stands for the leader.
@@ -66,6 +85,15 @@ pub enum Degradation {
     },
     /// The link between one follower and the leader is down, and both know it. The cut moves to each new leader.
     CutFromLeader,
+    /// Messages, log records and replies cost processor time. A process that has used its quota is paused until the period ends.
+    CpuQuota {
+        /// The affected machines.
+        scope: Scope,
+        /// The processor time in each period.
+        quota: Duration,
+        /// The period.
+        period: Duration,
+    },
 }
 
 /// The machines that a [`Degradation`] affects.
@@ -92,7 +120,7 @@ impl OverloadSchedule {
 
 impl fmt::Display for OverloadSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { base, link_bytes_per_s, disk_bytes_per_s, batch_bytes_max, lease_ttl, flood, degradation } = self;
+        let Self { base, link_bytes_per_s, disk_bytes_per_s, batch_bytes_max, lease_ttl, flood, closed_loop, degradation } = self;
         write!(f, "{base}")?;
         writeln!(
             f,
@@ -101,6 +129,7 @@ impl fmt::Display for OverloadSchedule {
         )?;
         writeln!(f, "  disks of {disk_bytes_per_s} bytes/s, batches of {batch_bytes_max} bytes, a lease of {lease_ttl:?}")?;
         flood.iter().try_for_each(|flood| writeln!(f, "  from {DISTURBANCE_START:?}: {flood:?}"))?;
+        closed_loop.iter().try_for_each(|clients| writeln!(f, "  from {DISTURBANCE_START:?}: {clients:?}"))?;
         degradation.iter().try_for_each(|degradation| writeln!(f, "  from {DISTURBANCE_START:?}: {degradation:?}"))
     }
 }

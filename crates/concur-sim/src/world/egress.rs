@@ -18,6 +18,8 @@ const PACKET_BYTES: usize = 8 << 10;
 pub(crate) struct Egress {
     links: BTreeMap<ReplicaId, Link>,
     last_served: Option<ReplicaId>,
+    /// The process is paused: the socket buffers drain, but nothing refills them.
+    is_paused: bool,
     /// The packet that is being sent.
     pub(crate) packet: Option<Packet>,
 }
@@ -45,7 +47,18 @@ impl Egress {
     pub(crate) fn push(&mut self, outgoing: OutgoingMessage, now: Time) {
         let link = self.links.entry(outgoing.to).or_default();
         link.queue.push(outgoing.is_urgent, outgoing.bytes, now);
-        link.fill_socket_buffer(now);
+        if !self.is_paused {
+            link.fill_socket_buffer(now);
+        }
+    }
+
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
+    pub(crate) fn resume(&mut self, now: Time) {
+        self.is_paused = false;
+        self.links.values_mut().for_each(|link| link.fill_socket_buffer(now));
     }
 
     /// Begins to send the next packet, unless the interface is busy. Returns its size.
@@ -56,7 +69,11 @@ impl Egress {
         let mut waiting_peers = self.links.iter().filter(|(_, link)| link.buffered_bytes > 0).map(|(&to, _)| to);
         let to = waiting_peers.clone().find(|&to| Some(to) > self.last_served).or_else(|| waiting_peers.next())?;
         self.last_served = Some(to);
-        let packet = self.links.get_mut(&to)?.take_packet(to, now);
+        let link = self.links.get_mut(&to)?;
+        let packet = link.take_packet(to);
+        if !self.is_paused {
+            link.fill_socket_buffer(now);
+        }
         Some(self.packet.insert(packet).size_bytes)
     }
 
@@ -66,7 +83,7 @@ impl Egress {
 }
 
 impl Link {
-    fn take_packet(&mut self, to: ReplicaId, now: Time) -> Packet {
+    fn take_packet(&mut self, to: ReplicaId) -> Packet {
         let mut packet = Packet { to, size_bytes: 0, envelopes: Vec::new() };
         while packet.size_bytes < PACKET_BYTES
             && let Some((unsent_bytes, _)) = self.socket_buffer.front_mut()
@@ -79,7 +96,6 @@ impl Link {
             }
         }
         self.buffered_bytes -= packet.size_bytes;
-        self.fill_socket_buffer(now);
         packet
     }
 
@@ -97,6 +113,7 @@ impl Link {
             self.buffered_bytes += size_bytes;
             self.socket_buffer.push_back((size_bytes, envelope));
         }
+        self.queue.set_blocked(!self.queue.is_empty(), || now);
     }
 }
 

@@ -113,6 +113,8 @@ pub(crate) enum Event {
     PeriodicCheck,
     /// A machine whose rate is limited has sent a packet.
     PacketSent { node: usize, boot: u64 },
+    /// A process that had used up its CPU quota runs again.
+    QuotaRefilled { node: usize, boot: u64 },
     /// An event of an overload run's phases or clients.
     Overload(OverloadEvent),
 }
@@ -126,6 +128,7 @@ pub(crate) enum OverloadEvent {
     Tick { number: u32 },
     PlannedWrite { number: u32 },
     FloodWrite { number: u32, attempt: u32 },
+    ClosedLoopWrite { client: u32 },
     QuietRequest { node: usize, purpose: Purpose },
 }
 
@@ -164,6 +167,7 @@ impl Event {
             | Self::Request { node, .. }
             | Self::Exit { node, .. }
             | Self::PacketSent { node, .. }
+            | Self::QuotaRefilled { node, .. }
             | Self::PeerHint { node, .. } => Some(*node),
             _ => None,
         }

@@ -2,6 +2,7 @@
 
 use crate::fault::Fault;
 use crate::world::clock::Clock;
+use crate::world::cpu_account::CpuAccount;
 use crate::world::egress::Egress;
 use crate::world::local_group::{EngineJob, LocalGroup, ReplicaDriver, StateEntries};
 use crate::world::resource_monitor::ResourceMonitor;
@@ -120,7 +121,8 @@ pub(crate) struct Process {
     pub(crate) write_start: u64,
     pub(crate) engine_queue: VecDeque<EngineJob>,
     pub(crate) is_stopping: bool,
-    /// Only an overload run uses these two.
+    /// Only an overload run uses these three.
+    pub(crate) cpu: CpuAccount,
     pub(crate) egress: Egress,
     pub(crate) resource_monitor: ResourceMonitor,
 }
@@ -139,6 +141,7 @@ impl Process {
             is_syncing: false,
             engine_queue: VecDeque::new(),
             is_stopping: false,
+            cpu: CpuAccount::default(),
             egress: Egress::default(),
             resource_monitor: ResourceMonitor::default(),
         }

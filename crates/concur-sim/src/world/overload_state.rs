@@ -39,7 +39,7 @@ pub(crate) struct Usage {
     pub(crate) logged_bytes: u64,
 }
 
-/// One attempt of a client that does not wait for its replies.
+/// One attempt of an overload run's own clients.
 #[derive(Debug)]
 pub(crate) struct OpenLoopRequest {
     pub(crate) purpose: Purpose,
@@ -54,6 +54,7 @@ pub(crate) struct OpenLoopRequest {
 pub(crate) enum Purpose {
     PlannedWrite,
     FloodWrite { number: u32, attempt: u32 },
+    ClosedLoopWrite { client: u32 },
     QuietWrite,
     QuietRead,
     LeaseGrant,
@@ -96,6 +97,14 @@ impl<'a> OverloadState<'a> {
         }
     }
 
+    /// The processor time that a machine may use in each period, and that period.
+    pub(crate) fn cpu_quota(&self, node: usize) -> Option<(Duration, Duration)> {
+        match self.schedule.degradation {
+            Some(Degradation::CpuQuota { scope, quota, period }) if self.is_degraded(scope, node) => Some((quota, period)),
+            _ => None,
+        }
+    }
+
     /// The machine to which this one has no connection.
     pub(crate) fn disconnected_peer(&self, node: usize) -> Option<usize> {
         let leader = self.cut_leader?;
@@ -106,6 +115,7 @@ impl<'a> OverloadState<'a> {
     pub(crate) fn command_options(&self, index: usize) -> CommandOptions {
         let (priority, client) = match (self.requests[index].purpose, self.schedule.flood) {
             (Purpose::FloodWrite { number, .. }, Some(flood)) => (Priority::Normal, 2 + number % flood.client_count.max(1)),
+            (Purpose::ClosedLoopWrite { client }, _) => (Priority::Normal, u32::MAX - client),
             (Purpose::LeaseRenewal, _) => (Priority::High, 1),
             _ => (Priority::Normal, 1),
         };

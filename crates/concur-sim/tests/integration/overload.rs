@@ -1,7 +1,7 @@
 //! Floods, bursts, slow members and a cut-off follower, for every registered protocol. The run's checkers enforce the limits.
 
 use concur_core::Strategy;
-use concur_sim::overload::{self, Degradation, Flood, Measurements, OverloadSchedule, Scope};
+use concur_sim::overload::{self, ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope};
 use concur_sim::{Options, Outcome, Verdict};
 use std::time::Duration;
 
@@ -63,6 +63,58 @@ fn degraded_group(strategy: Strategy, duration_s: u64, degradation: Degradation)
 fn link_flood(schedule: &OverloadSchedule, reaches_all_members: bool) -> Flood {
     let write_count = 250 * schedule.disturbance_duration().as_secs() as u32;
     Flood { write_count, value_bytes: 8_000, timeout: Duration::from_secs(1), attempts_max: 1, client_count: 16, reaches_all_members }
+}
+
+/// Members with 2% of a core, and closed-loop clients.
+fn cpu_limited_group(strategy: Strategy, client_count: u32, value_bytes: usize) -> OverloadSchedule {
+    let (quota, period) = (Duration::from_millis(2), Duration::from_millis(100));
+    let mut schedule = degraded_group(strategy, 4, Degradation::CpuQuota { scope: Scope::All, quota, period });
+    (schedule.closed_loop, schedule.lease_ttl) = (Some(ClosedLoop::new(client_count, value_bytes)), Duration::from_secs(5));
+    schedule
+}
+
+#[test]
+fn cpu_quota_does_not_shrink_batches() {
+    let [pipelined_count, single_count] = [64, 1].map(|batches_in_flight_max| {
+        let schedule = |strategy| {
+            let mut schedule = cpu_limited_group(strategy, 256, 256);
+            schedule.base.tuning.batches_in_flight_max = batches_in_flight_max;
+            schedule
+        };
+        let (outcome, measurements) = run_all(strategies().take(1), schedule).remove(0);
+        assert!(outcome.met.contains("paused by the CPU quota"));
+        measurements.closed_loop_write_count.unwrap()
+    });
+    assert!(pipelined_count * 10 >= single_count * 9, "{pipelined_count} writes, and {single_count} with one batch in flight");
+}
+
+#[test]
+fn closed_loop_is_not_rejected_under_a_cpu_quota() {
+    run_all(strategies(), |strategy| cpu_limited_group(strategy, 64, 2_000));
+    run_all(strategies().take(1), |strategy| cpu_limited_group(strategy, 16, 100_000));
+}
+
+#[test]
+fn closed_loop_is_not_rejected_by_a_slow_disk_or_link() {
+    for (disk_bytes_per_s, link_bytes_per_s) in [(1_000_000, 1000 * MBIT_BYTES), (100_000_000, 20 * MBIT_BYTES)] {
+        for clients in [ClosedLoop::new(16, 100_000), ClosedLoop::new(256, 4_000)] {
+            run_all(strategies().take(1), |strategy| {
+                let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(4), 1);
+                (schedule.disk_bytes_per_s, schedule.link_bytes_per_s) = (disk_bytes_per_s, link_bytes_per_s);
+                schedule.closed_loop = Some(clients);
+                schedule
+            });
+        }
+    }
+}
+
+#[test]
+fn lease_survives_behind_the_long_queue_of_a_closed_loop() {
+    run_all(strategies().take(1), |strategy| {
+        let mut schedule = flooded_slow_group(strategy, 0, Duration::ZERO);
+        (schedule.flood, schedule.closed_loop) = (None, Some(ClosedLoop::new(105, 3_000)));
+        schedule
+    });
 }
 
 #[test]

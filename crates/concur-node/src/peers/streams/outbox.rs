@@ -263,6 +263,8 @@ impl Stream for OutgoingStream {
         let (bytes, fragment) = if is_connected { queues.take_message(|envelope| frames.push(envelope)) } else { (0, None) };
         let log_durable = if is_connected && queues.durable_position != *reported_durable_position { queues.durable_position } else { 0 };
         let ping = queues.pending_ping.take();
+        // The transport asks for the next message only once it has room.
+        queues.envelopes.set_blocked(bytes > 0, now);
         if frames.is_empty() && fragment.is_none() && log_durable == 0 && ping.is_none() {
             queues.waker = Some(cx.waker().clone());
             return Poll::Pending;
@@ -286,7 +288,9 @@ impl Queues {
                 flushed_bytes += self.fill_writer(&mut sender);
             }
             let sender = self.framed_sender.insert(sender);
-            ready!(sender.writer.poll_write(cx))?;
+            let write_result = sender.writer.poll_write(cx);
+            self.envelopes.set_blocked(write_result.is_pending(), now);
+            ready!(write_result)?;
             if self.envelopes.is_empty() && self.pending_ping.is_none() && sender.reported_durable_position == self.durable_position {
                 return Poll::Ready(Ok(()));
             }
