@@ -3,6 +3,7 @@
 use crate::{Corrupt, EncodedEntries, Footprint, StoredState};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A deterministic application whose commands a group replicates, such as a key-value store or a counter.
 ///
@@ -41,6 +42,12 @@ pub trait StateMachine: 'static {
     /// Does the next few milliseconds of work on the command that is [pending](ApplyStep::Pending).
     fn continue_apply(&mut self) -> ApplyStep {
         ApplyStep::done(Bytes::new())
+    }
+
+    /// An estimate of the time that commands and queries have taken since the last call. Once a step has used its share of the thread, the
+    /// replica leaves the remaining commands to the next step. A machine whose work is proportional to a command's size need not count it.
+    fn take_work_estimate(&mut self) -> Duration {
+        Duration::ZERO
     }
 
     /// Called after each command. If the command erased data, returns the function that removes it from the replies that sessions keep.

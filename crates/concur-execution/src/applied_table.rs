@@ -5,11 +5,14 @@
 //! their origin. Two commands of a session conflict only if they have the same number, and all of them conflict with the opening of the
 //! session ([`SessionPosition::footprint`]).
 //!
-//! A session expires only by group time ([`AppliedTable::apply_tick`]), or by logged time if the group does not agree on time. The table limits
-//! neither the number of sessions nor the unclaimed replies, because rejecting one would make commands conflict. Admission control must
-//! enforce those limits.
+//! A session expires only by group time ([`AppliedTable::apply_tick`]), or by logged time if the group does not agree on time.
+//!
+//! The table rejects nothing, because that would make commands conflict: the replica limits the number of sessions and their
+//! [gaps](AppliedTable::has_room_for) before it proposes. Replies are [evicted](AppliedTable::cache_reply) instead. Only the applied
+//! numbers decide whether a command runs, so an eviction never changes what is applied.
 
 use crate::reconciliation::{CapturedEntries, Reconciliation, ReplayEntry};
+use crate::reply_cache::{ReplyCache, ReplyLimits};
 use bytes::Bytes;
 use concur_core::wire::encode_to_bytes;
 use concur_core::{
@@ -17,6 +20,12 @@ use concur_core::{
     SessionId, Span, Wire, wire_struct,
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The limit on the ranges of one session's applied numbers. Each number that a client skips starts a range.
+const SESSION_RANGES_MAX: usize = 1 << 16;
+/// While all sessions together have this many ranges, the limit of each is [`SESSION_RANGES_MIN`].
+const TOTAL_RANGES_MAX: usize = 1 << 19;
+const SESSION_RANGES_MIN: usize = 8;
 
 /// A command's position in its client session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -78,6 +87,9 @@ fn session_key(session: SessionId) -> Vec<u8> {
 pub struct AppliedTable {
     batches: BTreeMap<(ReplicaId, BootCount), RangeSet>,
     sessions: BTreeMap<SessionId, Session>,
+    /// The totals over all sessions.
+    reply_bytes: usize,
+    range_count: usize,
     logged_ms: u64,
     /// The group time; `None` if sessions expire by logged time.
     group_time: Option<GroupTime>,
@@ -103,21 +115,32 @@ wire_struct!(GroupTime { tick_count, elapsed_ms });
 struct Session {
     /// When its last command was applied, on the clock used for session expiry.
     last_active_ms: u64,
-    /// The client no longer requests replies below this number.
-    received_below: u64,
     applied_numbers: RangeSet,
-    replies: BTreeMap<u64, Bytes>,
+    replies: ReplyCache,
 }
 
-wire_struct!(Session { last_active_ms, received_below, applied_numbers, replies });
+impl Wire for Session {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.last_active_ms, self.replies.floor()).put(out);
+        self.applied_numbers.put(out);
+        self.replies.encode(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let (last_active_ms, floor, applied_numbers) = Wire::get(r)?;
+        Ok(Self { last_active_ms, applied_numbers, replies: ReplyCache::decode(floor, r)? })
+    }
+}
 
 /// The result of checking a command against its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DedupResult {
     /// The command is new and must be applied.
     New,
-    /// The command was already applied, with this reply. The reply is empty if the client has acknowledged it.
+    /// The command was already applied, with this reply.
     Duplicate(Bytes),
+    /// The command was already applied, and its reply was acknowledged or evicted.
+    ReplyDropped,
     /// The session does not exist.
     NoSession,
 }
@@ -263,53 +286,92 @@ impl AppliedTable {
     /// Checks whether a session's command must be applied, and marks it as applied.
     pub fn deduplicate(&mut self, position: SessionPosition, time_ms: u64) -> DedupResult {
         let time_ms = self.session_time_ms(time_ms);
-        let Some(session) = self.sessions.get_mut(&position.session) else {
-            return DedupResult::NoSession;
-        };
-        session.last_active_ms = session.last_active_ms.max(time_ms);
-        session.received_below = session.received_below.max(position.received_below);
-        while session.replies.first_key_value().is_some_and(|(&number, _)| number < session.received_below) {
-            session.replies.pop_first();
-        }
-        self.changed_sessions.insert(position.session);
-        if session.applied_numbers.insert(position.number) {
-            return DedupResult::New;
-        }
-        DedupResult::Duplicate(session.replies.get(&position.number).cloned().unwrap_or_default())
+        let result = self.update_session(position.session, |session| {
+            session.last_active_ms = session.last_active_ms.max(time_ms);
+            session.replies.raise_floor(position.received_below);
+            if session.applied_numbers.insert(position.number) {
+                return DedupResult::New;
+            }
+            session.replies.get(position.number).cloned().map_or(DedupResult::ReplyDropped, DedupResult::Duplicate)
+        });
+        result.unwrap_or(DedupResult::NoSession)
     }
 
-    /// Caches the reply to a command in case the client retries.
-    pub fn cache_reply(&mut self, position: SessionPosition, reply: Bytes) {
-        if let Some(session) = self.sessions.get_mut(&position.session)
-            && position.number >= session.received_below
-        {
+    /// Whether a command may be proposed: its session is within the limit on gaps, or the command is a retry.
+    pub fn has_room_for(&self, position: SessionPosition) -> bool {
+        let ranges_max = if self.range_count < TOTAL_RANGES_MAX { SESSION_RANGES_MAX } else { SESSION_RANGES_MIN };
+        let numbers = self.sessions.get(&position.session).map(|session| &session.applied_numbers);
+        numbers.is_none_or(|numbers| numbers.range_count() < ranges_max || numbers.contains(position.number))
+    }
+
+    /// Caches the reply to a command in case the client retries, and evicts replies beyond the limits.
+    ///
+    /// A session's own limit gives the same table in any order. The total limit does not, so in a partial order a retry may find its reply
+    /// at only some members. A limit at admission would not suffice: the size of a reply is unknown there, and one batch has thousands.
+    pub fn cache_reply(&mut self, position: SessionPosition, reply: &[u8], limits: ReplyLimits) {
+        self.update_session(position.session, |session| {
             session.replies.insert(position.number, reply);
+            session.replies.shrink_to(limits.session_bytes_max);
+        });
+        if self.reply_bytes > limits.total_bytes_max {
+            // Freeing half makes the pass over all sessions rare.
+            self.shrink_replies_to(limits.total_bytes_max / 2);
         }
+    }
+
+    /// Gives the sessions max-min fair shares of `bytes_max`, so that only the largest lose replies.
+    fn shrink_replies_to(&mut self, mut bytes_max: usize) {
+        let mut sizes: Vec<_> = self.sessions.iter().map(|(&id, session)| (session.replies.bytes(), id)).collect();
+        sizes.sort_unstable();
+        for (index, &(bytes, id)) in sizes.iter().enumerate() {
+            let share_bytes = bytes_max / (sizes.len() - index);
+            if bytes > share_bytes {
+                self.update_session(id, |session| session.replies.shrink_to(share_bytes));
+            }
+            bytes_max -= bytes.min(share_bytes);
+        }
+    }
+
+    /// Changes a session, if it exists, and keeps the totals correct.
+    fn update_session<T>(&mut self, id: SessionId, update: impl FnOnce(&mut Session) -> T) -> Option<T> {
+        let session = self.sessions.get_mut(&id)?;
+        self.reply_bytes -= session.replies.bytes();
+        self.range_count -= session.applied_numbers.range_count();
+        let result = update(session);
+        self.reply_bytes += session.replies.bytes();
+        self.range_count += session.applied_numbers.range_count();
+        self.changed_sessions.insert(id);
+        Some(result)
+    }
+
+    fn remove_session(&mut self, id: SessionId) {
+        self.update_session(id, std::mem::take);
+        self.sessions.remove(&id);
     }
 
     /// Replaces each cached reply for which `redact` returns another.
     pub fn redact_replies(&mut self, redact: impl Fn(&Bytes) -> Option<Bytes>) {
         for (&id, session) in &mut self.sessions {
-            for reply in session.replies.values_mut() {
-                if let Some(redacted_reply) = redact(reply) {
-                    *reply = redacted_reply;
-                    self.changed_sessions.insert(id);
-                }
+            if session.replies.redact(&redact) {
+                self.changed_sessions.insert(id);
             }
         }
+        self.reply_bytes = self.sessions.values().map(|session| session.replies.bytes()).sum();
     }
 
     /// Expires the sessions that have had no command for `idle_ms`.
     pub fn expire_sessions(&mut self, idle_ms: u64, time_ms: u64) {
         let cutoff_ms = self.idle_cutoff_ms(idle_ms, time_ms);
-        let changed_sessions = &mut self.changed_sessions;
-        self.sessions.retain(|&id, session| {
-            let is_live = session.last_active_ms >= cutoff_ms;
-            if !is_live {
-                changed_sessions.insert(id);
-            }
-            is_live
-        });
+        let idle_ids: Vec<_> = self.sessions.iter().filter(|(_, session)| session.last_active_ms < cutoff_ms).map(|(&id, _)| id).collect();
+        idle_ids.into_iter().for_each(|id| self.remove_session(id));
+    }
+
+    /// Expires all but `kept_count` sessions: first those that never had a command, and then the least recently active.
+    pub fn evict_sessions(&mut self, kept_count: usize) {
+        let rank = |session: &Session| (!session.applied_numbers.is_empty(), session.last_active_ms, session.applied_numbers.count());
+        let mut ranking: Vec<_> = self.sessions.iter().map(|(&id, session)| (rank(session), id)).collect();
+        ranking.sort_unstable();
+        ranking.into_iter().rev().skip(kept_count).for_each(|(_, id)| self.remove_session(id));
     }
 
     /// Whether any session has had no command for `idle_ms`.
@@ -364,7 +426,10 @@ impl AppliedTable {
                 self.batches.insert(Wire::from_bytes(&key.slice(1..))?, RangeSet::from_bytes(value)?);
             }
             Some(&SESSIONS_TAG) => {
-                self.sessions.insert(SessionId::from_bytes(&key.slice(1..))?, Session::from_bytes(value)?);
+                let session = Session::from_bytes(value)?;
+                self.reply_bytes += session.replies.bytes();
+                self.range_count += session.applied_numbers.range_count();
+                self.sessions.insert(SessionId::from_bytes(&key.slice(1..))?, session);
             }
             Some(&LOGGED_TIME_TAG) => self.logged_ms = u64::from_bytes(value)?,
             Some(&GROUP_TIME_TAG) => self.group_time = Some(GroupTime::from_bytes(value)?),
@@ -374,7 +439,8 @@ impl AppliedTable {
         Ok(())
     }
 
-    /// A hash of the part on which two replicas with equal frontiers must agree.
+    /// A hash of the part on which two replicas with equal frontiers agree, unless a partial order has reached the
+    /// [total limit](Self::cache_reply) on replies.
     pub fn digest(&self) -> u64 {
         let mut bytes = Vec::new();
         for (key, value) in self.state_entries() {
@@ -399,8 +465,62 @@ fn entry_key(tag: u8, key: &impl Wire) -> Bytes {
 mod tests {
     use super::*;
 
+    const LIMITS: ReplyLimits = ReplyLimits { session_bytes_max: 4000, total_bytes_max: 20_000 };
+
     fn position_at(number: u64, received_below: u64) -> SessionPosition {
         SessionPosition { session: SessionId(9), number, received_below }
+    }
+
+    fn apply(table: &mut AppliedTable, position: SessionPosition, reply_bytes: usize) {
+        table.open_session(position.session, 0);
+        assert_eq!(table.deduplicate(position, 0), DedupResult::New);
+        table.cache_reply(position, &vec![0; reply_bytes], LIMITS);
+    }
+
+    #[test]
+    fn session_evicts_the_same_replies_in_any_order() {
+        for seed in 0..200 {
+            let mut rng = concur_core::Rng::new(seed);
+            let mut commands: Vec<_> =
+                (0..12).map(|number| (position_at(number, rng.between(0, number)), rng.between(0, 2500) as usize)).collect();
+            let [first, second] = [(); 2].map(|()| {
+                let mut table = AppliedTable::default();
+                commands.sort_by_cached_key(|_| rng.next_u64());
+                commands.iter().for_each(|&(position, reply_bytes)| apply(&mut table, position, reply_bytes));
+                assert!(table.reply_bytes <= LIMITS.session_bytes_max, "seed {seed}");
+                assert!(table.sessions[&SessionId(9)].replies.get(11).is_some(), "seed {seed}");
+                table.state_entries()
+            });
+            assert_eq!(first, second, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn total_limit_evicts_only_from_the_largest_sessions() {
+        let mut table = AppliedTable::default();
+        let first_in = |id| SessionPosition { session: SessionId(id), ..position_at(0, 0) };
+        apply(&mut table, first_in(1), 10);
+        for id in 2..100 {
+            apply(&mut table, first_in(id), 3000);
+            assert!(table.reply_bytes <= LIMITS.total_bytes_max);
+        }
+        assert_eq!(table.deduplicate(first_in(1), 0), DedupResult::Duplicate(vec![0; 10].into()));
+        assert_eq!(table.deduplicate(first_in(2), 0), DedupResult::ReplyDropped);
+        let mut copy = AppliedTable::default();
+        table.state_entries().iter().for_each(|(key, value)| copy.load_entry(key, value).unwrap());
+        assert_eq!((copy.reply_bytes, copy.range_count), (table.reply_bytes, 99));
+        table.evict_sessions(0);
+        assert_eq!((table.reply_bytes, table.range_count), (0, 0));
+    }
+
+    #[test]
+    fn session_with_too_many_gaps_takes_only_retries() {
+        let mut table = AppliedTable::default();
+        for position in (0..SESSION_RANGES_MAX as u64).map(|index| position_at(2 * index, 0)) {
+            assert!(table.has_room_for(position));
+            apply(&mut table, position, 0);
+        }
+        assert!(!table.has_room_for(position_at(1 << 40, 0)) && table.has_room_for(position_at(2, 0)));
     }
 
     #[test]
@@ -409,10 +529,10 @@ mod tests {
         assert_eq!(table.deduplicate(position_at(0, 0), 5), DedupResult::NoSession);
         table.open_session(SessionId(9), 5);
         assert_eq!(table.deduplicate(position_at(0, 0), 5), DedupResult::New);
-        table.cache_reply(position_at(0, 0), Bytes::from_static(b"r"));
+        table.cache_reply(position_at(0, 0), b"r", LIMITS);
         assert_eq!(table.deduplicate(position_at(0, 0), 6), DedupResult::Duplicate(Bytes::from_static(b"r")));
         assert_eq!(table.deduplicate(position_at(1, 1), 7), DedupResult::New);
-        assert_eq!(table.deduplicate(position_at(0, 0), 8), DedupResult::Duplicate(Bytes::new()));
+        assert_eq!(table.deduplicate(position_at(0, 0), 8), DedupResult::ReplyDropped);
         table.expire_sessions(0, 9);
         assert_eq!(table.session_count(), 0);
     }
@@ -449,7 +569,7 @@ mod tests {
             table.open_session(SessionId(9), 0);
             for &n in order {
                 if table.deduplicate(position_at(n, n / 2), n) == DedupResult::New {
-                    table.cache_reply(position_at(n, n / 2), Bytes::from(vec![n as u8]));
+                    table.cache_reply(position_at(n, n / 2), &[n as u8], LIMITS);
                 }
             }
             table.digest()
@@ -472,7 +592,7 @@ mod tests {
         let mut table = AppliedTable::default();
         table.open_session(SessionId(9), 3);
         table.deduplicate(position_at(4, 0), 3);
-        table.cache_reply(position_at(4, 0), Bytes::from_static(b"x"));
+        table.cache_reply(position_at(4, 0), b"x", LIMITS);
         table.insert_batch(BatchId { origin: ReplicaId(1), boot: BootCount(300), number: 2 });
         let mut copy = AppliedTable::default();
         for (key, value) in table.state_entries() {

@@ -9,6 +9,7 @@
 mod applied_table;
 mod graph;
 mod reconciliation;
+mod reply_cache;
 mod sequencer;
 mod slot_sequencer;
 mod stamp;
@@ -16,6 +17,7 @@ mod stamp;
 pub use applied_table::{AppliedTable, DedupResult, SessionPosition};
 pub use graph::DependencyGraph;
 pub use reconciliation::{CapturedEntries, ReplayEntry};
+pub use reply_cache::ReplyLimits;
 pub use sequencer::{NextDecision, Sequencer, SourcePosition};
 pub use slot_sequencer::SlotSequencer;
 pub use stamp::{Consistency, Level, Stamp};

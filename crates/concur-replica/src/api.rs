@@ -83,6 +83,8 @@ pub struct Settings {
     /// The idle timeout of a session. It is measured in group time or, below feature level 1, in logged time: the wall-clock timestamps of
     /// the batches.
     pub session_ttl: Duration,
+    /// The number of sessions at which no more are opened. From feature level 5, some are evicted before that.
+    pub sessions_max: usize,
     /// The size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// The maximum number of bytes applied during a snapshot transfer to a peer. Entries after the snapshot are retained for the peer;
@@ -148,6 +150,7 @@ impl Settings {
             pending_reads_max: 16_384,
             inbox_messages_max: 16_384,
             session_ttl: Duration::from_secs(600),
+            sessions_max: 100_000,
             snapshot_chunk_bytes: 256 << 10,
             transfer_retained_bytes_max: 256 << 20,
             write_batch_bytes_min: 0,
@@ -360,7 +363,7 @@ pub enum Refused {
     Busy,
     /// The request timed out before it had any effect.
     Expired,
-    /// The request timed out after the command was proposed. The command may still be applied.
+    /// The request timed out after the command was proposed, or its session no longer has the reply. The command may be applied.
     Unknown,
     /// The session expired or was never opened; the request had no effect.
     NoSession,
@@ -368,7 +371,7 @@ pub enum Refused {
     Stopping,
     /// In a partial order this request needs a query that can be committed like a command.
     NeedsQuery,
-    /// The command does not fit into a batch.
+    /// The command does not fit into a batch, or would take too much memory or time to apply.
     TooLarge,
 }
 
@@ -381,7 +384,7 @@ impl std::fmt::Display for Refused {
             Self::NoSession => "request rejected: the session expired or was never opened",
             Self::Stopping => "request rejected: the node is stopping",
             Self::NeedsQuery => "in a namespace ordered per key, this request must be a single query",
-            Self::TooLarge => "the command exceeds the maximum message size",
+            Self::TooLarge => "the command exceeds the maximum message size, or a limit on the memory or time that it may take",
         })
     }
 }

@@ -76,6 +76,11 @@ pub(crate) enum Item {
         /// See [`TimeTick`](Self::TimeTick).
         elapsed_ms: u64,
     },
+    /// Expires sessions early, because there are too many. Needs feature level 5.
+    EvictSessions {
+        /// The number of sessions that remain.
+        kept_count: u64,
+    },
 }
 
 wire_enum!(Item {
@@ -90,6 +95,7 @@ wire_enum!(Item {
     8 => AfterFrontier { frontier },
     9 => AdaptiveTick { tick_count, elapsed_ms, tolerance_ms },
     10 => SessionTick { tick_count, elapsed_ms },
+    11 => EvictSessions { kept_count },
 });
 
 impl Item {
@@ -106,6 +112,7 @@ impl Item {
             Self::AfterFrontier { frontier } => 16 + 16 * frontier.lanes.len(),
             Self::OpenSession { .. }
             | Self::ExpireSessions { .. }
+            | Self::EvictSessions { .. }
             | Self::TimeTick { .. }
             | Self::AdaptiveTick { .. }
             | Self::SessionTick { .. }

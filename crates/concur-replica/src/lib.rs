@@ -35,6 +35,7 @@
 //! | `residency` | keeps keys and values inside the group's allowed regions |
 //! | `membership` | proposes membership changes and leadership transfers, and derives the term |
 //! | `group_time` | advances the replicated clock, and expires sessions |
+//! | `session_limits` | bounds the number of sessions and their cached replies |
 //! | `feed` | streams applied entries to learners, and to voters that missed the end of an epoch |
 //! | `snapshot` | transfers the state to members that lag further |
 //!
@@ -69,6 +70,7 @@ mod relay;
 mod replica;
 mod replication;
 mod residency;
+mod session_limits;
 mod settings;
 mod slow_members;
 mod snapshot;

@@ -136,8 +136,8 @@ impl Driver {
                 break;
             }
             self.perform_effects().await?;
-            // Peers and clients are polled between the steps of a long command.
-            if self.groups.active().any(Group::is_applying) {
+            // Peers and clients are polled between the steps of a long command, or of many reads.
+            if self.groups.active().any(Group::has_yielded) {
                 break;
             }
         }

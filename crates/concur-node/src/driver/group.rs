@@ -54,8 +54,8 @@ pub(crate) trait Group {
     fn share(&self) -> u32;
     /// Limits the number of its clients' commands in flight, or lifts the limit.
     fn limit_commands_in_flight(&mut self, commands_max: Option<usize>);
-    /// Whether a long command is partly applied.
-    fn is_applying(&self) -> bool;
+    /// Whether a long command is partly applied, or reads wait for their turn.
+    fn has_yielded(&self) -> bool;
     fn needs_view(&self, view: u64) -> bool;
     /// Passes all applied changes to the engine, and abandons an incoming snapshot. No step may follow.
     fn close(&mut self, io: &mut GroupIo<'_>);

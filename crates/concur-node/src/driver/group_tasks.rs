@@ -37,6 +37,11 @@ pub trait GroupTasks<M> {
     fn fill_status(&self, machine: &M, status: &mut GroupStatus);
     /// Whether a command may grow the state. Only such commands are rejected when the disk is full.
     fn needs_space(&self, command: &Bytes) -> bool;
+    /// The reply that rejects a client's command before it is proposed, if applying it would take too much memory or time.
+    fn reject_oversized(&self, _command: &Bytes, _machine: &M) -> Option<Bytes> {
+        None
+    }
+
     /// How urgent a client's command is. This is called for every command, so it must be cheap.
     fn urgency(&self, _command: &Bytes) -> Urgency {
         Urgency::Normal

@@ -13,15 +13,21 @@ use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
 use concur_directory::NamespaceSettings;
 use concur_peers::Configuration;
-use concur_replica::{ClientId, CommandOptions, Consistency, Event, Output, Priority, Refused, Replica, Request, RequestId};
+use concur_replica::{
+    ClientId, CommandOptions, Consistency, Event, Level, Output, Priority, Refused, Replica, Reply, Request, RequestId, Stamp,
+};
 use slab::Slab;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The timeout of the initial read. If the replica takes longer to catch up, another read must restart it.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The time and the size of replies after which the remaining reads wait for the next step, so that the thread serves its other work.
+const READ_TIME_PER_STEP_MAX: Duration = Duration::from_millis(20);
+const READ_BYTES_PER_STEP_MAX: usize = 8 << 20;
 
 /// A replica and its pending requests.
 pub struct LocalReplica<M> {
@@ -49,13 +55,22 @@ pub struct LocalReplica<M> {
     pub(crate) has_stale_disk: bool,
     /// Requests that the driver must pass to the engine.
     pub(crate) engine_requests: Vec<EngineRequest>,
-    waiters: Slab<Waiter<M>>,
-    /// Reads that must wait until a partly applied command is complete.
-    deferred_reads: Vec<(ReadCallback<M>, Answer)>,
+    /// Each request's waiter, with its query if this driver evaluates it.
+    waiters: Slab<(Waiter<M>, Option<Bytes>)>,
+    /// The reads whose level is reached. They wait for their turn, and until a partly applied command is complete.
+    ready_reads: VecDeque<ReadyRead<M>>,
+    request_timeout: Duration,
     /// The responses that the background tasks have not received yet.
     pub(super) task_responses: Vec<(u64, Answer)>,
     /// An event was enqueued since the last step.
     pub(super) has_new_events: bool,
+}
+
+struct ReadyRead<M> {
+    waiter: Waiter<M>,
+    query: Option<Bytes>,
+    level: Level,
+    ready_at: Instant,
 }
 
 /// The recipient of a request's response.
@@ -116,7 +131,8 @@ impl<M: StateMachine> LocalReplica<M> {
             member_ids: MemberIds::new(identity.link_cluster_id, &replica.settings().configuration),
             // The configuration may omit this node's client URLs, so take them from the node itself.
             attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),
-            deferred_reads: Vec::new(),
+            ready_reads: VecDeque::new(),
+            request_timeout: config.request_timeout,
             task_responses: Vec::new(),
             dynamic_membership: config.dynamic_membership,
             settings: options.settings.clone(),
@@ -240,28 +256,63 @@ impl<M: StateMachine> LocalReplica<M> {
         self.submit(waiter, request, |request_id, request| Event::Command { request_id, request, options });
     }
 
-    fn submit(&mut self, waiter: Waiter<M>, request: Request, into_event: impl FnOnce(RequestId, Request) -> Event) {
+    fn submit(&mut self, waiter: Waiter<M>, mut request: Request, into_event: impl FnOnce(RequestId, Request) -> Event) {
         if self.has_stale_disk && !matches!(request, Request::Read { consistency: Consistency::Eventual, .. }) {
             return self.respond(waiter, Err(Refused::Stopping), None);
         }
-        let request_id = RequestId(self.waiters.insert(waiter) as u64);
+        let settings = self.replica.settings();
+        let query = match &mut request {
+            Request::Read { .. } if self.ready_reads.len() >= settings.pending_reads_max => {
+                return self.respond(waiter, Err(Refused::Busy), None);
+            }
+            // The replica may have to commit this query.
+            Request::Read { consistency: Consistency::Strong, .. } if settings.order == Ordering::Partial => None,
+            Request::Read { query, .. } => query.take(),
+            _ => None,
+        };
+        let request_id = RequestId(self.waiters.insert((waiter, query)) as u64);
         self.enqueue_event(into_event(request_id, request));
     }
 
     /// Sends the replies of a step to their waiters.
     pub(super) fn send_replies(&mut self, output: &mut Output) {
-        if !self.deferred_reads.is_empty() && !self.replica.is_applying() {
-            for (callback, response) in std::mem::take(&mut self.deferred_reads) {
-                self.respond(Waiter::ReadCallback(callback), response, None);
-            }
-        }
         let mut unconfirmed_members = output.unconfirmed_members.drain(..).peekable();
         for (request_id, response) in output.replies.drain(..) {
             let unconfirmed = unconfirmed_members.next_if(|(id, _)| *id == request_id);
-            if let Some(waiter) = self.waiters.try_remove(request_id.0 as usize) {
-                self.respond(waiter, response, unconfirmed.map(|(_, members)| self.confirmation(members)));
+            let Some((waiter, query)) = self.waiters.try_remove(request_id.0 as usize) else { continue };
+            match response {
+                Ok(reply) if query.is_some() || matches!(waiter, Waiter::ReadCallback(_)) => {
+                    self.ready_reads.push_back(ReadyRead { waiter, query, level: reply.stamp.level, ready_at: Instant::now() })
+                }
+                _ => self.respond(waiter, response, unconfirmed.map(|(_, members)| self.confirmation(members))),
             }
         }
+        if self.has_ready_reads() && !self.replica.is_applying() {
+            self.serve_ready_reads();
+        }
+    }
+
+    pub(super) fn has_ready_reads(&self) -> bool {
+        !self.ready_reads.is_empty()
+    }
+
+    /// Evaluates one step's share of the ready reads. A later state satisfies every level that an earlier one did.
+    fn serve_ready_reads(&mut self) {
+        let (started_at, stamp, mut reply_bytes) = (Instant::now(), self.replica.current_stamp(), 0);
+        while let Some(ReadyRead { waiter, query, level, ready_at }) = self.ready_reads.pop_front() {
+            let is_abandoned = matches!(&waiter, Waiter::Token(waiter) if waiter.reply.is_closed());
+            if is_abandoned || started_at > ready_at + self.request_timeout {
+                self.respond(waiter, Err(Refused::Expired), None);
+                continue;
+            }
+            let body = query.map(|query| self.replica.machine().query(&query)).unwrap_or_default();
+            reply_bytes += body.len();
+            self.respond(waiter, Ok(Reply { body, stamp: Stamp { level, ..stamp } }), None);
+            if reply_bytes >= READ_BYTES_PER_STEP_MAX || started_at.elapsed() >= READ_TIME_PER_STEP_MAX {
+                break;
+            }
+        }
+        self.has_new_events |= self.has_ready_reads();
     }
 
     /// Names the members that have not confirmed a write, as the group's status does.
@@ -270,7 +321,7 @@ impl<M: StateMachine> LocalReplica<M> {
         Confirmation::new(members.map(|member| self.started_as(member).unwrap_or(&member.name).clone()).collect())
     }
 
-    fn respond(&mut self, waiter: Waiter<M>, response: Answer, confirmation: Option<Confirmation>) {
+    pub(super) fn respond(&mut self, waiter: Waiter<M>, response: Answer, confirmation: Option<Confirmation>) {
         self.cached_status.failed_count += u64::from(response.is_err());
         let has_writing_client = match &waiter {
             Waiter::Command(reply) => !reply.is_closed(),
@@ -286,9 +337,6 @@ impl<M: StateMachine> LocalReplica<M> {
             Waiter::Command(reply) => drop(reply.send(response.map(|reply| (reply, confirmation)))),
             Waiter::Token(waiter) => waiter.respond(response, confirmation, self.applied_position()),
             Waiter::Snapshot(reply) => self.engine_requests.push(EngineRequest::Snapshot(reply, response.is_ok())),
-            Waiter::ReadCallback(callback) if response.is_ok() && self.replica.is_applying() => {
-                self.deferred_reads.push((callback, response))
-            }
             Waiter::ReadCallback(callback) => callback(response.map(|reply| (self.replica.machine(), reply.stamp))),
         }
     }
@@ -355,7 +403,7 @@ impl<M: StateMachine> LocalReplica<M> {
 
     /// The number of requests that await a response.
     pub fn waiter_count(&self) -> usize {
-        self.waiters.len()
+        self.waiters.len() + self.ready_reads.len()
     }
 
     pub(crate) fn me(&self) -> ReplicaId {

@@ -13,7 +13,7 @@ use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
-use concur_replica::{Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
+use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -217,8 +217,8 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         self.local.replica.limit_commands_in_flight(commands_max);
     }
 
-    fn is_applying(&self) -> bool {
-        self.local.replica.is_applying()
+    fn has_yielded(&self) -> bool {
+        self.local.replica.is_applying() || self.local.has_ready_reads()
     }
 
     fn needs_view(&self, view: u64) -> bool {
@@ -280,7 +280,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             }
             GroupRequest::Command { session, body, deadline, client, reply } => {
                 let (timeout, urgency) = (local.time_left(deadline), urgency(&body));
-                local.submit_command(Waiter::Command(reply), Request::Command { session, body, timeout }, urgency, client);
+                self.admit_command(Waiter::Command(reply), Request::Command { session, body, timeout }, urgency, client);
             }
             GroupRequest::Token { request: TokenRequest::Write { body, .. }, reply, .. }
                 if local.rejects_growth && self.tasks.as_ref().is_none_or(|tasks| tasks.needs_space(&body)) =>
@@ -295,7 +295,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
                     Ok(request) => {
                         let waiter = Waiter::Token(TokenWaiter { token, is_write, is_command: urgency.is_some(), reply });
                         match urgency {
-                            Some(urgency) => local.submit_command(waiter, request, urgency, client),
+                            Some(urgency) => self.admit_command(waiter, request, urgency, client),
                             None => local.submit_request(waiter, request),
                         }
                     }
@@ -338,6 +338,20 @@ impl<M: StateMachine> ReplicaGroup<M> {
             }
             GroupRequest::Defragment(reply) => local.engine_requests.push(EngineRequest::Defragment(reply)),
         }
+    }
+
+    /// Submits a client's command, unless the group's kind rejects it as oversized.
+    fn admit_command(&mut self, waiter: Waiter<M>, request: Request, urgency: Urgency, client: ClientId) {
+        let local = &mut self.local;
+        if let Request::Command { session, body, .. } | Request::CommandAfter { session, body, .. } = &request
+            && let Some(body) = self.tasks.as_ref().and_then(|tasks| tasks.reject_oversized(body, local.replica.machine()))
+        {
+            // In a session, a reply would also speak for earlier attempts, which another member may have admitted.
+            let response =
+                if session.is_some() { Err(Refused::TooLarge) } else { Ok(Reply { body, stamp: local.replica.current_stamp() }) };
+            return local.respond(waiter, response, None);
+        }
+        local.submit_command(waiter, request, urgency, client);
     }
 
     fn deliver_task_responses(&mut self) {

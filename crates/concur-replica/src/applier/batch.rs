@@ -9,6 +9,7 @@ use crate::applied_state::{AppliedState, current_stamp};
 use crate::batch_item;
 use crate::batch_item::Item;
 use crate::context::Context;
+use crate::session_limits::reply_limits;
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Batch, BatchId, Ordering, ReplyNeeds, StateMachine};
 use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry};
@@ -52,9 +53,9 @@ impl Applier {
                 components.state.machine.preload_commands(&mut items.iter().filter_map(Item::command));
             }
             let mut prefetched_items = items.drain(..);
-            if let Some(command) = prefetched_items.find_map(|item| self.apply_item(item, &mut context, components, out)) {
+            if let Some(suspension) = prefetched_items.find_map(|item| self.apply_metered(item, &mut context, components, out)) {
                 let rest: Vec<Item> = prefetched_items.chain(decoded_items.take_while(|_| !is_last).map_while(Result::ok)).collect();
-                self.suspended_batch = Some(Box::new(SuspendedBatch { context, command, remaining_items: rest.into_iter() }));
+                self.suspended_batch = Some(Box::new(SuspendedBatch { context, suspension, remaining_items: rest.into_iter() }));
                 return out.trace_notes.push(("long command suspended", None));
             }
             drop(prefetched_items);
@@ -87,12 +88,14 @@ impl Applier {
                         return apply_command(body, PendingCommand { request_id, session }, context, components.state, cx, out);
                     }
                     DedupResult::Duplicate(reply) => outcome = Ok(reply),
+                    DedupResult::ReplyDropped => outcome = Err(Refused::Unknown),
                     DedupResult::NoSession => outcome = Err(Refused::NoSession),
                 }
             }
             Item::Query { body } if is_local => outcome = Ok(components.state.machine.query(&body)),
             Item::OpenSession { session } => components.state.applied_table.open_session(session, time_ms),
             Item::ExpireSessions { idle_ms } => components.state.applied_table.expire_sessions(idle_ms, time_ms),
+            Item::EvictSessions { kept_count } => components.state.applied_table.evict_sessions(kept_count as usize),
             Item::TimeTick { tick_count, elapsed_ms } => {
                 components.group_time.apply_tick(tick_count, elapsed_ms, None, batch, components.state, cx)
             }
@@ -138,7 +141,7 @@ fn apply_command<M: StateMachine>(
     reply_needs.can_redact = !is_legacy;
     let step = state.machine.begin_apply(&body, &ApplyContext { time_ms }, reply_needs);
     state.applied_table.record_for_replay(|| ReplayEntry::Command { body, time_ms });
-    complete_command(step, command, context, state, out)
+    complete_command(step, command, context, state, cx, out)
 }
 
 /// Emits the replies of a finished command, or returns the command if it is still pending.
@@ -147,6 +150,7 @@ pub(super) fn complete_command<M: StateMachine>(
     command: PendingCommand,
     context: &BatchContext,
     AppliedState { machine, applied_table, .. }: &mut AppliedState<M>,
+    cx: &Context,
     out: &mut Output,
 ) -> Option<PendingCommand> {
     let ApplyStep::Done { client_reply, session_reply } = step else { return Some(command) };
@@ -154,7 +158,7 @@ pub(super) fn complete_command<M: StateMachine>(
         applied_table.redact_replies(redactor);
     }
     if let Some(position) = command.session {
-        applied_table.cache_reply(position, session_reply);
+        applied_table.cache_reply(position, &session_reply, reply_limits(cx));
     }
     out.replies.extend(command.request_id.map(|request_id| (request_id, Ok(Reply { body: client_reply, stamp: context.stamp }))));
     None

@@ -17,6 +17,7 @@ use concur_core::{AnyInput, BatchId, Frontier, Instance, Ordering, Time, Value};
 use concur_execution::{Sequencer, SessionPosition, Stamp};
 use reconciliation::Reconciler;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use std::vec::IntoIter;
 
 /// The progress of applying decisions.
@@ -30,6 +31,10 @@ pub(crate) struct Applier {
     is_deferred: bool,
     /// The partly applied batch.
     suspended_batch: Option<Box<SuspendedBatch>>,
+    /// This step began with a partly applied batch.
+    has_resumed: bool,
+    /// The estimated time that this step has spent on commands.
+    step_work: Duration,
     /// A reusable buffer for the items of a batch; empty between batches.
     item_buffer: Vec<Item>,
     pub(crate) reconciler: Reconciler,
@@ -69,11 +74,20 @@ struct PendingCommand {
     session: Option<SessionPosition>,
 }
 
-/// A batch whose current command needs more steps.
+/// The reason why a batch continues in the next step.
+#[derive(Debug)]
+enum Suspension {
+    /// The state machine has not finished this command.
+    Command(PendingCommand),
+    /// The step has used its share of the thread.
+    Yield,
+}
+
+/// A batch that needs more steps.
 #[derive(Debug)]
 struct SuspendedBatch {
     context: BatchContext,
-    command: PendingCommand,
+    suspension: Suspension,
     remaining_items: IntoIter<Item>,
 }
 
@@ -84,6 +98,8 @@ impl Applier {
             requested_instances: BTreeSet::new(),
             is_deferred: false,
             suspended_batch: None,
+            has_resumed: false,
+            step_work: Duration::ZERO,
             item_buffer: Vec::new(),
             reconciler: Reconciler::new(now),
         }
@@ -102,9 +118,10 @@ impl Applier {
     }
 
     /// Defers applying the ready decisions to a later step, if other members wait for this step's records and no local client waits.
-    /// Returns whether it did.
+    /// It also defers after a partly applied batch, so that a series of them starves neither reads nor the engine. Returns whether it did.
     pub(crate) fn try_defer(&mut self, is_awaited: bool, cx: &Context, out: &Output) -> bool {
         self.is_deferred = cx.settings.ack_before_apply && self.has_new_decisions && !out.records.is_empty() && !is_awaited;
+        self.is_deferred |= self.has_resumed && !self.is_applying();
         self.is_deferred
     }
 

@@ -102,6 +102,7 @@ fn add_to_footprint<M: StateMachine>(command: &QueuedCommand, footprint: &mut Fo
         Item::Query { .. } => footprint.join(command.footprint.as_deref().cloned().unwrap_or(Footprint::Everything)),
         Item::OpenSession { session } => footprint.join(SessionPosition::open_footprint(*session)),
         Item::ExpireSessions { .. }
+        | Item::EvictSessions { .. }
         | Item::TimeTick { .. }
         | Item::AdaptiveTick { .. }
         | Item::SessionTick { .. }

@@ -8,6 +8,7 @@ use crate::peers::progress::ReportOutcome;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::reads::{PendingRead, reject_read};
 use crate::relay::handle_leader_query;
+use crate::session_limits;
 use crate::snapshot::sender::ChunkRequest;
 use bytes::Bytes;
 use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine, Wire};
@@ -55,6 +56,9 @@ impl<M: StateMachine> Replica<M> {
         let CommandOptions { priority, client, .. } = options;
         if self.cx.is_stopping || self.cx.is_removed() || self.cx.refuses_data() {
             return out.replies.push((request_id, Err(Refused::Stopping)));
+        }
+        if let Err(rejection) = session_limits::check_request(&request, &self.state.applied_table, &self.cx) {
+            return out.replies.push((request_id, Err(rejection)));
         }
         match request {
             Request::Command { session, body, timeout } => {

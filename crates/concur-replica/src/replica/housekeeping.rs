@@ -34,6 +34,7 @@ impl<M: StateMachine> Replica<M> {
         self.snapshots.sender.close_idle_views(&self.feeds.sender, &self.cx);
         self.advance_floor();
         self.group_time.expire_sessions(&self.state, &mut self.proposer, &self.cx, out);
+        self.session_evictor.propose_if_due(&self.state.applied_table, &mut self.proposer, &self.cx, out);
         self.peers.sample_progress(&self.state.sequencer, &self.cx);
         let (commit_latency, applied_count) = (self.proposer.take_commit_latency(), self.state.sequencer.applied_count());
         self.slow_members.start_round_if_due(commit_latency, applied_count, &self.congestion, &self.cx, out);

@@ -25,6 +25,7 @@ use crate::proposer::Proposer;
 use crate::reads::Reads;
 use crate::relay::Relay;
 use crate::replication::Replication;
+use crate::session_limits::SessionEvictor;
 use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
@@ -52,6 +53,7 @@ pub struct Replica<M> {
     relay: Relay,
     membership: Membership,
     group_time: GroupTime,
+    session_evictor: SessionEvictor,
     feeds: Feeds,
     snapshots: Snapshots<M>,
     /// The next time to report progress and to expire requests.
@@ -77,8 +79,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn run_stages(&mut self, out: &mut Output) {
+        self.applier.begin_step(&mut self.state.machine);
         self.resume_long_command(out);
-        if self.applier.is_deferred() {
+        if self.applier.is_deferred() && !self.applier.has_resumed() {
             if self.inbox.sole_durable_ticket().is_some_and(|ticket| ticket > self.replication.durable_ticket()) {
                 self.process_inbox(out);
                 return self.replication.send_queued_messages(&self.cx, out);

@@ -143,6 +143,7 @@ impl<M: StateMachine> Replica<M> {
             relay: Relay::default(),
             membership: Membership::new(now),
             group_time: GroupTime::new(now),
+            session_evictor: Default::default(),
             feeds: Feeds::new(mark.frontier),
             snapshots: Snapshots::default(),
             housekeeping_at: now,

@@ -32,6 +32,7 @@ mod reconciliation;
 mod restarts;
 mod scripted_protocol;
 mod scripted_replica;
+mod session_limits;
 mod sum_machine;
 mod terms;
 mod test_cluster;

@@ -5,6 +5,8 @@ use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, ReplyNeed
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const SLOW_AMOUNT: u8 = 77;
+/// A command that changes nothing, and whose reply has 1 MiB.
+pub(crate) const LARGE_READ: &[u8] = b"large";
 
 /// A command is a key and an amount to add, one byte each. Commands and queries both return the key's sum.
 #[derive(Debug, Default, Clone)]
@@ -53,6 +55,9 @@ impl StateMachine for SumMachine {
         if let Some(last_logged_ms) = &mut self.last_logged_ms {
             assert!(context.time_ms >= *last_logged_ms, "logged time decreased");
             *last_logged_ms = context.time_ms;
+        }
+        if command == LARGE_READ {
+            return vec![0; 1 << 20].into();
         }
         let [key, amount] = command[..] else { return Bytes::new() };
         let (count, sum) = self.sums.entry(key).or_default();

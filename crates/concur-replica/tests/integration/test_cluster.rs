@@ -31,6 +31,7 @@ pub(crate) struct Setup {
     pub(crate) queue_delay_target: Option<Duration>,
     pub(crate) batch_spacing: Duration,
     pub(crate) session_ttl: Duration,
+    pub(crate) sessions_max: usize,
     pub(crate) absence_timeout: Option<Duration>,
     pub(crate) caught_up_lag_max: u64,
     pub(crate) preferred_leaders: Vec<String>,
@@ -69,6 +70,7 @@ impl Setup {
             queue_delay_target: None,
             batch_spacing: Duration::from_millis(5),
             session_ttl: Duration::from_secs(600),
+            sessions_max: 1000,
             absence_timeout: None,
             caught_up_lag_max: 1024,
             preferred_leaders: Vec::new(),
@@ -220,6 +222,7 @@ impl TestCluster {
         settings.bundle_commands_min = self.setup.bundle_commands_min;
         settings.fanout = if self.setup.thrifty_members.contains(ReplicaId(index as u8)) { Fanout::Thrifty } else { Fanout::Broadcast };
         settings.session_ttl = self.setup.session_ttl;
+        settings.sessions_max = self.setup.sessions_max;
         settings.absence_timeout = self.setup.absence_timeout;
         settings.caught_up_lag_max = self.setup.caught_up_lag_max;
         settings.preferred_leaders.clone_from(&self.setup.preferred_leaders);
@@ -416,9 +419,10 @@ impl TestCluster {
         let (now, wall_ms) = (self.now, self.wall_ms(index));
         let replica = self.nodes[index].replica.as_mut().expect("the replica is running");
         let mut out = Output::default();
+        let may_defer = self.setup.ack_before_apply || replica.is_applying();
         replica.step(now, wall_ms, &mut out);
-        // A replica that acknowledges before it applies does the rest in the next step.
-        if replica.is_applying() || (self.setup.ack_before_apply && replica.wake_at() <= now) {
+        // A replica that acknowledges before it applies, or completes a long batch, does the rest in the next step.
+        if replica.is_applying() || (may_defer && replica.wake_at() <= now) {
             return out;
         }
         assert!(replica.wake_at() > now, "a step must leave no due work");
