@@ -10,10 +10,10 @@ use crate::proposals::Proposals;
 use crate::quorum_probe::{PROBE_TAG, QuorumProbe};
 use crate::reconfig::ReconfigJob;
 use bytes::Bytes;
-use concur_core::Time;
+use concur_core::{Time, Wire};
 use concur_node::handle::{Answer, GroupStatus, Refused};
 use concur_node::{GroupContext, GroupTasks, LocalReplica, Urgency};
-use concur_tree::{Command, JournalPosition, Tree};
+use concur_tree::{Command, JournalPosition, Outcome, Reply, Tree};
 use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, ProposalId, ReconfigError, Reconfiguration, Server};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -23,6 +23,8 @@ use tokio::task::JoinSet;
 /// The most inputs and frames that are handled before the replica and the other groups get a turn.
 const INPUTS_PER_POLL_MAX: usize = 1024;
 const FRAMES_PER_ROUND_MAX: usize = 1024;
+/// The time after which a round of expensive frames ends early.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(20);
 /// The most frames of one connection that are handled before the next connection's.
 const FRAMES_PER_TURN_MAX: usize = 64;
 /// How often the member's information is rebuilt, for the settings and addresses that change without a step.
@@ -150,7 +152,7 @@ impl TreeTasks {
     }
 
     fn serve_connections(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
-        let mut frame_count = 0;
+        let (mut frame_count, started_at) = (0, Instant::now());
         while frame_count < FRAMES_PER_ROUND_MAX
             && self.accepts_requests()
             && let Some(id) = self.connections.begin_turn()
@@ -163,6 +165,9 @@ impl TreeTasks {
                 frame_count += 1;
                 self.server.handle_frame(id, frame, local.replica().machine(), now, &mut self.effects);
                 self.perform_effects(now, local);
+                if started_at.elapsed() >= ROUND_TIME_MAX {
+                    frame_count += FRAMES_PER_ROUND_MAX;
+                }
             }
             self.connections.end_turn(id);
             self.disconnect_if_finished(id, local);
@@ -333,6 +338,12 @@ impl GroupTasks<Tree> for TreeTasks {
 
     fn needs_space(&self, command: &Bytes) -> bool {
         Command::needs_space(command)
+    }
+
+    fn reject_oversized(&self, command: &Bytes, tree: &Tree) -> Option<Bytes> {
+        let Ok(Command::Native { identities, operation }) = Command::from_bytes(command) else { return None };
+        let error = tree.check_limits(&operation, &identities, None).err()?;
+        Some(Reply { zxid: tree.zxid(), outcome: Outcome::Failed(error) }.to_bytes())
     }
 
     fn urgency(&self, command: &Bytes) -> Urgency {

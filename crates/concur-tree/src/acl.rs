@@ -72,6 +72,11 @@ impl Identity {
         Self::new("world", "anyone")
     }
 
+    /// The approximate size of an entry that names it.
+    fn entry_bytes(&self) -> usize {
+        8 + self.scheme.len() + self.id.len()
+    }
+
     fn is_anyone(&self) -> bool {
         self.scheme == "world" && self.id == "anyone"
     }
@@ -110,9 +115,12 @@ impl Acl {
         vec![Acl { permissions: Permissions::ALL, identity: Identity::anyone() }]
     }
 
-    /// The approximate size of the entry.
-    fn bytes(&self) -> usize {
-        8 + self.identity.scheme.len() + self.identity.id.len()
+    fn is_auth(&self) -> bool {
+        self.identity.scheme == "auth"
+    }
+
+    fn applies_to(&self, identities: &[Identity]) -> bool {
+        self.identity.is_anyone() || identities.iter().any(|identity| identity.matches(&self.identity))
     }
 }
 
@@ -122,38 +130,63 @@ pub(crate) fn is_open(acl: &[Acl]) -> bool {
 
 /// The size of an ACL, as limits count it. The open ACL is not stored, so it is free.
 pub(crate) fn acl_bytes(acl: &[Acl]) -> usize {
-    if is_open(acl) { 0 } else { acl.iter().map(Acl::bytes).sum() }
+    if is_open(acl) { 0 } else { acl.iter().map(|entry| entry.identity.entry_bytes()).sum() }
 }
 
 /// Whether the ACL grants one of the `needed` permissions to one of the identities.
 pub(crate) fn grants(acl: &[Acl], needed: Permissions, identities: &[Identity]) -> bool {
-    let is_match = |pattern: &Identity| pattern.is_anyone() || identities.iter().any(|identity| identity.matches(pattern));
     acl.is_empty()
-        || acl.iter().any(|entry| entry.permissions.0 & needed.0 != 0 && is_match(&entry.identity))
+        || acl.iter().any(|entry| entry.permissions.0 & needed.0 != 0 && entry.applies_to(identities))
         || identities.iter().any(|identity| identity.scheme == "super")
 }
 
-/// Validates a requested ACL, removes repeated entries, and replaces each `auth` entry with the client's authenticated identities. As in
-/// ZooKeeper, duplicates that the replacement creates remain.
-pub(crate) fn resolve(requested: Vec<Acl>, identities: &[Identity]) -> Result<Vec<Acl>, TreeError> {
-    if is_open(&requested) {
-        return Ok(requested);
+/// All permissions that the ACL grants to the identities. It may be a [validated](validate) ACL whose `auth` entries are not expanded yet.
+pub(crate) fn granted_permissions(acl: &[Acl], identities: &[Identity], is_expanded: bool) -> Permissions {
+    if acl.is_empty() || identities.iter().any(|identity| identity.scheme == "super") {
+        return Permissions::ALL;
     }
-    let (mut seen, mut resolved, mut bytes) = (BTreeSet::new(), Vec::new(), 0);
-    for entry in requested.iter().filter(|entry| seen.insert(*entry)) {
-        let start = resolved.len();
-        if entry.identity.scheme == "auth" {
-            let authenticated = identities.iter().filter(|identity| identity.is_authenticated());
-            resolved.extend(authenticated.map(|identity| Acl { permissions: entry.permissions, identity: identity.clone() }));
-        } else if entry.identity.is_valid_pattern() {
-            resolved.push(entry.clone());
-        }
-        bytes += resolved[start..].iter().map(Acl::bytes).sum::<usize>();
-        if resolved.len() == start || bytes > ACL_BYTES_MAX {
-            return Err(TreeError::InvalidAcl);
-        }
+    let applies = |entry: &&Acl| (!is_expanded && entry.is_auth()) || entry.applies_to(identities);
+    Permissions(acl.iter().filter(applies).fold(0, |granted, entry| granted | entry.permissions.0))
+}
+
+/// The estimated time of checking an ACL against the identities, in nanoseconds.
+pub(crate) fn check_cost_ns(acl: &[Acl], identities: &[Identity]) -> usize {
+    acl.len() * (64 + 4 * identities.len()) + acl_bytes(acl)
+}
+
+/// The number of entries and the [size](acl_bytes) of a requested ACL after its expansion.
+pub(crate) fn expanded_size(requested: &[Acl], identities: &[Identity]) -> (usize, usize) {
+    if is_open(requested) {
+        return (1, 0);
     }
-    if resolved.is_empty() { Err(TreeError::InvalidAcl) } else { Ok(resolved) }
+    expanded_entries(requested, identities).fold((0, 0), |(count, bytes), (_, identity)| (count + 1, bytes + identity.entry_bytes()))
+}
+
+/// Validates a requested ACL and removes repeated entries, without expanding it. Returns its size after the expansion.
+pub(crate) fn validate(requested: &mut Vec<Acl>, identities: &[Identity]) -> Result<usize, TreeError> {
+    if requested.len() > 1 {
+        let mut seen = BTreeSet::new();
+        requested.retain(|entry| seen.insert(entry.clone()));
+    }
+    let is_valid =
+        |entry: &Acl| if entry.is_auth() { identities.iter().any(Identity::is_authenticated) } else { entry.identity.is_valid_pattern() };
+    let (count, bytes) = expanded_size(requested, identities);
+    if count > 0 && bytes <= ACL_BYTES_MAX && requested.iter().all(is_valid) { Ok(bytes) } else { Err(TreeError::InvalidAcl) }
+}
+
+/// Replaces each `auth` entry with the client's authenticated identities. As in ZooKeeper, duplicates that this creates remain.
+pub(crate) fn expand(validated: Vec<Acl>, identities: &[Identity]) -> Vec<Acl> {
+    if !validated.iter().any(Acl::is_auth) {
+        return validated;
+    }
+    expanded_entries(&validated, identities).map(|(permissions, identity)| Acl { permissions, identity: identity.clone() }).collect()
+}
+
+fn expanded_entries<'a>(requested: &'a [Acl], identities: &'a [Identity]) -> impl Iterator<Item = (Permissions, &'a Identity)> {
+    requested.iter().flat_map(move |entry| {
+        let candidates = if entry.is_auth() { identities } else { std::slice::from_ref(&entry.identity) };
+        candidates.iter().filter(|identity| !entry.is_auth() || identity.is_authenticated()).map(|identity| (entry.permissions, identity))
+    })
 }
 
 /// The ACL without password hashes, for clients that lack ADMIN.

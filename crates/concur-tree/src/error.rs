@@ -27,7 +27,7 @@ pub enum TreeError {
     NotEmpty,
     #[error("the session has expired")]
     SessionExpired,
-    #[error("the ACL is invalid")]
+    #[error("the ACL is invalid or too large")]
     InvalidAcl,
     #[error("the session has moved to another connection")]
     SessionMoved,

@@ -1,6 +1,5 @@
 //! The journal is a bounded list of recent changes, from which a member serves watches. It is not replicated state.
 
-use crate::acl::acl_bytes;
 use crate::{Acl, Generation, SessionId, Zxid};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,7 +36,8 @@ pub struct JournalPosition(u64);
 /// The latest changes. At either limit, the oldest entries are dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    entries: VecDeque<JournalEntry>,
+    /// Each entry, with the size of the path and the ACLs that it keeps alive.
+    entries: VecDeque<(JournalEntry, usize)>,
     /// The position before the oldest entry.
     start: u64,
     /// The journal has every entry with a higher zxid.
@@ -54,15 +54,15 @@ impl Journal {
         Self { start: self.end().0 + 1, complete_after: zxid, ..Self::default() }
     }
 
-    pub(crate) fn push(&mut self, zxid: Zxid, event: JournalEvent) {
-        self.bytes += event.bytes();
+    pub(crate) fn push(&mut self, zxid: Zxid, event: JournalEvent, bytes: usize) {
+        self.bytes += bytes;
         while self.entries.len() >= Self::ENTRIES_MAX || self.bytes > Self::BYTES_MAX {
-            let Some(oldest) = self.entries.pop_front() else { break };
-            self.bytes -= oldest.event.bytes();
+            let Some((oldest, oldest_bytes)) = self.entries.pop_front() else { break };
+            self.bytes -= oldest_bytes;
             self.start += 1;
             self.complete_after = oldest.zxid;
         }
-        self.entries.push_back(JournalEntry { zxid, event });
+        self.entries.push_back((JournalEntry { zxid, event }, bytes));
     }
 
     pub(crate) fn end(&self) -> JournalPosition {
@@ -70,24 +70,12 @@ impl Journal {
     }
 
     pub(crate) fn position_after(&self, zxid: Zxid) -> Option<JournalPosition> {
-        (zxid >= self.complete_after).then(|| JournalPosition(self.start + self.entries.partition_point(|entry| entry.zxid <= zxid) as u64))
+        (zxid >= self.complete_after)
+            .then(|| JournalPosition(self.start + self.entries.partition_point(|(entry, _)| entry.zxid <= zxid) as u64))
     }
 
     pub(crate) fn since(&self, from: JournalPosition) -> Option<impl Iterator<Item = (JournalPosition, &JournalEntry)>> {
         let skipped = from.0.checked_sub(self.start).filter(|_| from <= self.end())?;
-        Some((from.0 + 1..).map(JournalPosition).zip(self.entries.range(skipped as usize..)))
-    }
-}
-
-impl JournalEvent {
-    /// The memory that the event may keep alive, beyond its fixed size.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Created { path, acl, parent_acl, .. } | Self::Deleted { path, acl, parent_acl, .. } => {
-                path.len() + acl_bytes(acl) + acl_bytes(parent_acl)
-            }
-            Self::DataChanged { path, acl, .. } => path.len() + acl_bytes(acl),
-            Self::SessionResumed { .. } | Self::SessionEnded { .. } => 0,
-        }
+        Some((from.0 + 1..).map(JournalPosition).zip(self.entries.range(skipped as usize..).map(|(entry, _)| entry)))
     }
 }

@@ -8,6 +8,7 @@
 
 mod acl;
 mod acl_table;
+mod admission;
 mod arena;
 mod builder;
 mod children;
@@ -17,11 +18,13 @@ mod error;
 mod expiry;
 mod journal;
 mod loader;
+mod multi;
 mod mutation;
 pub mod native;
 mod node;
 mod nodes;
 mod path;
+mod pending_writes;
 mod quota;
 mod read;
 mod reply;

@@ -2,25 +2,16 @@
 
 use crate::nodes::{Lifetime, Metadata, NewNode, NodeId};
 use crate::path::split_path;
-use crate::{Acl, JournalEvent, Outcome, Tree};
-use bytes::Bytes;
-
-/// A validated write.
-pub(crate) enum Mutation {
-    Nothing,
-    Create { path: String, data: Option<Bytes>, acl: Vec<Acl>, lifetime: Lifetime, is_hidden: bool },
-    Delete { path: String },
-    SetData { path: String, data: Option<Bytes>, version: i32 },
-    SetAcl { path: String, acl: Vec<Acl>, aversion: i32 },
-}
+use crate::pending_writes::Mutation;
+use crate::{Acl, Identity, JournalEvent, Outcome, Tree, acl};
 
 impl Tree {
     /// Applies a mutation at the current zxid.
-    pub(crate) fn mutate(&mut self, mutation: Mutation, time_ms: u64) -> Outcome {
+    pub(crate) fn mutate(&mut self, mutation: Mutation, identities: &[Identity], time_ms: u64) -> Outcome {
         match mutation {
             Mutation::Nothing => Outcome::Done,
             Mutation::Create { path, data, acl, lifetime, is_hidden } => {
-                let zxid = self.zxid();
+                let (zxid, acl) = (self.zxid(), self.expand_acl(acl, identities));
                 let metadata =
                     Metadata { czxid: zxid, mzxid: zxid, pzxid: zxid, ctime_ms: time_ms, mtime_ms: time_ms, ..Metadata::default() };
                 self.create_node(path, NewNode { metadata, lifetime, is_hidden, data: data.as_deref(), acl: &acl })
@@ -31,13 +22,19 @@ impl Tree {
             }
             Mutation::SetData { path, data, version } => self.set_data(path, data.as_deref(), version, time_ms),
             Mutation::SetAcl { path, acl, aversion } => {
-                let id = self.existing_node(&path);
+                let (id, acl) = (self.existing_node(&path), self.expand_acl(acl, identities));
                 self.nodes.set_acl(id, &acl);
                 self.nodes[id].metadata.aversion = aversion;
                 self.nodes.mark_dirty(id, &path);
                 Outcome::Stat(self.nodes[id].stat())
             }
         }
+    }
+
+    fn expand_acl(&mut self, validated: Vec<Acl>, identities: &[Identity]) -> Vec<Acl> {
+        let acl = acl::expand(validated, identities);
+        self.work_ns += acl::check_cost_ns(&acl, identities);
+        acl
     }
 
     fn create_node(&mut self, path: String, new: NewNode<'_>) -> Outcome {
@@ -52,8 +49,9 @@ impl Tree {
         let stat = self.nodes[id].stat();
         self.recount_quota_usage(id, &path);
         self.add_quota_usage(&path, 1, stat.data_length.into());
+        let event_bytes = path.len() + self.nodes.acl_bytes(id) + self.nodes.acl_bytes(parent);
         let (acl, parent_acl) = (self.nodes.acl(&self.nodes[id]).clone(), self.nodes.acl(&self.nodes[parent]).clone());
-        self.journal.push(zxid, JournalEvent::Created { path: path.clone(), acl, parent_acl, is_hidden });
+        self.journal.push(zxid, JournalEvent::Created { path: path.clone(), acl, parent_acl, is_hidden }, event_bytes);
         Outcome::Created { path, stat }
     }
 
@@ -75,6 +73,7 @@ impl Tree {
     pub(crate) fn delete_node(&mut self, path: String) {
         let (zxid, id, parent_path) = (self.zxid(), self.existing_node(&path), parent_path(&path));
         let parent = self.nodes[id].parent();
+        let event_bytes = path.len() + self.nodes.acl_bytes(id) + self.nodes.acl_bytes(parent);
         let (acl, parent_acl) = (self.nodes.acl(&self.nodes[id]).clone(), self.nodes.acl(&self.nodes[parent]).clone());
         self.sweep_index.remove(&path, &self.nodes[id]);
         self.sweep_index.remove(parent_path, &self.nodes[parent]);
@@ -88,7 +87,7 @@ impl Tree {
             session.ephemerals.remove(path.as_str());
         }
         self.add_quota_usage(&path, -1, -(node.data_len() as i64));
-        self.journal.push(zxid, JournalEvent::Deleted { path, acl, parent_acl, is_hidden: node.is_hidden });
+        self.journal.push(zxid, JournalEvent::Deleted { path, acl, parent_acl, is_hidden: node.is_hidden }, event_bytes);
     }
 
     pub(crate) fn set_data(&mut self, path: String, data: Option<&[u8]>, version: i32, time_ms: u64) -> Outcome {
@@ -105,8 +104,8 @@ impl Tree {
         self.sweep_index.insert(&path, node);
         let (stat, is_hidden) = (node.stat(), node.is_hidden);
         self.add_quota_usage(&path, 0, i64::from(stat.data_length) - old_len as i64);
-        let acl = self.nodes.acl(&self.nodes[id]).clone();
-        self.journal.push(zxid, JournalEvent::DataChanged { path, acl, is_hidden });
+        let (acl, event_bytes) = (self.nodes.acl(&self.nodes[id]).clone(), path.len() + self.nodes.acl_bytes(id));
+        self.journal.push(zxid, JournalEvent::DataChanged { path, acl, is_hidden }, event_bytes);
         Outcome::Stat(stat)
     }
 

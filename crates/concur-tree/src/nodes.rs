@@ -158,6 +158,10 @@ impl Nodes {
         self.acls.get(node.acl)
     }
 
+    pub(crate) fn acl_bytes(&self, id: NodeId) -> usize {
+        self.acls.bytes(self[id].acl)
+    }
+
     /// Inserts a node that does not exist. The first node is the root, and its own parent.
     pub(crate) fn insert(&mut self, parent: NodeId, path: &str, new: NewNode<'_>) -> NodeId {
         let NewNode { metadata, lifetime, is_hidden, data, acl } = new;
@@ -244,7 +248,7 @@ impl Nodes {
     }
 
     fn release_acl(&mut self, id: AclId) {
-        self.acl_bytes -= acl_bytes(self.acls.get(id)) as u64;
+        self.acl_bytes -= self.acls.bytes(id) as u64;
         self.acls.release(id);
     }
 

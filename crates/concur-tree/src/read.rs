@@ -1,6 +1,6 @@
-//! Reads, with a limit on the size of their replies.
+//! Reads, with a limit on the size of their replies. A multi-read repeats work, so its allocations and ACL checks count too.
 
-use crate::acl::{acl_bytes, mask_digests};
+use crate::acl::{acl_bytes, check_cost_ns, mask_digests};
 use crate::nodes::Node;
 use crate::{Identity, ListEntry, Outcome, Permissions, Read, SessionId, Tree, TreeError};
 use bytes::Bytes;
@@ -13,13 +13,21 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The size that is counted for a `Stat`, and for each result of a multi-read.
 const STAT_BYTES: usize = 72;
+/// The memory that a name takes besides its characters.
+const NAME_OVERHEAD_BYTES: usize = 32;
 
 impl Tree {
     /// Evaluates a read for a client with these identities. Only `GetEphemerals` uses the session.
     pub fn read(&self, read: &Read, identities: &[Identity], session: Option<SessionId>) -> Outcome {
-        let mut context = ReadContext { tree: self, identities, session, remaining_bytes: REPLY_BYTES_MAX };
+        self.read_with_cost(read, identities, session).0
+    }
+
+    /// Like [`read`](Self::read), and also returns its cost: the size of a reply that takes as long to build. A failed read has one too.
+    pub fn read_with_cost(&self, read: &Read, identities: &[Identity], session: Option<SessionId>) -> (Outcome, usize) {
+        let is_multi = matches!(read, Read::Multi(_));
+        let mut context = ReadContext { tree: self, identities, session, is_multi, reply_bytes: 0, overhead: 0 };
         let outcome = if let Read::Multi(reads) = read { context.read_all(reads) } else { context.read(read) };
-        outcome.unwrap_or_else(Outcome::Failed)
+        (outcome.unwrap_or_else(Outcome::Failed), context.reply_bytes + context.overhead)
     }
 }
 
@@ -27,7 +35,10 @@ struct ReadContext<'a> {
     tree: &'a Tree,
     identities: &'a [Identity],
     session: Option<SessionId>,
-    remaining_bytes: usize,
+    is_multi: bool,
+    reply_bytes: usize,
+    /// The cost that does not show in the reply. A nanosecond counts as a byte.
+    overhead: usize,
 }
 
 impl<'a> ReadContext<'a> {
@@ -81,6 +92,7 @@ impl<'a> ReadContext<'a> {
             let node = &self.tree.nodes[id];
             if node.is_hidden && !includes_hidden {
                 // Skipping takes time, which a multi-read must not multiply without bound.
+                self.overhead += NAME_OVERHEAD_BYTES;
                 self.charge(1)?;
                 continue;
             }
@@ -94,18 +106,24 @@ impl<'a> ReadContext<'a> {
         Ok(Outcome::Page { entries, has_more: false })
     }
 
-    fn access(&self, path: &str, needed: Permissions) -> Result<&'a Node, TreeError> {
+    fn access(&mut self, path: &str, needed: Permissions) -> Result<&'a Node, TreeError> {
         let nodes = &self.tree.nodes;
         let node = &nodes[nodes.find(path).ok_or(TreeError::NoNode)?];
+        self.overhead += check_cost_ns(nodes.acl(node), self.identities);
         if self.tree.permits(nodes.acl(node), needed, self.identities) { Ok(node) } else { Err(TreeError::NoAuth) }
     }
 
     fn collect(&mut self, texts: impl Iterator<Item = &'a str>) -> Result<Vec<String>, TreeError> {
-        texts.map(|text| self.charge(4 + text.len()).map(|()| text.to_owned())).collect()
+        let copy = |text: &str| {
+            self.overhead += NAME_OVERHEAD_BYTES;
+            self.charge(4 + text.len()).map(|()| text.to_owned())
+        };
+        texts.map(copy).collect()
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), TreeError> {
-        self.remaining_bytes = self.remaining_bytes.checked_sub(bytes).ok_or(TreeError::ReplyTooLarge)?;
-        Ok(())
+        self.reply_bytes += bytes;
+        let counted_bytes = self.reply_bytes + if self.is_multi { self.overhead } else { 0 };
+        if counted_bytes > REPLY_BYTES_MAX { Err(TreeError::ReplyTooLarge) } else { Ok(()) }
     }
 }

@@ -1,6 +1,7 @@
 //! Opening, resuming, renewing and ending sessions.
 
 use crate::session::{Session, SessionRecord};
+use crate::validation::WRITE_COST_NS;
 use crate::{Generation, JournalEvent, Outcome, SessionId, Tree, TreeError};
 use bytes::Bytes;
 
@@ -28,7 +29,7 @@ impl Tree {
             (record.timeout_ms, record.next_number) = (timeout_ms, 0);
             Ok(record.generation)
         })?;
-        self.journal.push(self.zxid(), JournalEvent::SessionResumed { session, generation });
+        self.journal.push(self.zxid(), JournalEvent::SessionResumed { session, generation }, 0);
         Ok(Outcome::Session { session, generation })
     }
 
@@ -67,7 +68,8 @@ impl Tree {
         self.sessions.by_deadline.remove(&(record.deadline_ms, id));
         self.sessions.dirty_ids.insert(id);
         let (zxid, count) = (self.take_zxid(), ephemerals.len());
-        self.journal.push(zxid, JournalEvent::SessionEnded { session: id });
+        self.journal.push(zxid, JournalEvent::SessionEnded { session: id }, 0);
+        self.work_ns += count * WRITE_COST_NS;
         for path in ephemerals {
             self.delete_node(path.into());
         }

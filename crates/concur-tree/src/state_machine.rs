@@ -1,9 +1,11 @@
 //! The `StateMachine` implementation of the tree: encoded commands in, encoded replies out.
 
 use crate::loader::TreeLoader;
+use crate::tree::Progress;
 use crate::{Command, Operation, Outcome, Query, Reply, Tree, TreeError};
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, Rng, StateMachine, Wire};
+use std::time::Duration;
 
 impl Tree {
     /// A [loader](StateMachine::loader) that can be sent to another thread.
@@ -13,6 +15,18 @@ impl Tree {
 
     fn encode_reply(&self, outcome: Outcome) -> Bytes {
         Reply { zxid: self.zxid(), outcome }.to_bytes()
+    }
+
+    /// In place of a large reply, a replica's session keeps `ReplyTooLarge` for a read, and `Done` for writes that were applied.
+    fn encode_replies(&self, outcome: Outcome, is_read: bool, needs: ReplyNeeds) -> ApplyStep {
+        // Errors are shorter than this, so they are never replaced.
+        const SHORT_REPLY_BYTES: usize = 32;
+        let client_reply = if is_answered(needs) { self.encode_reply(outcome) } else { Bytes::new() };
+        if needs.session_bytes_max.is_none_or(|bytes_max| client_reply.len() <= bytes_max.max(SHORT_REPLY_BYTES)) {
+            return ApplyStep::done(client_reply);
+        }
+        let outcome = if is_read { Outcome::Failed(TreeError::ReplyTooLarge) } else { Outcome::Done };
+        ApplyStep::Done { client_reply, session_reply: self.encode_reply(outcome) }
     }
 }
 
@@ -29,30 +43,39 @@ impl StateMachine for Tree {
     }
 
     fn apply_unanswered(&mut self, command: &Bytes, context: &ApplyContext) {
-        if let Ok(command) = Command::from_bytes(command) {
-            let _ = self.dispatch(command, context.time_ms, false);
+        self.begin_apply(command, context, ReplyNeeds::new(false, None));
+        while self.is_applying() {
+            self.continue_apply();
         }
     }
 
-    /// In place of a large reply, a replica's session keeps `ReplyTooLarge` for a read, and `Done` for writes that were applied.
     fn begin_apply(&mut self, command: &Bytes, context: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
-        if !needs.is_client_waiting && needs.session_bytes_max.is_none() {
-            self.apply_unanswered(command, context);
-            return ApplyStep::done(Bytes::new());
-        }
-        let client_reply = self.apply(command, context);
-        // Errors are shorter than this, so they are never replaced.
-        const SHORT_REPLY_BYTES: usize = 32;
-        if needs.session_bytes_max.is_none_or(|bytes_max| client_reply.len() <= bytes_max.max(SHORT_REPLY_BYTES)) {
-            return ApplyStep::done(client_reply);
-        }
-        let outcome = match Command::from_bytes(command) {
-            Ok(Command::Native { operation: Operation::Read(_), .. } | Command::InSession { operation: Operation::Read(_), .. }) => {
-                Outcome::Failed(TreeError::ReplyTooLarge)
+        let command = Command::from_bytes(command).map_err(|_| TreeError::Marshalling);
+        let is_read = matches!(
+            command,
+            Ok(Command::Native { operation: Operation::Read(_), .. } | Command::InSession { operation: Operation::Read(_), .. })
+        );
+        match command.and_then(|command| self.dispatch(command, context.time_ms, is_answered(needs))) {
+            Ok(Progress::Done(outcome)) => self.encode_replies(outcome, is_read, needs),
+            Ok(Progress::Pending(multi)) => {
+                self.pending_multi = Some((multi, needs));
+                self.continue_apply()
             }
-            _ => Outcome::Done,
+            Err(error) => self.encode_replies(Outcome::Failed(error), is_read, needs),
+        }
+    }
+
+    fn continue_apply(&mut self) -> ApplyStep {
+        let Some((mut multi, needs)) = self.pending_multi.take() else { return ApplyStep::done(Bytes::new()) };
+        let Some(outcome) = multi.advance(self) else {
+            self.pending_multi = Some((multi, needs));
+            return ApplyStep::Pending;
         };
-        ApplyStep::Done { client_reply, session_reply: self.encode_reply(outcome) }
+        self.encode_replies(outcome, false, needs)
+    }
+
+    fn take_work_estimate(&mut self) -> Duration {
+        Duration::from_nanos(std::mem::take(&mut self.work_ns) as u64)
     }
 
     fn elapse(&mut self, elapsed_ms: u64) {
@@ -107,4 +130,8 @@ impl StateMachine for Tree {
             words.fold(mix(hash, bytes.len() as u64), mix)
         })
     }
+}
+
+fn is_answered(needs: ReplyNeeds) -> bool {
+    needs.is_client_waiting || needs.session_bytes_max.is_some()
 }

@@ -3,6 +3,7 @@
 use crate::journal::Journal;
 use crate::nodes::{Lifetime, Metadata, NewNode, NodeId, Nodes};
 use crate::path::{BUILT_IN_PATHS, split_path};
+use crate::pending_writes::{Multi, ValidationState};
 use crate::session::Sessions;
 use crate::sweep_index::SweepIndex;
 use crate::validation::Validator;
@@ -10,7 +11,7 @@ use crate::{
     Acl, CONFIG_PATH, Command, Identity, JournalEntry, JournalPosition, Operation, Outcome, Permissions, Reply, SessionId, SessionInfo,
     Settings, Stat, TreeError, Write, Zxid, acl,
 };
-use concur_core::DEADLINE_TOLERANCE_MS;
+use concur_core::{DEADLINE_TOLERANCE_MS, ReplyNeeds};
 use std::sync::Arc;
 
 /// The start of 2020, in seconds since 1970.
@@ -46,6 +47,16 @@ pub struct Tree {
     pub(crate) sweep_index: SweepIndex,
     pub(crate) journal: Journal,
     pub(crate) soft_quota_violations: u64,
+    /// The multi that is partly applied, and the replies that it needs.
+    pub(crate) pending_multi: Option<(Box<Multi>, ReplyNeeds)>,
+    /// The estimated time of the commands since the replica last asked. It is not replicated state.
+    pub(crate) work_ns: usize,
+}
+
+/// The result of dispatching a command.
+pub(crate) enum Progress {
+    Done(Outcome),
+    Pending(Box<Multi>),
 }
 
 /// The replicated state other than nodes and sessions.
@@ -102,6 +113,8 @@ impl Tree {
             sweep_index: SweepIndex::default(),
             journal: Journal::default(),
             soft_quota_violations: 0,
+            pending_multi: None,
+            work_ns: 0,
         }
     }
 
@@ -123,6 +136,11 @@ impl Tree {
     /// The zxid of the latest write.
     pub fn zxid(&self) -> Zxid {
         self.header.zxid
+    }
+
+    /// Whether the write of the latest zxid is partly applied. Until it is complete, clients must see neither the nodes nor its events.
+    pub fn is_applying(&self) -> bool {
+        self.pending_multi.is_some()
     }
 
     /// A node's metadata, without an ACL check.
@@ -208,37 +226,50 @@ impl Tree {
 
     /// Applies a decoded command. `time_ms` is its logged time, in milliseconds since 1970.
     pub fn execute(&mut self, command: Command, time_ms: u64) -> Reply {
-        let outcome = self.dispatch(command, time_ms, true).unwrap_or_else(Outcome::Failed);
+        let outcome = match self.dispatch(command, time_ms, true) {
+            Ok(Progress::Done(outcome)) => outcome,
+            Ok(Progress::Pending(mut multi)) => loop {
+                if let Some(outcome) = multi.advance(self) {
+                    break outcome;
+                }
+            },
+            Err(error) => Outcome::Failed(error),
+        };
         Reply { zxid: self.zxid(), outcome }
     }
 
     /// Unless `is_answered`, reads are skipped and the outcome is meaningless.
-    pub(crate) fn dispatch(&mut self, command: Command, time_ms: u64, is_answered: bool) -> Result<Outcome, TreeError> {
+    pub(crate) fn dispatch(&mut self, command: Command, time_ms: u64, is_answered: bool) -> Result<Progress, TreeError> {
         let (session, identities, operation) = match command {
             Command::InSession { session, generation, number, identities, operation } => {
                 self.admit_command(session, generation, number)?;
                 (Some(session), identities, operation)
             }
             Command::Native { identities, operation } => (None, identities, operation),
-            Command::OpenSession { password_hash, timeout_ms } => return Ok(self.open_session(&password_hash, timeout_ms)),
+            Command::OpenSession { password_hash, timeout_ms } => return Ok(Progress::Done(self.open_session(&password_hash, timeout_ms))),
             Command::ResumeSession { session, password_hash, timeout_ms } => {
-                return self.resume_session(session, &password_hash, timeout_ms);
+                return self.resume_session(session, &password_hash, timeout_ms).map(Progress::Done);
             }
-            Command::RenewSessions(sessions) => return Ok(self.renew_sessions(&sessions)),
-            Command::Configure(settings) => return Ok(self.configure(settings)),
-            Command::RecordHistory(history) => return Ok(self.record_history(history, time_ms)),
-            Command::PublishEnsemble { epoch, text } => return Ok(self.publish_ensemble(epoch, &text, time_ms)),
+            Command::RenewSessions(sessions) => return Ok(Progress::Done(self.renew_sessions(&sessions))),
+            Command::Configure(settings) => return Ok(Progress::Done(self.configure(settings))),
+            Command::RecordHistory(history) => return Ok(Progress::Done(self.record_history(history, time_ms))),
+            Command::PublishEnsemble { epoch, text } => return Ok(Progress::Done(self.publish_ensemble(epoch, &text, time_ms))),
         };
-        match operation {
+        let outcome = match operation {
             Operation::Write(write) => self.write(write, &identities, session, time_ms),
-            Operation::Multi(writes) => Ok(self.write_all(writes, &identities, session, time_ms)),
-            Operation::Read(read) if is_answered => Ok(self.read(&read, &identities, session)),
+            Operation::Multi(writes) => return Ok(Progress::Pending(Box::new(Multi::begin(self, writes, identities, session, time_ms)))),
+            Operation::Read(read) if is_answered => {
+                let (outcome, cost) = self.read_with_cost(&read, &identities, session);
+                self.work_ns += cost;
+                Ok(outcome)
+            }
             Operation::Read(_) | Operation::Sync => Ok(Outcome::Done),
             Operation::CloseSession => {
                 self.end_session(session.ok_or(TreeError::BadArguments)?);
                 Ok(Outcome::Done)
             }
-        }
+        };
+        outcome.map(Progress::Done)
     }
 
     pub(crate) fn take_zxid(&mut self) -> Zxid {
@@ -248,25 +279,12 @@ impl Tree {
 
     fn write(&mut self, write: Write, identities: &[Identity], session: Option<SessionId>, time_ms: u64) -> Result<Outcome, TreeError> {
         self.take_zxid();
-        let mut validator = Validator::new(self, identities, session, false);
-        let mutation = validator.validate(write)?;
-        self.soft_quota_violations += u64::from(validator.exceeds_soft_quota);
-        Ok(self.mutate(mutation, time_ms))
-    }
-
-    fn write_all(&mut self, writes: Vec<Write>, identities: &[Identity], session: Option<SessionId>, time_ms: u64) -> Outcome {
-        self.take_zxid();
-        let (mut validator, mut mutations) = (Validator::new(self, identities, session, true), Vec::with_capacity(writes.len()));
-        for write in writes {
-            match validator.validate(write) {
-                Ok(mutation) => mutations.push(mutation),
-                Err(error) => return Outcome::MultiFailed { index: mutations.len() as u32, error },
-            }
-        }
-        let exceeds_soft_quota = validator.exceeds_soft_quota;
-        drop(validator);
-        self.soft_quota_violations += u64::from(exceeds_soft_quota);
-        Outcome::Multi(mutations.into_iter().map(|mutation| self.mutate(mutation, time_ms)).collect())
+        let mut state = ValidationState::new(self, false);
+        let result = Validator { tree: self, identities, session, state: &mut state }.validate(write);
+        self.work_ns += state.work_ns;
+        let mutation = result?;
+        self.soft_quota_violations += u64::from(state.exceeds_soft_quota);
+        Ok(self.mutate(mutation, identities, time_ms))
     }
 
     fn configure(&mut self, settings: Settings) -> Outcome {

@@ -2,49 +2,35 @@
 //!
 //! It changes nothing. Each write of a multi sees the earlier ones through an overlay, so a failed multi has nothing to undo.
 
-use crate::acl::{self, acl_bytes};
-use crate::mutation::Mutation;
+use crate::acl;
 use crate::nodes::{Lifetime, Ttl};
 use crate::path::{BUILT_IN_PATHS, split_path};
+use crate::pending_writes::{Mutation, NodeView, ValidationState};
 use crate::{Acl, Identity, NodeKind, Permissions, SessionId, Tree, TreeError, Write, validate_path};
 use bytes::Bytes;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The longest time to live, about 34 years.
 pub const TTL_MS_MAX: u64 = (1 << 40) - 1;
 
-/// The properties of a node that later checks depend on.
-#[derive(Clone)]
-struct NodeView<'a> {
-    acl: Cow<'a, Arc<[Acl]>>,
-    version: i32,
-    aversion: i32,
-    created_count: i32,
-    child_count: usize,
-    data_len: usize,
-    is_ephemeral: bool,
+/// The estimated time of validating or applying a write, without its ACLs.
+pub(crate) const WRITE_COST_NS: usize = 2000;
+
+impl ValidationState {
+    pub(crate) fn new(tree: &Tree, is_multi: bool) -> Self {
+        Self { overlay: is_multi.then(BTreeMap::new), used_bytes: tree.nodes.used_bytes(), exceeds_soft_quota: false, work_ns: 0 }
+    }
 }
 
 /// Checks the writes of one command.
 pub(crate) struct Validator<'a> {
-    tree: &'a Tree,
-    identities: &'a [Identity],
-    session: Option<SessionId>,
-    /// The nodes that the accepted writes change or delete. A single write needs none.
-    overlay: Option<BTreeMap<String, Option<NodeView<'a>>>>,
-    /// The tree's size after the accepted writes.
-    used_bytes: u64,
-    pub(crate) exceeds_soft_quota: bool,
+    pub(crate) tree: &'a Tree,
+    pub(crate) identities: &'a [Identity],
+    pub(crate) session: Option<SessionId>,
+    pub(crate) state: &'a mut ValidationState,
 }
 
-impl<'a> Validator<'a> {
-    pub(crate) fn new(tree: &'a Tree, identities: &'a [Identity], session: Option<SessionId>, is_multi: bool) -> Self {
-        let (overlay, used_bytes) = (is_multi.then(BTreeMap::new), tree.nodes.used_bytes());
-        Self { tree, identities, session, overlay, used_bytes, exceeds_soft_quota: false }
-    }
-
+impl Validator<'_> {
     pub(crate) fn validate(&mut self, write: Write) -> Result<Mutation, TreeError> {
         match write {
             Write::Create { path, data, acl, kind, is_sequential, is_hidden } => {
@@ -56,7 +42,9 @@ impl<'a> Validator<'a> {
             Write::SetAcl { path, acl, version } => self.validate_set_acl(path, acl, version),
             Write::Check { path, version } => {
                 validate_path(&path)?;
-                check_version(self.access(&path, Permissions::READ)?.version, version).map(|()| Mutation::Nothing)
+                let node = self.access(&path, Permissions::READ)?;
+                self.record(&path, Some(node));
+                check_version(node.version, version).map(|()| Mutation::Nothing)
             }
             Write::Invalid(error) => Err(error),
         }
@@ -79,13 +67,13 @@ impl<'a> Validator<'a> {
         &mut self,
         mut path: String,
         data: Option<Bytes>,
-        acl: Vec<Acl>,
+        mut acl: Vec<Acl>,
         lifetime: Lifetime,
         is_sequential: bool,
         is_hidden: bool,
     ) -> Result<Mutation, TreeError> {
         let parent_path = parent_of(&path)?;
-        let acl = acl::resolve(acl, self.identities)?;
+        let acl_bytes = acl::validate(&mut acl, self.identities)?;
         let parent = self.access(parent_path, Permissions::CREATE)?;
         if is_sequential {
             path += &format!("{:010}", parent.created_count);
@@ -98,14 +86,15 @@ impl<'a> Validator<'a> {
             return Err(TreeError::NoChildrenForEphemerals);
         }
         let data_len = data.as_ref().map_or(0, Bytes::len);
-        self.exceeds_soft_quota |= self.tree.check_subtree_quota(&path, 1, data_len as i64)?;
-        self.resize(0, path.len() + data_len + acl_bytes(&acl))?;
+        self.state.exceeds_soft_quota |= self.tree.check_subtree_quota(&path, 1, data_len as i64)?;
+        self.resize(0, path.len() + data_len + acl_bytes)?;
         let (created_count, is_ephemeral) = (parent.created_count.wrapping_add(1), matches!(lifetime, Lifetime::Ephemeral(_)));
-        self.record(parent_of(&path)?, || Some(NodeView { created_count, child_count: parent.child_count + 1, ..parent }));
-        self.record(&path, || {
-            let acl = Cow::Owned(acl.as_slice().into());
-            Some(NodeView { acl, version: 0, aversion: 0, created_count: 0, child_count: 0, data_len, is_ephemeral })
-        });
+        self.record(parent_of(&path)?, Some(NodeView { created_count, child_count: parent.child_count + 1, ..parent }));
+        let granted = self.granted_permissions(&acl, false);
+        self.record(
+            &path,
+            Some(NodeView { granted, acl_bytes, version: 0, aversion: 0, created_count: 0, child_count: 0, data_len, is_ephemeral }),
+        );
         Ok(Mutation::Create { path, data, acl, lifetime, is_hidden })
     }
 
@@ -120,42 +109,52 @@ impl<'a> Validator<'a> {
         if node.child_count > 0 {
             return Err(TreeError::NotEmpty);
         }
-        self.resize(path.len() + node.data_len + acl_bytes(&node.acl), 0)?;
-        self.record(parent_path, || Some(NodeView { child_count: parent.child_count - 1, ..parent }));
-        self.record(&path, || None);
+        self.resize(path.len() + node.data_len + node.acl_bytes, 0)?;
+        self.record(parent_path, Some(NodeView { child_count: parent.child_count - 1, ..parent }));
+        self.record(&path, None);
         Ok(Mutation::Delete { path })
     }
 
     fn validate_set_data(&mut self, path: String, data: Option<Bytes>, version: i32) -> Result<Mutation, TreeError> {
         validate_path(&path)?;
         let (node, data_len) = (self.access(&path, Permissions::WRITE)?, data.as_ref().map_or(0, Bytes::len));
-        self.exceeds_soft_quota |= self.tree.check_subtree_quota(&path, 0, data_len as i64 - node.data_len as i64)?;
+        self.state.exceeds_soft_quota |= self.tree.check_subtree_quota(&path, 0, data_len as i64 - node.data_len as i64)?;
         check_version(node.version, version)?;
         self.resize(node.data_len, data_len)?;
         let version = node.version.wrapping_add(1);
-        self.record(&path, || Some(NodeView { version, data_len, ..node }));
+        self.record(&path, Some(NodeView { version, data_len, ..node }));
         Ok(Mutation::SetData { path, data, version })
     }
 
-    fn validate_set_acl(&mut self, path: String, acl: Vec<Acl>, version: i32) -> Result<Mutation, TreeError> {
+    fn validate_set_acl(&mut self, path: String, mut acl: Vec<Acl>, version: i32) -> Result<Mutation, TreeError> {
         validate_path(&path)?;
-        let acl = acl::resolve(acl, self.identities)?;
+        let acl_bytes = acl::validate(&mut acl, self.identities)?;
         let node = self.access(&path, Permissions::ADMIN)?;
         check_version(node.aversion, version)?;
-        self.resize(acl_bytes(&node.acl), acl_bytes(&acl))?;
-        let aversion = node.aversion.wrapping_add(1);
-        self.record(&path, || Some(NodeView { aversion, acl: Cow::Owned(acl.as_slice().into()), ..node }));
+        self.resize(node.acl_bytes, acl_bytes)?;
+        let (aversion, granted) = (node.aversion.wrapping_add(1), self.granted_permissions(&acl, false));
+        self.record(&path, Some(NodeView { aversion, granted, acl_bytes, ..node }));
         Ok(Mutation::SetAcl { path, acl, aversion })
     }
 
-    fn find(&self, path: &str) -> Option<NodeView<'a>> {
-        if let Some(view) = self.overlay.as_ref().and_then(|overlay| overlay.get(path)) {
-            return view.clone();
+    fn granted_permissions(&mut self, acl: &[Acl], is_expanded: bool) -> Permissions {
+        if self.tree.settings().skips_acl {
+            return Permissions::ALL;
+        }
+        self.state.work_ns += acl::check_cost_ns(acl, self.identities);
+        acl::granted_permissions(acl, self.identities, is_expanded)
+    }
+
+    fn find(&mut self, path: &str) -> Option<NodeView> {
+        if let Some(view) = self.state.overlay.as_ref().and_then(|overlay| overlay.get(path)) {
+            return *view;
         }
         let nodes = &self.tree.nodes;
-        let node = &nodes[nodes.find(path)?];
+        let id = nodes.find(path)?;
+        let node = &nodes[id];
         Some(NodeView {
-            acl: Cow::Borrowed(nodes.acl(node)),
+            granted: self.granted_permissions(nodes.acl(node), true),
+            acl_bytes: nodes.acl_bytes(id),
             version: node.metadata.version,
             aversion: node.metadata.aversion,
             created_count: node.metadata.created_count,
@@ -165,21 +164,25 @@ impl<'a> Validator<'a> {
         })
     }
 
-    fn access(&self, path: &str, needed: Permissions) -> Result<NodeView<'a>, TreeError> {
+    fn access(&mut self, path: &str, needed: Permissions) -> Result<NodeView, TreeError> {
         let node = self.find(path).ok_or(TreeError::NoNode)?;
-        if self.tree.permits(&node.acl, needed, self.identities) { Ok(node) } else { Err(TreeError::NoAuth) }
+        if node.granted.0 & needed.0 != 0 { Ok(node) } else { Err(TreeError::NoAuth) }
     }
 
-    fn record(&mut self, path: &str, view: impl FnOnce() -> Option<NodeView<'a>>) {
-        if let Some(overlay) = &mut self.overlay {
-            overlay.insert(path.to_owned(), view());
+    fn record(&mut self, path: &str, view: Option<NodeView>) {
+        if let Some(overlay) = &mut self.state.overlay {
+            overlay.insert(path.to_owned(), view);
         }
     }
 
     /// Checks a change of size against the quota of the whole tree.
     fn resize(&mut self, old_bytes: usize, new_bytes: usize) -> Result<(), TreeError> {
-        self.used_bytes = (self.used_bytes + new_bytes as u64).saturating_sub(old_bytes as u64);
-        if new_bytes > old_bytes && self.used_bytes > self.tree.settings().quota_bytes { Err(TreeError::QuotaExceeded) } else { Ok(()) }
+        self.state.used_bytes = (self.state.used_bytes + new_bytes as u64).saturating_sub(old_bytes as u64);
+        if new_bytes > old_bytes && self.state.used_bytes > self.tree.settings().quota_bytes {
+            Err(TreeError::QuotaExceeded)
+        } else {
+            Ok(())
+        }
     }
 }
 

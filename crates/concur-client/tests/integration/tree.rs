@@ -37,6 +37,27 @@ async fn next_events(watcher: &mut TreeWatcher, count: usize) -> Vec<(EventKind,
 }
 
 #[tokio::test]
+async fn oversized_acl_is_rejected_before_it_is_proposed() {
+    let cluster = start_cluster(1).await;
+    let (tree, embedded) = (open_tree(&cluster, ""), cluster.members()[0].tree("t").unwrap());
+    let node = NewNode::new("/a", "").acl((0..5000).flat_map(|user| only("sasl", &user.to_string())).collect());
+    assert_eq!(embedded.create(node.clone()).await.unwrap_err().tree_error(), Some(TreeError::InvalidAcl));
+    let error = tree.create(node).await.unwrap_err().to_string();
+    assert!(error.contains("a limit on the memory or time"), "{error}");
+    tree.create(NewNode::new("/a", "")).await.unwrap();
+}
+
+#[tokio::test]
+async fn reads_beyond_the_share_of_one_step_are_served_later() {
+    let cluster = start_cluster(1).await;
+    let tree = cluster.members()[0].tree("t").unwrap();
+    tree.create(NewNode::new("/a", vec![0; 1_000_000])).await.unwrap();
+    let read = |tree: concur::tree::Tree| async move { tree.get("/a", Freshness::Strong).await.unwrap().stat.data_length };
+    let reads: tokio::task::JoinSet<_> = (0..40).map(|_| read(tree.clone())).collect();
+    assert_eq!(reads.join_all().await, [1_000_000; 40]);
+}
+
+#[tokio::test]
 async fn client_and_library_see_the_same_nodes() {
     let cluster = start_cluster(1).await;
     let (tree, embedded) = (open_tree(&cluster, ""), cluster.members()[0].tree("t").unwrap());

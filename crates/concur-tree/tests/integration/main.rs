@@ -3,6 +3,7 @@
 mod access;
 mod expiry;
 mod harness;
+mod limits;
 mod properties;
 mod stored_state;
 mod writes;

@@ -12,7 +12,7 @@ use subtle::ConstantTimeEq;
 pub(super) const PASSWORD_BYTES: usize = 16;
 
 /// The size of `user:password`. The user's name is logged with every write.
-const CREDENTIAL_BYTES_MAX: usize = 4096;
+pub(super) const CREDENTIAL_BYTES_MAX: usize = 4096;
 /// The first byte of a GSS-API initial token (RFC 2743, section 3.1).
 const GSS_TOKEN_TAG: u8 = 0x60;
 

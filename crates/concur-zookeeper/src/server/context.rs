@@ -25,6 +25,8 @@ pub(super) struct Shared {
     pub(super) cursor: JournalPosition,
     /// The zxid up to which events have been queued. While a step's replies are handled, it is behind the tree's.
     pub(super) zxid: Zxid,
+    /// The cost of the events in the current call of `emit_events`.
+    pub(super) event_cost: usize,
     /// The connections that continue in the next `after_apply`.
     pub(super) deferred: BTreeSet<ConnectionId>,
     pub(super) renewals: Renewals,
@@ -66,7 +68,8 @@ impl Shared {
             sessions: BTreeMap::new(),
             watches: Watches::default(),
             cursor: tree.journal_end(),
-            zxid: tree.zxid(),
+            zxid: Zxid(tree.zxid().0 - u64::from(tree.is_applying())),
+            event_cost: 0,
             deferred: BTreeSet::new(),
             renewals: Renewals::default(),
             proposals: BTreeMap::new(),
@@ -101,6 +104,6 @@ impl Context<'_> {
 
     /// Whether all events of the tree's state have been queued, so that a client may see that state.
     pub(super) fn is_current(&self) -> bool {
-        self.shared.cursor == self.tree.journal_end()
+        self.shared.cursor == self.tree.journal_end() && !self.tree.is_applying()
     }
 }

@@ -11,6 +11,11 @@ use crate::{CloseReason, Effect};
 use concur_core::Time;
 use concur_tree::{Acl, JournalEntry, JournalEvent, Permissions, Tree, Zxid};
 
+/// The cost of one call's events beyond which further watchers are disconnected. It is the product of changes and watchers, so neither
+/// limit bounds it. An event for one watcher costs [`EVENT_COST`], and one for each entry of its ACL.
+const EVENT_COST_MAX: usize = 16 << 20;
+const EVENT_COST: usize = 15;
+
 /// One event, and the ACL that decides who may see it.
 struct Change<'a> {
     zxid: Zxid,
@@ -22,7 +27,8 @@ struct Change<'a> {
 impl Server {
     /// Queues the events up to and including `limit`, or all.
     pub(super) fn emit_events(&mut self, limit: Option<Zxid>, tree: &Tree, now: Time, out: &mut Vec<Effect>) {
-        let limit = limit.unwrap_or(tree.zxid());
+        let limit = limit.unwrap_or(Zxid(tree.zxid().0 - u64::from(tree.is_applying())));
+        self.shared.event_cost = 0;
         if self.shared.cursor != tree.journal_end() {
             let Some(entries) = tree.journal_since(self.shared.cursor) else {
                 // Clients set their watches again on a new connection, which reveals what they have missed.
@@ -77,6 +83,10 @@ impl Server {
         let frame = WatchEvent::encode_parts(change.zxid.0 as i64, change.kind, change.path);
         for watcher in watchers {
             self.update(watcher, tree, now, out, |connection, context| {
+                context.shared.event_cost += EVENT_COST + change.acl.len();
+                if context.shared.event_cost > EVENT_COST_MAX {
+                    return Err(CloseReason::EventsLost);
+                }
                 let may_read = tree.permits(change.acl, Permissions::READ, connection.auth.identities());
                 if may_read { connection.send(frame.clone(), context) } else { Ok(()) }
             });

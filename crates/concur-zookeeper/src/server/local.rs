@@ -11,12 +11,16 @@ use concur_tree::{CONFIG_PATH, Identity, Outcome, Permissions, Read, Stat, Tree,
 
 /// The zxid of a frame that belongs to no state of the tree.
 const NO_ZXID: i64 = -1;
+/// While a member's connections together watch this multiple of one's limit, each limit is divided by [`FULL_MEMBER_WATCH_DIVISOR`].
+const MEMBER_WATCH_FACTOR: usize = 8;
+const FULL_MEMBER_WATCH_DIVISOR: usize = 8192;
 
 impl Connection {
-    /// Executes a request and queues its reply. Returns the reply's size.
+    /// Executes a request and queues its reply. Returns the reply's size, or the cost of its read if that is higher.
     pub(super) fn execute(&mut self, entry: Entry, context: &mut Context) -> Result<usize, CloseReason> {
         let Entry { mut xid, opcode, action, .. } = entry;
         self.last_zxid = self.last_zxid.max(context.shared.zxid);
+        let mut read_cost = 0;
         let result = match action {
             Action::Auth { scheme, credential } => return self.handle_auth(xid, &scheme, &credential, context),
             Action::Sasl(token) => return self.handle_sasl(xid, &token, context),
@@ -25,13 +29,13 @@ impl Connection {
                 return Err(CloseReason::AuthRequired);
             }
             Action::Read { read, watch } => {
-                let outcome = self.read(&read, context.tree);
+                let outcome = self.read(&read, context.tree, &mut read_cost);
                 if let Some(path) = translation::watched_path(&read, watch) {
                     self.watch_read(opcode, path, &outcome, context)?;
                 }
                 translation::to_response(opcode, Form::Plain, outcome)
             }
-            Action::MultiRead(read, form) => translation::to_response(opcode, form, self.read(&read, context.tree)),
+            Action::MultiRead(read, form) => translation::to_response(opcode, form, self.read(&read, context.tree, &mut read_cost)),
             Action::Ping => {
                 xid = xid::PING;
                 Ok(Response::Empty)
@@ -56,12 +60,14 @@ impl Connection {
             // The pipeline passes none of these.
             Action::Write(..) | Action::Proposed { .. } | Action::Reconfig(_) | Action::Reconfiguring => return Err(CloseReason::Refused),
         };
-        self.reply(xid, self.last_zxid.0 as i64, result, context)
+        self.reply(xid, self.last_zxid.0 as i64, result, context).map(|reply_bytes| reply_bytes.max(read_cost))
     }
 
-    fn read(&mut self, read: &Read, tree: &Tree) -> Outcome {
+    fn read(&mut self, read: &Read, tree: &Tree, total_cost: &mut usize) -> Outcome {
         self.last_zxid = tree.zxid();
-        tree.read(read, self.auth.identities(), self.session().map(|session| session.id))
+        let (outcome, cost) = tree.read_with_cost(read, self.auth.identities(), self.session().map(|session| session.id));
+        *total_cost += cost;
+        outcome
     }
 
     /// Registers the watch of a read that succeeded, or of an exists that found no node.
@@ -77,6 +83,9 @@ impl Connection {
     fn watch(&self, path: &str, modes: Modes, context: &mut Context) -> Result<(), CloseReason> {
         let (limit, limit_bytes) = (context.shared.config.watches_per_connection_max, context.shared.config.watch_bytes_per_connection_max);
         let (count, bytes) = context.shared.watches.add(self.id, path, modes);
+        let (total_count, total_bytes) = context.shared.watches.totals();
+        let is_member_full = total_count / MEMBER_WATCH_FACTOR > limit || total_bytes / MEMBER_WATCH_FACTOR > limit_bytes;
+        let [limit, limit_bytes] = [limit, limit_bytes].map(|limit| if is_member_full { limit / FULL_MEMBER_WATCH_DIVISOR } else { limit });
         if count > limit || bytes > limit_bytes { Err(CloseReason::TooManyWatches { limit, limit_bytes }) } else { Ok(()) }
     }
 

@@ -8,6 +8,7 @@
 //! Pings and changes of watches need no state of the tree, and take effect directly after the request before them. All other requests
 //! are *barriers*: later requests wait until they have been executed.
 
+use super::auth::CREDENTIAL_BYTES_MAX;
 use super::connection::Connection;
 use super::context::Context;
 use super::translation::{self, Action, Form};
@@ -29,6 +30,8 @@ pub(super) struct Pipeline {
     ordered_count: usize,
     unproposed_write_count: usize,
     next_command_number: u64,
+    /// An upper bound on the size of the identities that the client has added. Each command repeats them, so each request counts them.
+    credential_bytes: usize,
     is_paused: bool,
     has_close_request: bool,
     has_proposed_close: bool,
@@ -38,7 +41,7 @@ pub(super) struct Entry {
     pub(super) xid: i32,
     pub(super) opcode: i32,
     pub(super) action: Action,
-    frame_bytes: usize,
+    bytes: usize,
     received_at: Time,
 }
 
@@ -67,7 +70,7 @@ impl Pipeline {
 
     fn pop(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
-        self.bytes -= entry.frame_bytes;
+        self.bytes -= entry.bytes;
         self.ordered_count = self.ordered_count.saturating_sub(1);
         Some(entry)
     }
@@ -87,8 +90,13 @@ impl Connection {
         let pipeline = &mut self.pipeline;
         pipeline.has_close_request = opcode == opcode::CLOSE_SESSION;
         pipeline.unproposed_write_count += usize::from(matches!(action, Action::Write(..)));
-        pipeline.bytes += frame.len();
-        pipeline.entries.push_back(Entry { xid, opcode, action, frame_bytes: frame.len(), received_at: context.now });
+        if let Action::Auth { credential, .. } = &action {
+            let bytes_max = CREDENTIAL_BYTES_MAX.saturating_mul(context.shared.config.identities_per_connection_max);
+            pipeline.credential_bytes = (pipeline.credential_bytes + credential.len()).min(bytes_max);
+        }
+        let bytes = frame.len() + pipeline.credential_bytes;
+        pipeline.bytes += bytes;
+        pipeline.entries.push_back(Entry { xid, opcode, action, bytes, received_at: context.now });
         self.advance(context)
     }
 
@@ -191,7 +199,10 @@ impl Connection {
             let (operation, form, watched_path) = match std::mem::replace(&mut entry.action, Action::Ping) {
                 Action::Write(operation, form) => {
                     pipeline.unproposed_write_count -= 1;
-                    (operation, form, None)
+                    match context.tree.check_limits(&operation, self.auth.identities(), Some(session.id)) {
+                        Ok(()) => (operation, form, None),
+                        Err(error) => (translation::failing_operation(&operation, error), form, None),
+                    }
                 }
                 Action::Read { read, watch } => {
                     let watched_path = translation::watched_path(&read, watch).map(str::to_owned);

@@ -120,6 +120,15 @@ pub(super) fn malformed_action(opcode: i32) -> Action {
     if opcode == opcode::MULTI { failed_write_action(code::MARSHALLING_ERROR) } else { Action::Fail(code::MARSHALLING_ERROR) }
 }
 
+/// The operation that is logged in place of a rejected one, so that it fails in its turn and takes a zxid.
+pub(super) fn failing_operation(rejected: &Operation, error: TreeError) -> Operation {
+    if matches!(rejected, Operation::Multi(_)) {
+        Operation::Multi(vec![Write::Invalid(error)])
+    } else {
+        Operation::Write(Write::Invalid(error))
+    }
+}
+
 fn write_action(write: Write) -> Action {
     Action::Write(Operation::Write(write), Form::Plain)
 }

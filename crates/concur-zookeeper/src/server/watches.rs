@@ -17,6 +17,8 @@ pub(super) struct Watches {
     /// The recursive watches again, so that an event does not visit the other watchers of each ancestor.
     recursive: BTreeMap<Arc<str>, BTreeSet<ConnectionId>>,
     count: usize,
+    /// The size of the paths in `by_path`.
+    path_bytes: usize,
 }
 
 #[derive(Default)]
@@ -74,7 +76,9 @@ impl BitOr for Modes {
 impl Watches {
     /// Adds watches. Returns the number and the size of the paths that the connection now watches.
     pub(super) fn add(&mut self, connection: ConnectionId, path: &str, modes: Modes) -> (usize, usize) {
-        let path = self.by_path.get_key_value(path).map_or_else(|| Arc::from(path), |(path, _)| path.clone());
+        let known_path = self.by_path.get_key_value(path).map(|(path, _)| path.clone());
+        self.path_bytes += if known_path.is_none() { path.len() } else { 0 };
+        let path = known_path.unwrap_or_else(|| Arc::from(path));
         if modes.intersects(Modes::RECURSIVE) {
             self.recursive.entry(path.clone()).or_default().insert(connection);
         }
@@ -104,6 +108,7 @@ impl Watches {
             watchers.remove(&connection);
             if watchers.is_empty() {
                 self.by_path.remove(path);
+                self.path_bytes -= path.len();
             }
             if let Some(watched) = self.by_connection.get_mut(&connection) {
                 watched.paths.remove(path);
@@ -145,6 +150,11 @@ impl Watches {
             fired.dedup();
         }
         fired
+    }
+
+    /// The number of all connections' watches, and the size of their paths.
+    pub(super) fn totals(&self) -> (usize, usize) {
+        (self.count, self.path_bytes)
     }
 
     pub(super) fn count(&self) -> usize {

@@ -6,4 +6,5 @@ mod fuzz;
 mod harness;
 mod hazards;
 mod import;
+mod limits;
 mod watches;
