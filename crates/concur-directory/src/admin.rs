@@ -204,7 +204,7 @@ impl Directory {
     }
 
     /// Checks that a namespace may be backed up in a region, and returns the command that records it; `None` if the directory does not list
-    /// the namespace. An empty region is undeclared.
+    /// the namespace, or a very long audit log already has this backup. An empty region is undeclared.
     ///
     /// # Errors
     ///
@@ -221,7 +221,7 @@ impl Directory {
                 )));
             }
         }
-        Ok(Some(Command::RecordBackup { id, region: region.to_owned() }))
+        Ok((!self.audit.omits_backup(id.0, region)).then(|| Command::RecordBackup { id, region: region.to_owned() }))
     }
 
     fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {

@@ -12,6 +12,8 @@ pub const TOKEN_TTL: Duration = Duration::from_secs(300);
 
 /// The maximum number of cached simple tokens. Above it the least recently used is evicted.
 const TOKENS_MAX: usize = 100_000;
+/// The limit on the user names in those tokens. Above it the least recently used token of the longest name is evicted.
+const NAME_BYTES_MAX: usize = 32 << 20;
 
 /// Whether auth is enabled, the auth revision and the owners of simple tokens, as of this node's applied state.
 #[derive(Debug)]
@@ -80,6 +82,10 @@ impl AuthCache {
         tokens
             .by_digest
             .retain(|_, token| auth.is_token_valid(&token.user, token.assigned_revision) && now - token.last_used_at < self.ttl);
+        while tokens.by_digest.values().map(|token| token.user.len()).sum::<usize>() > NAME_BYTES_MAX {
+            let largest = tokens.by_digest.iter().max_by_key(|(_, token)| (token.user.len(), now - token.last_used_at));
+            largest.map(|(digest, _)| *digest).and_then(|digest| tokens.by_digest.remove(&digest));
+        }
         while tokens.by_digest.len() > TOKENS_MAX {
             let oldest_digest = tokens.by_digest.iter().min_by_key(|(_, token)| token.last_used_at).map(|(digest, _)| *digest);
             oldest_digest.and_then(|digest| tokens.by_digest.remove(&digest));

@@ -207,6 +207,10 @@ impl GroupTasks<Kv> for StoreTasks {
         needs_space(command)
     }
 
+    fn reject_oversized(&self, command: &Bytes, kv: &Kv) -> Option<Bytes> {
+        kv.check_limits(command).err().map(|error| concur_kv::Reply::Refused(error).to_bytes())
+    }
+
     /// etcd's clients count a lease's time to live from the reply, so a delayed reply would make them overestimate it.
     fn urgency(&self, command: &Bytes) -> Urgency {
         if Command::is_encoded_key_write(command) {

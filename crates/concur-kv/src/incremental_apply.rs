@@ -1,47 +1,51 @@
-//! Incremental apply: a command that deletes many keys runs in slices, so that the replica can send heartbeats in between.
+//! Incremental apply: a command that deletes or scans many keys runs in slices, so that the replica can send heartbeats in between.
 //!
-//! A range delete, a transaction that contains one, a lease revocation or an erasure becomes a [`Job`]: a list of steps that make the same
+//! A range delete, a transaction, a lease revocation or an erasure becomes a [`Job`]: a list of steps that make the same
 //! writes in the same order as the direct path. The revision stays open until the last key is deleted, and the replica serves no reads meanwhile.
 
 use crate::budget::Budget;
-use crate::command::{Command, DeleteRange, Op, Txn};
+use crate::command::{Command, DeleteRange, Op, Query, Txn};
+use crate::cost::{CostEstimate, RECORD_NS};
 use crate::job::{Job, Step};
-use crate::reply::{DeleteReply, OpReply, Reply, TxnReply};
+use crate::reply::{Answer, DeleteReply, OpReply, Reply, TxnReply};
 use crate::txn::BranchPath;
 use crate::{Kv, KvError, Revision};
 use std::collections::VecDeque;
 
 /// How many keys one slice deletes. A command that deletes at most this many is applied directly.
 pub(crate) const SLICE_KEYS_MAX: usize = 4096;
+/// The [cost](crate::cost) at which a slice ends.
+pub(crate) const SLICE_NS: u64 = 16_000_000;
 
 impl Kv {
-    /// Plans a job for a validated command, if it deletes more keys than fit into one slice.
+    /// Plans a job for a validated command, if it does not fit into one slice.
     pub(crate) fn plan_job(&mut self, command: &Command, time_ms: u64) -> Result<Option<Job>, KvError> {
+        let cost_ns = self.estimate(SLICE_NS, |cost| cost.add_command(command)).ns;
+        self.record_work(cost_ns);
+        let is_long_txn = cost_ns > SLICE_NS && txn_of(command).is_some();
         let deleted_key_count = match command {
             Command::DeleteRange(delete) => self.count_deleted_keys(delete),
             Command::Erase { key, range_end } => return Ok(Some(Job::for_erasure(key, range_end))),
-            Command::Txn(txn) => self.count_deleted_keys_in_txn(txn),
+            Command::Txn(txn) if !is_long_txn => self.count_deleted_keys_in_txn(txn),
             Command::LeaseRevoke { id } => self.leases.key_count(*id),
             Command::LeaseExpire { leases } => leases.iter().map(|due_lease| self.leases.key_count(due_lease.id)).sum(),
             _ => 0,
         };
-        if deleted_key_count <= SLICE_KEYS_MAX {
+        if deleted_key_count <= SLICE_KEYS_MAX && !is_long_txn {
+            self.record_work(deleted_key_count as u64 * RECORD_NS);
             return Ok(None);
         }
-        let (mut branch_path, mut steps) = (Vec::new(), VecDeque::new());
+        let mut steps = VecDeque::new();
         match command {
             Command::DeleteRange(delete) => steps.push_back(Step::Op(Op::DeleteRange(delete.clone()))),
-            Command::Txn(txn) => {
-                branch_path = self.plan_txn(txn)?;
-                flatten_ops(txn, &mut branch_path.clone().into_iter(), &mut steps);
-            }
+            Command::Txn(txn) | Command::Read(Query::Txn(txn)) => steps.extend([Step::ChooseBranches(vec![txn.clone()]), Step::PlanOps]),
             Command::LeaseRevoke { id } => steps.push_back(Step::DeleteLeaseKeys(self.leases.take_keys(*id)?)),
             Command::LeaseExpire { leases } => steps.extend(leases.iter().map(|&due_lease| Step::ExpireLease(due_lease, time_ms))),
             _ => return Ok(None),
         }
         // Reserve now: a later reallocation would copy the whole vector within one slice.
         self.encoded_changes.reserve(deleted_key_count.min(self.store.live_key_count as usize) + SLICE_KEYS_MAX);
-        Ok(Some(Job { command: command.clone(), branch_path, steps, replies: Vec::new(), expired_lease_ids: Vec::new() }))
+        Ok(Some(Job { command: command.clone(), branch_path: Vec::new(), steps, replies: Vec::new(), expired_lease_ids: Vec::new() }))
     }
 
     fn count_deleted_keys(&self, delete: &DeleteRange) -> usize {
@@ -60,8 +64,15 @@ impl Kv {
     /// Runs one slice of a job. Returns the reply once the job is complete.
     pub(crate) fn advance_job(&mut self, job: &mut Job, budget: &mut Budget) -> Option<Reply> {
         let slice_end = self.store.written_records.len() + SLICE_KEYS_MAX;
-        while self.store.written_records.len() < slice_end {
+        let mut cost_ns = 0;
+        while self.store.written_records.len() < slice_end && cost_ns < SLICE_NS {
             let Some(step) = job.steps.pop_front() else { return Some(self.job_reply(job)) };
+            cost_ns += self.estimate(SLICE_NS, |cost| add_step_cost(&step, budget, cost)).ns;
+            if let (Step::PlanOps, Some(txn)) = (&step, txn_of(&job.command))
+                && let Err(error) = self.check_preconditions(txn, &mut job.branch_path.clone().into_iter())
+            {
+                return Some(if let Command::Read(_) = job.command { Reply::Read(Answer::Refused(error)) } else { Reply::Refused(error) });
+            }
             if let Some(remaining_step) = self.run_step(step, job, budget) {
                 let ends_slice = matches!(remaining_step, Step::FinishCompaction | Step::PurgeTombstones(_));
                 job.steps.push_front(remaining_step);
@@ -77,6 +88,18 @@ impl Kv {
     /// Runs a step and returns its unfinished remainder.
     fn run_step(&mut self, step: Step, job: &mut Job, budget: &mut Budget) -> Option<Step> {
         match step {
+            Step::ChooseBranches(mut txns) => {
+                let compares = &mut txns.last_mut()?.compare;
+                let succeeded = compares.is_empty();
+                if succeeded || !self.evaluate_compare(&compares.remove(0)) {
+                    let Txn { success, failure, .. } = txns.pop()?;
+                    let ops = if succeeded { success } else { failure };
+                    txns.extend(ops.into_iter().rev().filter_map(|op| if let Op::Txn(inner) = op { Some(inner) } else { None }));
+                    job.branch_path.push(succeeded);
+                }
+                return Some(Step::ChooseBranches(txns));
+            }
+            Step::PlanOps => flatten_ops(txn_of(&job.command)?, &mut job.branch_path.clone().into_iter(), &mut job.steps),
             Step::Op(Op::DeleteRange(delete)) => {
                 let reply = DeleteReply { prev_kvs: self.previous_values(&delete, budget), ..DeleteReply::default() };
                 return Some(Step::DeleteRange(delete, reply));
@@ -117,8 +140,9 @@ impl Kv {
     fn job_reply(&self, job: &mut Job) -> Reply {
         let (revision, mut replies) = (self.store.visible_revision(), std::mem::take(&mut job.replies).into_iter());
         match &job.command {
-            Command::Txn(txn) => {
-                Reply::Txn(TxnReply { revision, ..nest_replies(txn, &mut std::mem::take(&mut job.branch_path).into_iter(), &mut replies) })
+            Command::Txn(txn) | Command::Read(Query::Txn(txn)) => {
+                let reply = TxnReply { revision, ..nest_replies(txn, &mut std::mem::take(&mut job.branch_path).into_iter(), &mut replies) };
+                if let Command::Read(_) = job.command { Reply::Read(Answer::Txn(reply)) } else { Reply::Txn(reply) }
             }
             Command::LeaseExpire { .. } => Reply::LeasesExpired { revision, ids: std::mem::take(&mut job.expired_lease_ids) },
             _ => match replies.next() {
@@ -126,6 +150,19 @@ impl Kv {
                 _ => Reply::Done { revision },
             },
         }
+    }
+}
+
+fn txn_of(command: &Command) -> Option<&Txn> {
+    if let Command::Txn(txn) | Command::Read(Query::Txn(txn)) = command { Some(txn) } else { None }
+}
+
+fn add_step_cost(step: &Step, budget: &Budget, cost: &mut CostEstimate<'_>) {
+    match step {
+        Step::ChooseBranches(txns) => txns.last().and_then(|txn| txn.compare.first()).into_iter().for_each(|next| cost.add_compare(next)),
+        Step::Op(Op::Range(_)) if budget.is_exceeded() => {}
+        Step::Op(op) => cost.add_op(op),
+        _ => {}
     }
 }
 

@@ -249,6 +249,17 @@ impl Index {
 
     /// The keys from `key` up to `range_end`. As in etcd, an empty end means a single key and `\0` means no upper bound.
     pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Versions)> {
+        self.leaves_in(key, range_end)
+            .flat_map(|(leaf, positions)| positions.map(|position| (leaf.key(position), &leaf.versions[position])))
+    }
+
+    /// The number of keys in a range, including deleted ones. It visits only the leaves.
+    pub(crate) fn range_len(&self, key: &[u8], range_end: &[u8]) -> usize {
+        self.leaves_in(key, range_end).map(|(_, positions)| positions.len()).sum()
+    }
+
+    /// The leaves of a range, each with the positions of its keys in that range.
+    fn leaves_in<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> impl Iterator<Item = (&'a Leaf, std::ops::Range<usize>)> {
         let (first_leaf, search_result) = self.find(key);
         let (Ok(start) | Err(start)) = search_result;
         let end_in_leaf = move |leaf: &Leaf| match range_end {
@@ -260,7 +271,7 @@ impl Index {
         let later_leaves =
             later_leaves.into_iter().flatten().take_while(move |(lower_bound, _)| range_end == [0] || &lower_bound[..] < range_end);
         let leaves = std::iter::once((first_leaf, start)).chain(later_leaves.map(|(_, leaf_id)| (&self.leaves[*leaf_id], 0)));
-        leaves.flat_map(move |(leaf, start)| (start..end_in_leaf(leaf)).map(|position| (leaf.key(position), &leaf.versions[position])))
+        leaves.map(move |(leaf, start)| (leaf, start..end_in_leaf(leaf)))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &Versions)> {

@@ -1,7 +1,7 @@
 //! The state of a command that is [applied in slices](crate::incremental_apply).
 
 use crate::LeaseId;
-use crate::command::{Command, DeleteRange, DueLease, Op};
+use crate::command::{Command, DeleteRange, DueLease, Op, Txn};
 use crate::reply::{DeleteReply, OpReply};
 use std::collections::{VecDeque, btree_set};
 
@@ -19,6 +19,10 @@ pub(crate) struct Job {
 
 #[derive(Debug)]
 pub(crate) enum Step {
+    /// The transactions whose branches are not chosen yet, with their remaining compares. The last comes first.
+    ChooseBranches(Vec<Txn>),
+    /// Checks the operations on the chosen path, and adds a step for each.
+    PlanOps,
     Op(Op),
     /// The remainder of a range, and the reply so far.
     DeleteRange(DeleteRange, DeleteReply),

@@ -14,6 +14,7 @@ use crate::validation::{check, check_query};
 use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compaction};
 use concur_core::{Change, Corrupt, ReplyNeeds};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
 
 /// The overhead that a key without a value adds to the size of a response.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = RECORD_OVERHEAD_BYTES as usize;
@@ -37,6 +38,8 @@ pub struct Kv {
     /// Encoded changes to the stored state. They precede those in `store.pending_changes`.
     pub(crate) encoded_changes: Vec<Change>,
     pub(crate) last_erasure: LastErasure,
+    /// The [cost](crate::cost) of the requests since the replica last asked. It is atomic only because queries borrow the store.
+    pub(crate) work_ns: AtomicU64,
 }
 
 impl Kv {
@@ -55,6 +58,7 @@ impl Kv {
             job: None,
             encoded_changes: Vec::new(),
             last_erasure: LastErasure::default(),
+            work_ns: AtomicU64::new(0),
         }
     }
 
@@ -153,7 +157,8 @@ impl Kv {
         result.map_or_else(Answer::Refused, |()| self.answer(query))
     }
 
-    /// Like [`answer_as`](Self::answer_as), but limits the response to `bytes_max`.
+    /// Like [`answer_as`](Self::answer_as), but limits the response to `bytes_max`. A transaction that would take too long is refused
+    /// with [`KvError::TooManyOps`].
     ///
     /// # Errors
     ///
@@ -161,6 +166,7 @@ impl Kv {
     pub fn serve_query_with_limit(&self, account: &Account, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
         let mut budget = Budget::new(bytes_max);
         let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
+        let result = result.and_then(|()| if let Query::Txn(txn) = query { self.check_txn_cost(txn) } else { Ok(()) });
         let answer = result.and_then(|()| self.try_serve_query(query, &mut budget)).unwrap_or_else(Answer::Refused);
         if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(answer) }
     }

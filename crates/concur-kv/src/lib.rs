@@ -31,12 +31,14 @@
 //! Out of scope: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the request size limit, and gRPC apart from
 //! its status codes.
 
+mod admission;
 mod aliases;
 mod auth;
 mod budget;
 mod command;
 mod compaction;
 mod config;
+mod cost;
 mod erasure;
 mod error;
 mod footprint;

@@ -205,7 +205,7 @@ impl RangeQuery {
             .any(|&bound| bound != Revision::CURRENT)
     }
 
-    fn read_revision(&self) -> Option<Revision> {
+    pub(crate) fn read_revision(&self) -> Option<Revision> {
         Some(self.revision).filter(|&revision| revision > Revision::CURRENT)
     }
 

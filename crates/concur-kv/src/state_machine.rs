@@ -3,6 +3,7 @@
 use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
+use crate::incremental_apply::SLICE_NS;
 use crate::reply::{Answer, Reply};
 use crate::snapshot_loader::SnapshotLoader;
 use crate::stored_index::IndexWriter;
@@ -13,6 +14,7 @@ use concur_core::{
     ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, ReplyRedactor, StateMachine, StoredState, Wire,
 };
 use std::sync::Arc;
+use std::time::Duration;
 
 impl Kv {
     /// A [loader](StateMachine::loader) that can be sent to another thread.
@@ -29,6 +31,14 @@ impl Kv {
                 _ => step = self.continue_apply(),
             }
         }
+    }
+
+    fn finish_command(&mut self, command: &Command, reply: &Reply, budget: &Budget, reply_needs: ReplyNeeds) -> ApplyStep {
+        let is_read = matches!(command, Command::Read(_));
+        self.end_command(is_read);
+        self.record_work(budget.used_bytes() as u64);
+        let is_write = !is_read && !matches!(command, Command::Txn(txn) if txn.is_read_only());
+        self.encode_replies(reply, is_write, budget, reply_needs)
     }
 
     /// Encodes the required replies. A reply above its size limit becomes an [`Oversized`].
@@ -87,11 +97,7 @@ impl StateMachine for Kv {
             Ok((command, None)) => self.dispatch(command, context.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
             Err(error) => Reply::Refused(error),
         };
-        let command = command.split_account().1;
-        let is_read = matches!(command, Command::Read(_));
-        self.end_command(is_read);
-        let is_write = !is_read && !matches!(command, Command::Txn(txn) if txn.is_read_only());
-        self.encode_replies(&reply, is_write, &budget, reply_needs)
+        self.finish_command(command.split_account().1, &reply, &budget, reply_needs)
     }
 
     fn continue_apply(&mut self) -> ApplyStep {
@@ -101,8 +107,11 @@ impl StateMachine for Kv {
             self.job = Some(pending_job);
             return ApplyStep::Pending;
         };
-        self.end_command(false);
-        self.encode_replies(&reply, true, budget, *reply_needs)
+        self.finish_command(&job.command, &reply, budget, *reply_needs)
+    }
+
+    fn take_work_estimate(&mut self) -> Duration {
+        Duration::from_nanos(std::mem::take(self.work_ns.get_mut()))
     }
 
     fn take_reply_redactor(&mut self) -> Option<ReplyRedactor> {
@@ -131,6 +140,7 @@ impl StateMachine for Kv {
         let answer = match Query::from_bytes(&Bytes::copy_from_slice(query)) {
             Ok(query) => {
                 let (account, query) = query.split_account();
+                self.record_work(self.estimate(SLICE_NS, |cost| cost.add_query(query)).ns);
                 self.serve_query_with_limit(account, query, RESPONSE_BYTES_MAX)
             }
             Err(_) => Ok(Answer::Refused(KvError::Malformed)),

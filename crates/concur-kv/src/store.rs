@@ -21,6 +21,9 @@ use std::sync::OnceLock;
 
 /// The approximate size of one read of the log from the stored state.
 const LOG_READ_BYTES: usize = 128 << 10;
+/// With per-key ordering, the size of overwritten records after which they are dropped from the pending changes.
+const OVERWRITTEN_BYTES_MAX: u64 = 16 << 20;
+
 /// A revision whose average record size exceeds this leaves an outline in memory when it is evicted.
 pub(crate) const OUTLINE_RECORD_BYTES_MIN: usize = 2 << 10;
 
@@ -53,6 +56,8 @@ pub(crate) struct Store {
     open_revision_start: usize,
     /// The changes that are not yet in the stored state, in order.
     pub(crate) pending_changes: Vec<PendingChange>,
+    /// An upper bound on the size of the overwritten records among them.
+    overwritten_bytes: u64,
     /// The sum of the hashes of all records.
     pub(crate) digest: u64,
     pub(crate) used_bytes: u64,
@@ -125,6 +130,7 @@ impl Store {
             written_records: Vec::new(),
             open_revision_start: 0,
             pending_changes: Vec::new(),
+            overwritten_bytes: 0,
             digest: 0,
             used_bytes: 0,
             live_key_count: 0,
@@ -242,8 +248,19 @@ impl Store {
         });
         if let (Some(replaced_version), Ordering::PerKey) = (&previous_version, self.ordering) {
             self.release_version(replaced_version);
+            self.drop_overwritten_changes(replaced_version.size_bytes());
         }
         previous_version.map_or(LeaseId::NONE, |previous_version| previous_version.lease)
+    }
+
+    /// A short put can copy a large value, and the quota does not count overwritten copies, so one batch could accumulate gigabytes.
+    fn drop_overwritten_changes(&mut self, overwritten_bytes: u64) {
+        self.overwritten_bytes += overwritten_bytes;
+        if self.overwritten_bytes > OVERWRITTEN_BYTES_MAX {
+            let mut changes = std::mem::take(&mut self.pending_changes);
+            changes.retain(|change| !matches!(change, PendingChange::Put(record) if self.find_version(record).is_none()));
+            (self.pending_changes, self.overwritten_bytes) = (changes, 0);
+        }
     }
 
     /// Releases a version that was removed from the index, and deletes it from the stored state.

@@ -58,7 +58,7 @@ impl Kv {
         }
     }
 
-    fn check_preconditions(&self, txn: &Txn, branch_path: &mut BranchPath) -> Result<(), KvError> {
+    pub(crate) fn check_preconditions(&self, txn: &Txn, branch_path: &mut BranchPath) -> Result<(), KvError> {
         let succeeded = branch_path.next().expect("the path has a branch for every transaction");
         txn.branch(succeeded).iter().try_for_each(|op| match op {
             Op::Range(range) => self.check_readable_in_txn(range.revision),
@@ -93,7 +93,7 @@ impl Kv {
         TxnReply { revision: Revision(0), succeeded, replies: txn.branch(succeeded).iter().map(execute_read).collect() }
     }
 
-    fn evaluate_compare(&self, compare: &Compare) -> bool {
+    pub(crate) fn evaluate_compare(&self, compare: &Compare) -> bool {
         let mut key_versions = self.store.range(&compare.key, &compare.range_end, None).peekable();
         if key_versions.peek().is_none() {
             return compare.evaluate_missing_key();

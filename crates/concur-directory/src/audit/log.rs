@@ -1,6 +1,6 @@
 //! [`AuditLog`] keeps the entries in encoded blocks, so that copying or storing the directory does not cost more as the log grows.
 
-use super::AuditEntry;
+use super::{AuditEntry, AuditEvent};
 use bytes::Bytes;
 use concur_core::{Malformed, Wire, wire_struct};
 use std::sync::Arc;
@@ -9,6 +9,10 @@ use std::sync::Arc;
 const BLOCK_ENTRIES: usize = 256;
 /// The maximum number of blocks in a page.
 const PAGE_BLOCKS_MAX: usize = 32;
+/// The length from which repeated backups are not recorded. They are the only entries that a client other than the operator can cause.
+const REPEATED_BACKUPS_LEN_MAX: usize = 1 << 19;
+/// The number of recent entries among which a repetition is recognised.
+const REPETITION_WINDOW: usize = 8192;
 
 /// The entries of a directory's audit log.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +56,15 @@ impl AuditLog {
     pub fn page(&self, index: u64) -> AuditPage {
         let entries = self.entries_from(usize::try_from(index).unwrap_or(usize::MAX)).take(PAGE_BLOCKS_MAX * BLOCK_ENTRIES);
         AuditPage { entries: entries.collect(), total_count: self.len() as u64 }
+    }
+
+    /// Whether the log is long, and has recorded this backup with only other backups since.
+    pub(crate) fn omits_backup(&self, namespace_id: u64, region: &str) -> bool {
+        let is_recorded = |was_recorded, entry: AuditEntry| match entry.event {
+            AuditEvent::BackupSaved { region: recorded } => was_recorded || (entry.namespace_id == namespace_id && recorded == region),
+            _ => false,
+        };
+        self.len() >= REPEATED_BACKUPS_LEN_MAX && self.entries_from(self.len() - REPETITION_WINDOW).fold(false, is_recorded)
     }
 
     pub(crate) fn push(&mut self, entry: AuditEntry) {
@@ -98,3 +111,20 @@ impl PartialEq for AuditLog {
 impl Eq for AuditLog {}
 
 wire_struct!(AuditPage { entries, total_count });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_log_omits_only_repeated_backups() {
+        let entry = |event| AuditEntry { time_ms: 0, operator: String::new(), namespace: "a".into(), namespace_id: 1, event };
+        let mut log = AuditLog::default();
+        (0..BLOCK_ENTRIES).for_each(|_| log.push(entry(AuditEvent::BackupSaved { region: "paris".into() })));
+        assert!(!log.omits_backup(1, "paris"));
+        log.full_blocks = vec![log.full_blocks[0].clone(); REPEATED_BACKUPS_LEN_MAX / BLOCK_ENTRIES].into();
+        assert!(log.omits_backup(1, "paris") && !log.omits_backup(1, "tokyo") && !log.omits_backup(2, "paris"));
+        log.push(entry(AuditEvent::CopyLost { node: "n1".into() }));
+        assert!(!log.omits_backup(1, "paris"));
+    }
+}

@@ -60,6 +60,13 @@ const NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum size of the previous values that one revision may send to a watcher. A deletion can remove more than fits in memory.
 const PREVIOUS_BYTES_MAX: usize = 256 << 20;
 
+/// The limit on the size of all watchers' keys. Beyond it, only a watcher whose keys have at most [`SHORT_KEY_BYTES`] is created.
+const KEY_BYTES_MAX: usize = 64 << 20;
+const SHORT_KEY_BYTES: usize = 256;
+
+/// The maximum number of pairs of a change and a watcher in one dispatch. If there are more, watchers are served from the history.
+const DISPATCH_PAIRS_MAX: usize = 4 << 20;
+
 /// A watcher's id within the hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WatcherKey(pub(super) u64);
@@ -74,6 +81,8 @@ pub struct WatchHub {
     revision: Revision,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherKey, Watcher>,
+    /// The size of the watchers' keys.
+    key_bytes: usize,
     /// The watchers that have caught up.
     index: WatcherIndex,
     lagging_watchers: BTreeSet<WatcherKey>,
@@ -164,6 +173,7 @@ impl WatchHub {
             revision,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            key_bytes: 0,
             index: WatcherIndex::default(),
             lagging_watchers: BTreeSet::new(),
             runnable_watchers: BTreeSet::new(),
@@ -266,7 +276,9 @@ impl WatchHub {
         let key = if spec.key.is_empty() { &[0][..] } else { &spec.key };
         let permission = kv.auth().check_read(&spec.account, key, &spec.range_end);
         let auth_error = spec.auth_error.map(CreateError::Unauthenticated).or_else(|| permission.err().map(CreateError::PermissionDenied));
-        let watched_range = WatchedRange::new(spec.key, spec.range_end).ok_or(CreateError::EmptyRange);
+        let key_bytes = spec.key.len() + spec.range_end.len();
+        // A slice of the request would keep the connection's whole buffer alive.
+        let watched_range = WatchedRange::new(spec.key.to_vec().into(), spec.range_end.to_vec().into()).ok_or(CreateError::EmptyRange);
         let watched_range = if spec.start_revision < 0 {
             Err(CreateError::InvalidRevision)
         } else if let Some(auth_error) = auth_error {
@@ -277,7 +289,9 @@ impl WatchHub {
             watched_range
         } else if spec.id != 0 && state.watchers_by_id.contains_key(&spec.id) {
             Err(CreateError::DuplicateId)
-        } else if self.watchers.len() >= self.limits.watchers_max {
+        } else if self.watchers.len() >= self.limits.watchers_max
+            || (key_bytes > SHORT_KEY_BYTES && self.key_bytes + key_bytes > KEY_BYTES_MAX)
+        {
             Err(CreateError::TooManyWatches)
         } else {
             watched_range
@@ -294,6 +308,7 @@ impl WatchHub {
         let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, .. } = spec;
         let watcher = Watcher { stream, id, range, no_put, no_delete, prev_kv, fragment, progress_notify, next_revision, idle_since: None };
         self.stats.watchers.add(1);
+        self.key_bytes += watcher.range.size_bytes();
         if next_revision > self.revision {
             self.index.insert(&watcher.range, key);
         } else {
@@ -345,6 +360,7 @@ impl WatchHub {
     fn remove_watcher(&mut self, key: WatcherKey) {
         if let Some(watcher) = self.watchers.remove(&key) {
             self.stats.watchers.add(-1);
+            self.key_bytes -= watcher.range.size_bytes();
             self.runnable_watchers.remove(&key);
             if self.lagging_watchers.remove(&key) {
                 self.stats.lagging_watchers.add(-1);
@@ -398,13 +414,18 @@ impl WatchHub {
         let Ok(history) = kv.changes_between(history_start, to) else { return self.mark_all_lagging() };
         let history: Vec<_> = erased_changes.into_iter().chain(history).collect();
         let mut positions_by_watcher: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
-        let mut changes = Vec::new();
+        let (mut changes, mut pair_count) = (Vec::new(), 0);
         for record in history.iter().flat_map(|(_, records)| records.iter()) {
             let (position, mut is_watched) = (changes.len(), false);
             self.index.for_each_watcher(record.key(), |key| {
                 positions_by_watcher.entry(key).or_default().push(position);
                 is_watched = true;
+                pair_count += 1;
             });
+            pair_count += self.index.lookup_cost();
+            if pair_count > DISPATCH_PAIRS_MAX {
+                return self.mark_all_lagging();
+            }
             if is_watched {
                 changes.push(ChangeCache::new(record));
             }

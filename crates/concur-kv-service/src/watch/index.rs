@@ -4,7 +4,7 @@
 //! 40-byte key costs at most 40 lookups even with a thousand watched prefixes. Other ranges are sorted by their start, and those that start
 //! at or before the key are scanned linearly.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 
@@ -32,6 +32,13 @@ impl WatchedRange {
         }
     }
 
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Key(key) | Self::Prefix(key) | Self::From(key) => key.len(),
+            Self::Range { start, end } => start.len() + end.len(),
+        }
+    }
+
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(watched_key) => watched_key == key,
@@ -52,8 +59,8 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 
 #[derive(Debug, Default)]
 pub(super) struct WatcherIndex {
-    keys: HashMap<Bytes, Vec<WatcherKey>>,
-    prefixes: HashMap<Bytes, Vec<WatcherKey>>,
+    keys: HashMap<Bytes, BTreeSet<WatcherKey>>,
+    prefixes: HashMap<Bytes, BTreeSet<WatcherKey>>,
     /// The number of watched prefixes of each length.
     prefix_lengths: BTreeMap<usize, usize>,
     /// Sorted by start. A range without an end covers every key from its start on.
@@ -65,11 +72,18 @@ impl WatcherIndex {
         self.keys.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
     }
 
+    /// The most entries that a lookup visits without a match.
+    pub(super) fn lookup_cost(&self) -> usize {
+        self.prefix_lengths.len() + self.ranges.len()
+    }
+
     pub(super) fn insert(&mut self, range: &WatchedRange, watcher: WatcherKey) {
         match range {
-            WatchedRange::Key(key) => self.keys.entry(key.clone()).or_default().push(watcher),
+            WatchedRange::Key(key) => {
+                self.keys.entry(key.clone()).or_default().insert(watcher);
+            }
             WatchedRange::Prefix(prefix) => {
-                self.prefixes.entry(prefix.clone()).or_default().push(watcher);
+                self.prefixes.entry(prefix.clone()).or_default().insert(watcher);
                 *self.prefix_lengths.entry(prefix.len()).or_default() += 1;
             }
             WatchedRange::Range { start, end } => {
@@ -120,9 +134,9 @@ impl WatcherIndex {
     }
 }
 
-fn remove_watcher(map: &mut HashMap<Bytes, Vec<WatcherKey>>, key: &Bytes, watcher: WatcherKey) {
+fn remove_watcher(map: &mut HashMap<Bytes, BTreeSet<WatcherKey>>, key: &Bytes, watcher: WatcherKey) {
     if let Some(watchers) = map.get_mut(key) {
-        watchers.retain(|&other_watcher| other_watcher != watcher);
+        watchers.remove(&watcher);
         if watchers.is_empty() {
             map.remove(key);
         }

@@ -22,7 +22,9 @@
 
 use super::{Account, Auth, AuthCommand, AuthRevision, ROOT, User};
 use crate::command::{Command, DeleteRange, Op, Put, Query, Txn};
+use crate::cost::PROCESSED_KEY_NS;
 use crate::{Kv, KvError, LeaseId};
+use std::collections::BTreeSet;
 
 /// The access to keys that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,8 +86,8 @@ impl Auth {
         let Some(user) = self.resolve_user(account)? else { return Ok(()) };
         let is_allowed = user.roles.contains(ROOT)
             || match access {
-                KeyAccess::Read => user.grants.can_read(key, range_end),
-                KeyAccess::Write => user.grants.can_write(key, range_end),
+                KeyAccess::Read => self.grants_of(user).can_read(key, range_end),
+                KeyAccess::Write => self.grants_of(user).can_write(key, range_end),
             };
         if is_allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
@@ -115,9 +117,9 @@ impl Kv {
     pub(crate) fn authorise(&self, account: &Account, command: &Command) -> Result<(), KvError> {
         let auth = &self.auth;
         match command {
-            Command::Put(put) => self.authorise_put(account, put),
+            Command::Put(put) => self.authorise_put(account, put, &mut BTreeSet::new()),
             Command::DeleteRange(delete) => self.authorise_delete(account, delete),
-            Command::Txn(txn) => self.authorise_txn(account, txn),
+            Command::Txn(txn) => self.authorise_txn(account, txn, &mut BTreeSet::new()),
             Command::LeaseGrant { .. } => auth.check_user(account),
             Command::LeaseRevoke { id } => {
                 auth.check_user(account)?;
@@ -125,7 +127,7 @@ impl Kv {
             }
             Command::LeaseRenew { ids } => {
                 auth.check_user(account)?;
-                ids.iter().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Write))
+                BTreeSet::from_iter(ids).into_iter().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Write))
             }
             Command::LeaseExpire { .. } | Command::LeaseGrace { .. } => auth.check_node(account),
             Command::Auth(AuthCommand::Authenticate { .. }) => auth.check_node(account),
@@ -146,7 +148,7 @@ impl Kv {
         let auth = &self.auth;
         match query {
             Query::Range(range) => auth.check_read(account, &range.key, &range.range_end),
-            Query::Txn(txn) => self.authorise_txn(account, txn),
+            Query::Txn(txn) => self.authorise_txn(account, txn, &mut BTreeSet::new()),
             Query::LeaseTimeToLive { id, keys, .. } => {
                 auth.check_user(account)?;
                 if *keys { self.authorise_lease(account, *id, KeyAccess::Read) } else { Ok(()) }
@@ -172,11 +174,14 @@ impl Kv {
         }
     }
 
-    fn authorise_put(&self, account: &Account, put: &Put) -> Result<(), KvError> {
+    /// Checking a lease visits all its keys, so a command checks each lease once.
+    fn authorise_put(&self, account: &Account, put: &Put, checked_leases: &mut BTreeSet<LeaseId>) -> Result<(), KvError> {
         self.auth.check_keys(account, &put.key, &[], KeyAccess::Write)?;
         // A user who may not revoke a lease may not attach a key to it either: other users could keep the key alive, or delete it with the
         // lease.
-        self.authorise_lease(account, put.lease, KeyAccess::Write)?;
+        if put.lease != LeaseId::NONE && checked_leases.insert(put.lease) {
+            self.authorise_lease(account, put.lease, KeyAccess::Write)?;
+        }
         if put.prev_kv { self.auth.check_read(account, &put.key, &[]) } else { Ok(()) }
     }
 
@@ -186,13 +191,13 @@ impl Kv {
     }
 
     /// Checks both branches, because the one taken reveals something about the compared keys.
-    fn authorise_txn(&self, account: &Account, txn: &Txn) -> Result<(), KvError> {
+    fn authorise_txn(&self, account: &Account, txn: &Txn, checked_leases: &mut BTreeSet<LeaseId>) -> Result<(), KvError> {
         txn.compare.iter().try_for_each(|compare| self.auth.check_read(account, &compare.key, &compare.range_end))?;
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
             Op::Range(range) => self.auth.check_read(account, &range.key, &range.range_end),
-            Op::Put(put) => self.authorise_put(account, put),
+            Op::Put(put) => self.authorise_put(account, put, checked_leases),
             Op::DeleteRange(delete) => self.authorise_delete(account, delete),
-            Op::Txn(inner) => self.authorise_txn(account, inner),
+            Op::Txn(inner) => self.authorise_txn(account, inner, checked_leases),
         })
     }
 
@@ -202,6 +207,7 @@ impl Kv {
         if self.auth.check_root(account).is_ok() {
             return Ok(());
         }
+        self.record_work(self.leases.key_count(id) as u64 * PROCESSED_KEY_NS);
         lease.keys().try_for_each(|key| self.auth.check_keys(account, key, &[], access))
     }
 }

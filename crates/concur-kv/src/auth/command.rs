@@ -60,6 +60,12 @@ pub struct Permission {
     pub range_end: Bytes,
 }
 
+impl Permission {
+    pub(super) fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len() + self.range_end.len()
+    }
+}
+
 /// A command that changes users or roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthCommand {

@@ -4,12 +4,28 @@
 
 use super::{Access, Permission};
 use bytes::Bytes;
+use std::sync::OnceLock;
+
+/// A user's [`Grants`], built at the first check. Building them for all users of a role would multiply the role's size.
+#[derive(Debug, Clone, Default)]
+pub(super) struct GrantsCache(pub(super) OnceLock<Grants>);
+
+/// The cache is derived state, so it does not distinguish users.
+impl PartialEq for GrantsCache {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for GrantsCache {}
 
 /// The key intervals that a user may read and write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Grants {
     readable_intervals: Vec<Interval>,
     writable_intervals: Vec<Interval>,
+    /// An upper bound on the size of both lists.
+    pub(super) size_bytes: usize,
 }
 
 /// A half-open interval of keys.
@@ -27,7 +43,8 @@ impl Grants {
                 permissions.clone().filter(|permission| permission.access == kind || permission.access == Access::ReadWrite);
             merge_intervals(matching_permissions.map(|permission| Interval::new(&permission.key, &permission.range_end)).collect())
         };
-        Self { readable_intervals: intervals_for(Access::Read), writable_intervals: intervals_for(Access::Write) }
+        let size_bytes = 2 * permissions.clone().map(Permission::size_bytes).sum::<usize>();
+        Self { readable_intervals: intervals_for(Access::Read), writable_intervals: intervals_for(Access::Write), size_bytes }
     }
 
     /// Whether all keys of a range may be read.

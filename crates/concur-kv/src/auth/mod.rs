@@ -33,8 +33,9 @@ pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
 use crate::KvError;
 use bytes::Bytes;
 use concur_core::wire_struct;
-use grants::Grants;
+use grants::{Grants, GrantsCache};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::OnceLock;
 pub(crate) use stored_state::AUTH_PREFIX;
 pub use stored_state::PortableAuth;
 
@@ -43,6 +44,12 @@ pub const ROOT: &str = "root";
 
 /// How many assigned tokens are buffered for the node to read. The holder of an evicted token must authenticate again.
 const ASSIGNED_TOKENS_MAX: usize = 4096;
+/// The limit on the user names in those tokens.
+const ASSIGNED_NAME_BYTES_MAX: usize = 16 << 20;
+/// The size of all users' merged permissions above which a login clears them.
+const CACHED_GRANTS_BYTES_MAX: usize = 64 << 20;
+/// The size that a user, a role or a user's role counts besides its name.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// The auth state: users, roles, and whether auth is enabled.
 #[derive(Debug)]
@@ -60,6 +67,8 @@ pub struct Auth {
     evicted_token_count: u64,
     /// Counts changes to the fields above in this process.
     changes: u64,
+    /// Caches [`Auth::size_bytes`] until the next change.
+    size_bytes: OnceLock<usize>,
 }
 
 /// A user.
@@ -74,7 +83,7 @@ pub struct User {
     /// The revision at which the user was added or the password last changed. Tokens assigned before it are invalid.
     tokens_valid_from: AuthRevision,
     /// The merged permissions of all the roles.
-    grants: Grants,
+    grants: GrantsCache,
 }
 
 /// A role.
@@ -121,6 +130,7 @@ impl Default for Auth {
             assigned: VecDeque::new(),
             evicted_token_count: 0,
             changes: 0,
+            size_bytes: OnceLock::new(),
         }
     }
 }
@@ -191,6 +201,26 @@ impl Auth {
     pub fn assigned(&self, seen_count: u64) -> (impl Iterator<Item = &AssignedToken>, u64) {
         let skip_count = usize::try_from(seen_count.saturating_sub(self.evicted_token_count)).unwrap_or(usize::MAX);
         (self.assigned.iter().skip(skip_count), self.evicted_token_count + self.assigned.len() as u64)
+    }
+
+    /// The number of users and roles.
+    pub(crate) fn entry_count(&self) -> u64 {
+        (self.users.len() + self.roles.len()) as u64
+    }
+
+    /// The approximate memory of all users and roles.
+    pub(crate) fn size_bytes(&self) -> usize {
+        *self.size_bytes.get_or_init(|| {
+            let names = self.users.keys().chain(self.roles.keys()).chain(self.users.values().flat_map(|user| &user.roles));
+            let passwords = self.users.values().map(|user| user.password.len());
+            let permissions = self.roles.values().flat_map(|role| &role.permissions).map(Permission::size_bytes);
+            names.map(|name| ENTRY_OVERHEAD_BYTES + name.len()).chain(passwords).chain(permissions).sum()
+        })
+    }
+
+    fn grants_of<'a>(&self, user: &'a User) -> &'a Grants {
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        user.grants.0.get_or_init(|| Grants::from_permissions(roles.flat_map(|role| &role.permissions)))
     }
 
     /// Continues the process-local counters of the state that this one replaces.

@@ -1,8 +1,13 @@
 //! Mutations of users and roles. They are rejected for the same reasons as in etcd, checked in the same order.
+//!
+//! Stored bytes are copied, because a slice of a command would keep its whole batch alive.
 
-use super::grants::{Grants, is_valid_range};
+use super::grants::is_valid_range;
 use super::stored_state::EntryId;
-use super::{ASSIGNED_TOKENS_MAX, AssignedToken, Auth, AuthCommand, AuthRevision, Permission, ROOT, Role, User};
+use super::{
+    ASSIGNED_NAME_BYTES_MAX, ASSIGNED_TOKENS_MAX, AssignedToken, Auth, AuthCommand, AuthRevision, CACHED_GRANTS_BYTES_MAX, Permission,
+    ROOT, Role, User,
+};
 use crate::KvError;
 use bytes::Bytes;
 
@@ -54,11 +59,16 @@ impl Auth {
         if revision != self.revision {
             return Err(KvError::AuthOldRevision);
         }
-        if self.assigned.len() == ASSIGNED_TOKENS_MAX {
-            self.assigned.pop_front();
+        let cached_bytes: usize = self.users.values().filter_map(|user| user.grants.0.get()).map(|grants| grants.size_bytes).sum();
+        if cached_bytes > CACHED_GRANTS_BYTES_MAX {
+            self.users.values_mut().for_each(|user| drop(user.grants.0.take()));
+        }
+        let mut name_bytes: usize = self.assigned.iter().map(|token| token.user.len()).sum();
+        while self.assigned.len() == ASSIGNED_TOKENS_MAX || name_bytes > ASSIGNED_NAME_BYTES_MAX {
+            name_bytes -= self.assigned.pop_front().map_or(0, |token| token.user.len());
             self.evicted_token_count += 1;
         }
-        self.assigned.push_back(AssignedToken { token: token.clone(), user: user.to_owned(), revision });
+        self.assigned.push_back(AssignedToken { token: Bytes::copy_from_slice(token), user: user.to_owned(), revision });
         self.changes += 1;
         Ok(())
     }
@@ -71,7 +81,7 @@ impl Auth {
             return Err(KvError::UserExists);
         }
         self.bump_revision();
-        let password = if no_password { Bytes::new() } else { password.clone() };
+        let password = if no_password { Bytes::new() } else { Bytes::copy_from_slice(password) };
         self.users.insert(name.to_owned(), User { password, no_password, tokens_valid_from: self.revision, ..User::default() });
         self.mark_dirty(EntryId::User(name.to_owned()));
         Ok(())
@@ -90,7 +100,7 @@ impl Auth {
     fn change_password(&mut self, name: &str, password: &Bytes) -> Result<(), KvError> {
         let next_revision = AuthRevision(self.revision.0 + 1);
         let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
-        user.password = if user.no_password { Bytes::new() } else { password.clone() };
+        user.password = if user.no_password { Bytes::new() } else { Bytes::copy_from_slice(password) };
         user.tokens_valid_from = next_revision;
         self.bump_revision();
         self.mark_dirty(EntryId::User(name.to_owned()));
@@ -160,7 +170,8 @@ impl Auth {
             Some(existing) => existing.access = permission.access,
             None => {
                 let index = role.permissions.partition_point(|existing| existing.key <= permission.key);
-                role.permissions.insert(index, permission.clone());
+                let (key, range_end) = (Bytes::copy_from_slice(&permission.key), Bytes::copy_from_slice(&permission.range_end));
+                role.permissions.insert(index, Permission { access: permission.access, key, range_end });
             }
         }
         self.handle_permissions_changed(name);
@@ -181,21 +192,16 @@ impl Auth {
     fn handle_permissions_changed(&mut self, role: &str) {
         self.bump_revision();
         self.mark_dirty(EntryId::Role(role.to_owned()));
-        for user in self.users_with_role(role) {
-            self.merge_grants(&user);
+        for user in self.users.values_mut().filter(|user| user.roles.contains(role)) {
+            user.grants.0.take();
         }
     }
 
     fn handle_roles_changed(&mut self, user: &str) {
-        self.merge_grants(user);
+        if let Some(user) = self.users.get_mut(user) {
+            user.grants.0.take();
+        }
         self.mark_dirty(EntryId::User(user.to_owned()));
-    }
-
-    /// Rebuilds a user's merged permissions from their roles.
-    pub(super) fn merge_grants(&mut self, user: &str) {
-        let Some(user) = self.users.get_mut(user) else { return };
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        user.grants = Grants::from_permissions(roles.flat_map(|role| &role.permissions));
     }
 
     fn users_with_role(&self, role: &str) -> Vec<String> {
@@ -209,6 +215,7 @@ impl Auth {
 
     fn mark_dirty(&mut self, entry: EntryId) {
         self.dirty_entries.insert(entry);
+        self.size_bytes.take();
         self.changes += 1;
     }
 }

@@ -161,9 +161,7 @@ impl Auth {
             [AUTH_PREFIX, USER_TAG, name_bytes @ ..] => {
                 let StoredUser { password, no_password, roles, tokens_valid_from } = StoredUser::from_bytes(value)?;
                 let name = decode_name(name_bytes)?;
-                self.users.insert(name.clone(), User { password, no_password, roles, tokens_valid_from, ..User::default() });
-                // Roles sort before users, so they are already loaded.
-                self.merge_grants(&name);
+                self.users.insert(name, User { password, no_password, roles, tokens_valid_from, ..User::default() });
             }
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }

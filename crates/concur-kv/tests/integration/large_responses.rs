@@ -1,4 +1,4 @@
-//! Tests of oversized responses, incremental apply and revision bumps.
+//! Tests of oversized requests and responses, incremental apply and revision bumps.
 
 use crate::support::*;
 use bytes::Bytes;
@@ -132,4 +132,81 @@ fn revision_bump_keeps_latest_versions_and_compacts_the_rest() {
     assert_eq!(bumped_store.range(range("a", "z")).kvs, store.range(range("a", "z")).kvs);
     assert_eq!(bumped_store.0.range(&RangeQuery { revision: Revision(999), ..range("a", "") }), Err(KvError::Compacted));
     assert_eq!(bumped_store.set("b", "4"), 1001);
+}
+
+/// A transaction with `count` times 64 copies of `op`.
+fn repeated(op: Op, count: usize) -> Txn {
+    txn_of(vec![Op::Txn(txn_of(vec![op; 64])); count])
+}
+
+fn value_scan() -> Op {
+    let compare = Compare { range_end: bytes("f0"), ..compare("f/", Relation::Greater, Target::Value(Bytes::new())) };
+    Op::Txn(Txn { compare: vec![compare], ..Txn::default() })
+}
+
+#[test]
+fn transaction_that_repeats_scans_is_not_admitted() {
+    let kv = filled_store(10_000, 1, 0);
+    let count = Op::Range(RangeQuery { count_only: true, ..range("f/", "f0") });
+    let sort = Op::Range(RangeQuery { limit: 1, sort_order: SortOrder::Descend, sort_target: SortTarget::Mod, ..range("f/", "f0") });
+    for op in [count, sort, value_scan(), Op::DeleteRange(delete("f/", "f0"))] {
+        assert_eq!(kv.check_limits(&Command::Txn(txn_of(vec![op.clone(); 8])).to_bytes()), Ok(()));
+        let txn = repeated(op, 60);
+        for command in [Command::Txn(txn.clone()), Command::Read(Query::Txn(txn.clone())).by_node()] {
+            assert_eq!(kv.check_limits(&command.to_bytes()), Err(KvError::TooManyOps));
+        }
+        assert_eq!(kv.query(&Query::Txn(txn).to_bytes()), Reply::Read(Answer::Refused(KvError::TooManyOps)).to_bytes());
+    }
+}
+
+#[test]
+fn logged_long_transaction_yields_and_has_the_same_result() {
+    let [mut sliced, mut direct] = [(); 2].map(|()| filled_store(1, 1 << 20, 0));
+    let mut generator = CommandGenerator::new(1);
+    let mut sliced_count = 0;
+    for round in 0..400 {
+        let txn = txn_of([vec![value_scan(); 20], vec![Op::Txn(generator.txn(direct.revision(), 2))]].concat());
+        let command = if txn.is_read_only() && round % 2 == 0 { Command::Read(Query::Txn(txn)) } else { Command::Txn(txn) };
+        if direct.get(b"f/00000").is_none() {
+            [sliced, direct] = [(); 2].map(|()| filled_store(1, 1 << 20, 0));
+        }
+        let (reply, _, step_count) = apply(&mut sliced, &command, ReplyNeeds::new(true, None));
+        assert!(reply == direct.execute(&command, CONTEXT.time_ms).to_bytes(), "round {round}");
+        assert_eq!(sliced.digest(), direct.digest(), "round {round}");
+        sliced_count += usize::from(step_count > 3);
+    }
+    assert!(sliced_count > 100);
+}
+
+#[test]
+fn users_roles_and_alarms_have_limits() {
+    fn name(index: u64) -> String {
+        format!("{index:050000}")
+    }
+    let commands: [fn(u64) -> Command; 3] = [
+        |index| Command::Auth(AuthCommand::UserAdd { name: name(index), password: Bytes::new(), no_password: true }),
+        |index| Command::Auth(AuthCommand::RoleAdd { name: name(index) }),
+        |member| Command::AlarmArm { alarm: Alarm { member, kind: AlarmKind::NoSpace } },
+    ];
+    for (command, expected_count) in commands.into_iter().zip([20, 20, 1024]) {
+        let mut kv = Kv::new(Config { quota_bytes: 1 << 20, ..Config::default() });
+        for command in (0..expected_count).map(command) {
+            assert_eq!(kv.check_limits(&command.to_bytes()), Ok(()));
+            kv.execute(&command, 0);
+        }
+        assert_eq!(kv.check_limits(&command(expected_count).to_bytes()), Err(KvError::NoSpace));
+        assert_eq!(kv.check_limits(&Command::Auth(AuthCommand::UserDelete { name: name(0) }).to_bytes()), Ok(()));
+    }
+}
+
+#[test]
+fn per_key_store_drops_overwritten_copies_of_a_value() {
+    let mut store = TestStore::per_key();
+    store.set("small", "1");
+    store.set("large", &"v".repeat(1 << 20));
+    (0..40).for_each(|_| drop(store.put(Put { ignore_value: true, ..put("large", "") })));
+    let changes = store.0.changes();
+    assert!(changes.len() < 20);
+    let stored: std::collections::BTreeMap<_, _> = changes.into_iter().filter_map(|change| Some((change.key, change.value?))).collect();
+    assert!(stored.into_iter().eq(store.0.state_entries()));
 }

@@ -81,6 +81,21 @@ fn event(kind: i32, key: &str, value: &str, revision: i64) -> (i32, String, Stri
 }
 
 #[tokio::test]
+async fn long_watched_keys_share_a_limit() {
+    let node = TestNode::start().await;
+    let mut watches = WatchSession::open(node.channel().await).await;
+    let request = watch_request(&"k".repeat(1 << 20), "\0");
+    for _ in 0..63 {
+        assert!(!watches.create(request.clone()).await.canceled);
+    }
+    assert!(watches.create(request.clone()).await.canceled);
+    watches.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await;
+    watches.next_response().await;
+    assert!(!watches.create(request).await.canceled);
+    assert!(!watches.create(watch_request("short", "")).await.canceled);
+}
+
+#[tokio::test]
 async fn events_after_creation_arrive_in_order() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
