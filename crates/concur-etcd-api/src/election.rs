@@ -28,6 +28,7 @@ impl Election for Etcd {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         let campaign = async {
             let waiter = Waiter::new(self, Call::Campaign, &request).await?;
+            let _reservation = self.wait_budget.reserve(request.get_ref())?;
             waiter.run_with_deadline(campaign(&waiter, request.into_inner())).await.map(Response::new)
         };
         self.metrics.record_call(Call::Campaign, campaign).await
@@ -62,7 +63,9 @@ impl Election for Etcd {
             let queue = WaitQueue::new(&request.get_ref().name);
             let (state, needs_leader) = (self.store.serving_state().clone(), requires_leader(request.metadata()));
             let (leader_sender, stream) = mpsc::channel(OBSERVE_QUEUE_MAX);
+            let reservation = self.wait_budget.reserve(request.get_ref())?;
             tokio::spawn(async move {
+                let _reservation = reservation;
                 // The task ends when the observer disconnects.
                 tokio::select! {
                     () = leader_sender.closed() => {}

@@ -44,6 +44,7 @@ mod snapshot;
 mod split_txn;
 pub mod storage_format;
 mod unary;
+mod wait_budget;
 mod wait_queue;
 mod watch;
 
@@ -120,6 +121,7 @@ pub struct Etcd {
     pub(crate) metrics: Arc<Metrics>,
     /// Limits concurrent snapshot streams.
     snapshot_permits: Arc<Semaphore>,
+    pub(crate) wait_budget: wait_budget::WaitBudget,
     pub(crate) authenticator: Arc<Authenticator>,
     /// `None` for a store that no node hosts, which counts as a primary namespace.
     hosting: Option<Hosting>,
@@ -148,6 +150,7 @@ impl Etcd {
             limits,
             metrics: Arc::new(Metrics::new(identity, Arc::default())),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            wait_budget: Default::default(),
             authenticator: Arc::default(),
             hosting: None,
             advertised_port: None,

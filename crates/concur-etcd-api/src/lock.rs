@@ -28,6 +28,7 @@ impl Lock for Etcd {
 impl Etcd {
     async fn handle_lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let waiter = Waiter::new(self, Call::Lock, &request).await?;
+        let _reservation = self.wait_budget.reserve(request.get_ref())?;
         let request = request.into_inner();
         waiter.run_with_deadline(lock(&waiter, &request.name, request.lease)).await.map(Response::new)
     }

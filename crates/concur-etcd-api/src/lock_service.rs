@@ -64,6 +64,7 @@ impl Locks for Etcd {
 
     async fn acquire(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
         let (caller, request) = Caller::split(self, request);
+        let _reservation = self.wait_budget.reserve(&request)?;
         caller.acquire(request).await.map(Response::new)
     }
 
@@ -114,7 +115,9 @@ impl Locks for Etcd {
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> CallResult<Self::ObserveStream> {
         let (caller, request) = Caller::split(self, request);
         let (sender, receiver) = mpsc::channel(1);
+        let reservation = self.wait_budget.reserve(&request)?;
         tokio::spawn(async move {
+            let _reservation = reservation;
             tokio::select! {
                 () = sender.closed() => {}
                 Err(status) = caller.observe(&request.name, &sender) => drop(sender.send(Err(status)).await),

@@ -161,6 +161,7 @@ impl EtcdNamespaces {
         let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let frontend = find(&by_name).unwrap_or_else(|| {
             Arc::new(self.create_frontend(Etcd {
+                wait_budget: Default::default(),
                 store: store.clone(),
                 namespace: group.name.as_str().into(),
                 monitor: self.monitor.clone(),

@@ -31,6 +31,22 @@ pub(crate) struct TreeWatch {
 struct EventFilter {
     root: String,
     identities: Vec<Identity>,
+    _reservation: tokio::sync::OwnedSemaphorePermit,
+}
+
+/// The memory that a watch reserves besides its path. It covers a reply of this size.
+const WATCH_BYTES: usize = 1024;
+
+/// An event's key that holds the reservation of its whole reply, until the reply is encoded or dropped.
+struct ReservedKey {
+    key: Bytes,
+    _reservation: tokio::sync::OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for ReservedKey {
+    fn as_ref(&self) -> &[u8] {
+        &self.key
+    }
 }
 
 impl TreeWatch {
@@ -43,7 +59,8 @@ impl TreeWatch {
     ) -> Result<Self, EndReason> {
         let root = std::str::from_utf8(&create.key).ok().filter(|path| validate_path(path).is_ok());
         let root = root.ok_or_else(|| EndReason::Final("the namespace is a tree, so the key must be a path such as /app".into()))?;
-        let filter = Arc::new(EventFilter { root: root.into(), identities });
+        let reservation = tree.reserve_watch_memory(WATCH_BYTES + root.len()).ok_or_else(memory_limit_reason)?;
+        let filter = Arc::new(EventFilter { root: root.into(), identities, _reservation: reservation });
         Ok(Self { id: create.id, group, tree, filter, sent_zxid: create.revision.checked_sub(1).map(Zxid), timeout })
     }
 
@@ -55,10 +72,13 @@ impl TreeWatch {
         let mut progress_due_at = Instant::now();
         let last_reply = loop {
             changes.mark_unchanged();
-            let (filter, sent_zxid) = (self.filter.clone(), self.sent_zxid);
-            let read_events = move |tree: &Tree| (tree.zxid(), filter.events_after(tree, sent_zxid.unwrap_or(tree.zxid())));
+            let (filter, sent_zxid, handle) = (self.filter.clone(), self.sent_zxid, self.tree.clone());
+            let read_events = move |tree: &Tree| {
+                (tree.zxid(), filter.events_after(tree, sent_zxid.unwrap_or(tree.zxid())).map(|events| reserve_events(events, &handle)))
+            };
             let (zxid, events) = match self.tree.handle().read_with(level, Footprint::Everything, self.timeout, read_events).await {
-                Ok(((zxid, Some(events)), _)) => (zxid, events),
+                Ok(((zxid, Some(Ok(events))), _)) => (zxid, events),
+                Ok(((_, Some(Err(reason))), _)) => break end_reply(self.id, reason),
                 Ok(((zxid, None), _)) => {
                     let reason = EndReason::Final("this member's journal no longer has the events".into());
                     break pb::WatchReply { compacted: zxid.0 + 1, ..end_reply(self.id, reason) };
@@ -92,7 +112,8 @@ impl EventFilter {
         }
         let entries: Vec<_> = tree.journal_since(tree.journal_after(zxid)?)?.map(|(_, entry)| entry).collect();
         // An ancestor may have been deleted since an event. Walking backwards, its deletion tells whether it was hidden.
-        let mut was_hidden: BTreeMap<&str, bool> = BTreeMap::new();
+        // The lengths in the keys avoid comparing the long common prefixes of a deep path.
+        let mut was_hidden: BTreeMap<(usize, &str), bool> = BTreeMap::new();
         let mut events = Vec::new();
         for entry in entries.into_iter().rev() {
             let (path, acl, is_hidden, kind, value) = match &entry.event {
@@ -104,10 +125,11 @@ impl EventFilter {
             if !self.covers(path) {
                 continue;
             }
-            was_hidden.insert(path, is_hidden);
+            was_hidden.insert((path.len(), path.as_str()), is_hidden);
             let ends = path.match_indices('/').map(|(index, _)| index).chain([path.len()]);
             let mut descendants_of_root = ends.filter(|end| *end > self.root.len()).map(|end| &path[..end]);
-            let is_concealed = descendants_of_root.any(|node| was_hidden.get(node).copied().unwrap_or_else(|| tree.is_hidden(node)));
+            let is_concealed =
+                descendants_of_root.any(|node| *was_hidden.entry((node.len(), node)).or_insert_with(|| tree.is_hidden(node)));
             if !is_concealed && tree.permits(acl, Permissions::READ, &self.identities) {
                 let (key, value) = (Bytes::copy_from_slice(path.as_bytes()), Bytes::from_static(value));
                 events.push(pb::WatchEvent { kind: kind as i32, key, value, revision: entry.zxid.0, previous: Bytes::new() });
@@ -120,4 +142,18 @@ impl EventFilter {
     fn covers(&self, path: &str) -> bool {
         self.root == "/" || path.strip_prefix(&self.root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
+}
+
+/// Counts a large reply against the tree's limit, because every watch has its own copy of the events.
+fn reserve_events(mut events: Vec<pb::WatchEvent>, tree: &TreeHandle) -> Result<Vec<pb::WatchEvent>, EndReason> {
+    let bytes: usize = events.iter().map(|event| size_of::<pb::WatchEvent>() + event.key.len()).sum();
+    if let Some(event) = events.first_mut().filter(|_| bytes > WATCH_BYTES) {
+        let reservation = tree.reserve_watch_memory(bytes).ok_or_else(memory_limit_reason)?;
+        event.key = Bytes::from_owner(ReservedKey { key: event.key.clone(), _reservation: reservation });
+    }
+    Ok(events)
+}
+
+fn memory_limit_reason() -> EndReason {
+    EndReason::RetryElsewhere("the tree's watches and their unread events have reached this member's memory limit".into())
 }

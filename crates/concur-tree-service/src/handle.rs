@@ -8,7 +8,10 @@ use concur_tree::Tree;
 use concur_zookeeper::ConnectionId;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+
+/// The limit on the memory of a tree's native watches and their unsent events.
+const WATCH_BYTES_MAX: usize = 128 << 20;
 
 /// A handle to one tree on one node.
 #[derive(Debug, Clone)]
@@ -26,6 +29,7 @@ struct Shared {
     port_state: Mutex<PortState>,
     is_disk_full: AtomicBool,
     feature_level: AtomicU32,
+    watch_memory: Arc<Semaphore>,
 }
 
 /// How far this node can serve a tree.
@@ -68,6 +72,7 @@ impl TreeHandle {
     pub(crate) fn new(handle: Handle<Tree>, options: TreeOptions) -> (Self, mpsc::UnboundedReceiver<(ConnectionId, Input)>) {
         let ((inputs, receiver), (output_bytes, availability, changes, port_state)) = (mpsc::unbounded_channel(), Default::default());
         let (next_connection_id, is_disk_full, feature_level) = (AtomicU64::new(1), AtomicBool::new(false), AtomicU32::new(0));
+        let watch_memory = Arc::new(Semaphore::new(WATCH_BYTES_MAX));
         let shared = Shared {
             handle,
             options,
@@ -79,6 +84,7 @@ impl TreeHandle {
             port_state,
             is_disk_full,
             feature_level,
+            watch_memory,
         };
         (Self(Arc::new(shared)), receiver)
     }
@@ -103,6 +109,12 @@ impl TreeHandle {
     /// Returns a receiver that is notified when the tree's journal has grown, the tree was replaced by a snapshot, or the group stops.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
+    }
+
+    /// Reserves memory for a native watch or its events, until the permit is dropped. `None` if the tree's limit is reached.
+    #[doc(hidden)]
+    pub fn reserve_watch_memory(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.0.watch_memory.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
     /// Whether this node rejects commands that need space, because its disk is full or has failed.
