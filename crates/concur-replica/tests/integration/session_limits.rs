@@ -3,7 +3,7 @@
 use crate::sum_machine::{LARGE_READ, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use concur_core::SessionId;
-use concur_replica::{Refused, Reply, Request, SessionPosition};
+use concur_replica::{Event, Refused, Reply, Request, RequestId, SessionPosition};
 use std::time::Duration;
 
 fn open_session(cluster: &mut TestCluster, id: u64) -> Result<Reply, Refused> {
@@ -33,17 +33,16 @@ fn client_that_never_acknowledges_loses_only_its_oldest_replies() {
 
 #[test]
 fn large_replies_of_one_batch_take_several_steps() {
-    let mut cluster =
-        TestCluster::new(Setup { batch_commands_max: 64, batches_in_flight_max: 1, ..Setup::new(concur_decision::registry()[0], 3) });
+    let mut cluster = TestCluster::new(Setup { batch_commands_max: 64, ..Setup::new(concur_decision::registry()[0], 3) });
     open_session(&mut cluster, 1).unwrap();
-    let request_ids: Vec<_> = (0..30).map(|_| cluster.submit_command(0, None, LARGE_READ)).collect();
-    let mut has_yielded = false;
-    for _ in 0..1000 {
-        cluster.run_for(Duration::from_millis(1));
-        has_yielded |= cluster.replica(0).is_applying();
+    let request_ids = || (1000..1030).map(RequestId);
+    for request_id in request_ids() {
+        let request = Request::Command { session: None, body: LARGE_READ.into(), timeout: Duration::from_secs(30) };
+        cluster.nodes[0].replica.as_mut().unwrap().offer(Event::Request { request_id, request });
     }
-    assert!(has_yielded);
-    request_ids.into_iter().for_each(|request_id| drop(cluster.await_ok(request_id)));
+    cluster.step(0);
+    request_ids().for_each(|request_id| drop(cluster.await_ok(request_id)));
+    assert!(cluster.trace_notes.contains("long command suspended"));
 }
 
 #[test]

@@ -419,7 +419,7 @@ impl TestCluster {
         let (now, wall_ms) = (self.now, self.wall_ms(index));
         let replica = self.nodes[index].replica.as_mut().expect("the replica is running");
         let mut out = Output::default();
-        let may_defer = self.setup.ack_before_apply || replica.is_applying();
+        let may_defer = self.setup.ack_before_apply || self.trace_notes.contains("long command suspended");
         replica.step(now, wall_ms, &mut out);
         // A replica that acknowledges before it applies, or completes a long batch, does the rest in the next step.
         if replica.is_applying() || (may_defer && replica.wake_at() <= now) {
