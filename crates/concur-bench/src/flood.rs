@@ -150,7 +150,9 @@ fn goodput_timeline(counts: &TrafficCounts) -> Vec<(f64, f64)> {
 /// Returns each member's count of leader changes, which Concur and etcd export under the same name.
 fn read_leader_changes(endpoints: &[Endpoint]) -> Option<Vec<u64>> {
     let read = |endpoint: &Endpoint| {
-        let (mut socket, mut page) = (TcpStream::connect(endpoint.to_string()).ok()?, String::new());
+        let mut addresses = std::net::ToSocketAddrs::to_socket_addrs(&endpoint.to_string()).ok()?;
+        let (mut socket, mut page) =
+            (addresses.find_map(|address| TcpStream::connect_timeout(&address, METRICS_TIMEOUT).ok())?, String::new());
         socket.set_read_timeout(Some(METRICS_TIMEOUT)).ok()?;
         socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").ok()?;
         socket.read_to_string(&mut page).ok()?;

@@ -51,7 +51,7 @@ impl Endpoint {
 
     pub(crate) async fn connect(&self) -> Result<TcpStream, CallError> {
         let host = self.authority.host().trim_start_matches('[').trim_end_matches(']');
-        let socket = TcpStream::connect((host, self.port)).await.map_err(|_| CallError::ConnectFailed)?;
+        let socket = concur_tls::connect_tcp(host, self.port).await.map_err(|_| CallError::ConnectFailed)?;
         socket.set_nodelay(true).map_err(|_| CallError::ConnectFailed)?;
         Ok(socket)
     }

@@ -63,7 +63,7 @@ impl Dialer {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let is_https = uri.scheme_str() == Some("https");
         let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
+        let stream = crate::connect_tcp(&host, port).await?;
         stream.set_nodelay(true)?;
         if is_https { self.handshake(host, stream).await } else { Ok(Stream::Plain(stream)) }
     }

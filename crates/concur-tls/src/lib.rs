@@ -52,6 +52,8 @@ mod subject_names;
 #[cfg(feature = "connections")]
 mod suites;
 #[cfg(feature = "connections")]
+mod tcp;
+#[cfg(feature = "connections")]
 mod trust;
 #[cfg(feature = "connections")]
 mod verifiers;
@@ -73,6 +75,8 @@ pub use policy::{TlsPolicy, Version};
 pub use self_signed_certificate::self_signed;
 #[cfg(feature = "connections")]
 pub use stream::Stream;
+#[cfg(feature = "connections")]
+pub use tcp::connect_tcp;
 
 /// The scheme prefix of a TLS address.
 pub const HTTPS: &str = "https://";
