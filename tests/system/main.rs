@@ -22,6 +22,8 @@ mod etcd_operations;
 mod etcd_snapshots;
 mod etcd_startup;
 mod everywhere;
+#[cfg(target_os = "linux")]
+mod file_systems;
 mod gallery;
 #[cfg(target_os = "linux")]
 mod group_threads;

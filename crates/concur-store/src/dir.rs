@@ -6,7 +6,7 @@
 //! log/         segments of the write-ahead log
 //! newest-N     records the number of the newest segment
 //! state.redb   applied state
-//! reserve      reserved space, released when the disk is full
+//! reserve*     reserved space, released when the disk is full
 //! and small files written by the server
 //! ```
 //!

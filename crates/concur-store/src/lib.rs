@@ -10,6 +10,8 @@
 //! This crate depends on no protocol, runtime or clock. At startup a node opens the directory, opens the log, marks the log as created,
 //! loads the engine, and replays the log from the engine's marks, in that order.
 
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+mod btrfs;
 mod files;
 
 pub mod dir;

@@ -15,7 +15,8 @@
 //!
 //! The files are not locked here: [`DataDir`](crate::dir::DataDir) ensures that one process owns the data directory.
 
-use crate::files::{create_private_directory, create_private_file, private_options};
+use crate::btrfs;
+use crate::files::{create_private_directory, create_private_file, is_out_of_space, private_options};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -133,8 +134,7 @@ impl FileDisk {
             }
         }
         let is_direct = supports_direct_io(&directory.join("direct.tmp"));
-        sync_directory(&directory)?;
-        Ok(FileDisk {
+        let disk = FileDisk {
             directory,
             is_direct,
             open_files: BTreeMap::new(),
@@ -144,7 +144,10 @@ impl FileDisk {
             bounce_buffer: AlignedBuffer::default(),
             newest_marker: None,
             dsync: None,
-        })
+        };
+        disk.list()?.into_iter().try_for_each(|id| convert_copy_on_write_segment(&disk.path(id)))?;
+        sync_directory(&disk.directory)?;
+        Ok(disk)
     }
 
     /// Records the newest segment in `directory`, which must differ from the segment directory.
@@ -352,6 +355,10 @@ pub(crate) fn free_in_steps(file: File) -> io::Result<()> {
 
 /// Creates a zero-filled file under a temporary name, then renames it.
 fn prepare(directory: &Path, path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -> io::Result<File> {
+    // An attempt that cannot succeed would take the last free blocks from the engine and from the files that startup writes.
+    if rustix::fs::statvfs(directory).is_ok_and(|stat| stat.f_blocks > 0 && stat.f_bavail.saturating_mul(stat.f_frsize) < bytes) {
+        return Err(ErrorKind::StorageFull.into());
+    }
     let temporary_path = path.with_extension("tmp");
     let create_result = write_zeros(&temporary_path, bytes, is_direct, flags)
         .and_then(|file| fs::rename(&temporary_path, path).map(|()| file))
@@ -365,6 +372,7 @@ fn prepare(directory: &Path, path: &Path, bytes: u64, is_direct: bool, flags: &P
 
 fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -> io::Result<File> {
     let file = open_options(is_direct).create(true).truncate(true).open(path)?;
+    btrfs::disable_copy_on_write(&file);
     let mut zeros = AlignedBuffer::default();
     zeros.resize(ZERO_STEP_BYTES.min(bytes) as usize);
     let mut offset = 0;
@@ -387,6 +395,26 @@ fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -
     }
     file.sync_all()?;
     Ok(file)
+}
+
+/// Replaces a copy-on-write segment, from an earlier release or a copied directory, with one that is overwritten in place. Without space
+/// for that, the segment stays until the next open. The caller syncs the directory.
+fn convert_copy_on_write_segment(path: &Path) -> io::Result<()> {
+    let (mut segment, temporary_path) = (File::open(path)?, path.with_extension("tmp"));
+    if !btrfs::is_copy_on_write(&segment) {
+        return Ok(());
+    }
+    let convert_result = create_private_file(&temporary_path).and_then(|mut copy| {
+        btrfs::disable_copy_on_write(&copy);
+        // Between two `File`s, `io::copy` may share the blocks instead of writing them.
+        io::copy(&mut segment as &mut dyn io::Read, &mut copy)?;
+        copy.sync_all()?;
+        fs::rename(&temporary_path, path)
+    });
+    convert_result.or_else(|error| {
+        drop(fs::remove_file(&temporary_path));
+        if is_out_of_space(&error) { Ok(()) } else { Err(error) }
+    })
 }
 
 fn open_options(is_direct: bool) -> OpenOptions {

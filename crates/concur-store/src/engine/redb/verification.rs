@@ -22,7 +22,9 @@ use crate::engine::paced_file::PacedFile;
 /// never rolls back to an earlier commit.
 pub(super) fn open_verified(path: &Path, cache_bytes: usize) -> Result<(Database, PacedFile), Error> {
     catch_corruption(|| {
-        let file = PacedFile::new(private_options().read(true).write(true).create(true).truncate(false).open(path)?)?;
+        let file = private_options().read(true).write(true).create(true).truncate(false).open(path)?;
+        crate::btrfs::disable_copy_on_write(&file);
+        let file = PacedFile::new(file)?;
         let database = Builder::new().set_cache_size(cache_bytes).set_check_integrity_on_open(true).create_with_backend(file.clone())?;
         // A marker that cannot be removed only slows down the next start.
         drop(fs::remove_file(unverified_marker_path(path)));
