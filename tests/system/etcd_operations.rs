@@ -126,6 +126,31 @@ async fn force_new_cluster_keeps_data_and_is_idempotent() {
     assert!(indexes[1] - indexes[0] < 100, "the second start must not force another epoch: {indexes:?}");
 }
 
+#[tokio::test]
+async fn members_with_data_start_under_other_names() {
+    let mut cluster = cluster("renamed", 3).with_args(&SHORT_TIMEOUTS).start_all();
+    for i in 0..3 {
+        cluster.put(i, "kept", "yes").await;
+    }
+    let renamed_members: Vec<_> =
+        member_list(&cluster, 0).await.members.into_iter().map(|member| (member.id, format!("{}.example", member.name))).collect();
+    (0..3).for_each(|i| cluster.kill(i));
+    let old_list = cluster.initial_cluster();
+    let mut on_wrong_directory = etcd_member_command(&cluster, 0, "n1", &peer_url(&cluster, 1));
+    on_wrong_directory.args(["--initial-cluster", &old_list]).assert_fails_with(1, &["belongs to node"]);
+
+    let new_list = old_list.replace('=', ".example=");
+    let _nodes = [(0, &new_list), (1, &new_list), (2, &old_list)].map(|(i, list)| {
+        let mut command = etcd_member_command(&cluster, i, &format!("n{i}.example"), &peer_url(&cluster, i));
+        start_process(&cluster, i, command.args(["--initial-cluster", list]))
+    });
+    for i in 0..3 {
+        assert_eq!(cluster.get(i, "kept").await.as_deref(), Some("yes"));
+        let members = async || member_list(&cluster, i).await.members.into_iter().map(|member| (member.id, member.name));
+        wait_until!(cluster, members().await.eq(renamed_members.clone()));
+    }
+}
+
 /// Starts a mock DNS server that resolves `_etcd-server._tcp.cluster.test` to these ports on `localhost`. Other queries get no records.
 fn serve_srv_records(ports: Vec<u16>) -> String {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -7,7 +7,7 @@ use crate::serve::{self, NodeSpec, TransportArg};
 use clap::ValueEnum;
 use concur::{AuthOptions, HttpRules, Member, REQUEST_BYTES_MAX, Security, ServeLimits, ServeOptions, System, TlsOptions, Version};
 use concur_core::parse_go_duration;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The maximum number of operations in each list of a transaction.
@@ -25,11 +25,12 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         "" => PathBuf::from(format!("{name}.etcd")),
         path => path.into(),
     };
-    let has_data = data_dir.join("identity").exists();
+    // The node reports a damaged identity when it opens the directory.
+    let stored_name = concur::offline::member_name(&data_dir).unwrap_or_else(|_| Some(name.clone()));
     let is_discovered = settings.is_set("discovery-srv");
-    let display_name = is_discovered.then(|| name.clone());
+    let display_name = Some(name.clone());
     let (members, name) =
-        if is_discovered { discovered_members(settings, &data_dir)? } else { (listed_members(settings, &name, has_data)?, name) };
+        if is_discovered { discovered_members(settings, stored_name)? } else { listed_members(settings, &name, stored_name)? };
     // Without advertised URLs, explicit listen URLs are more useful than etcd's default.
     let advertise_client = if settings.is_set("advertise-client-urls") || !settings.is_set("listen-client-urls") {
         parse_address_flag(settings, "advertise-client-urls")?
@@ -83,23 +84,32 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
     Ok(NodeSpec { system, name, options })
 }
 
-fn listed_members(settings: &Settings, name: &str, has_data: bool) -> Result<Vec<Member>, String> {
+/// Returns the members from the flags and this member's name. A member that has data keeps the name under which its cluster knows it.
+fn listed_members(settings: &Settings, flag_name: &str, stored_name: Option<String>) -> Result<(Vec<Member>, String), String> {
     let own_peer = parse_address_flag(settings, "initial-advertise-peer-urls")?;
     let mut members = serve::parse_initial_cluster(&settings.list("initial-cluster")).map_err(Failure::into_message)?;
+    let has_data = stored_name.is_some();
+    let name = stored_name.unwrap_or_else(|| flag_name.to_owned());
+    match [flag_name, &name].map(|name| members.iter().position(|member| member.name == name)) {
+        // If these are two members, the directory is the other's, and the node rejects it.
+        [Some(_), Some(_)] => return Ok((members, flag_name.to_owned())),
+        [Some(index), None] => members[index].name.clone_from(&name),
+        [None, _] => {}
+    }
     // Once the node has data, the bootstrap flags may be out of date.
     if members.is_empty() || has_data && members.iter().all(|member| member.name != name) {
-        members.push(Member::new(name, own_peer.first().cloned().unwrap_or_default(), ""));
+        members.push(Member::new(name.as_str(), own_peer.first().cloned().unwrap_or_default(), ""));
     }
-    Ok(members)
+    Ok((members, name))
 }
 
 /// Returns the members from DNS and this member's name. A member that has data skips the lookup.
-fn discovered_members(settings: &Settings, data_dir: &Path) -> Result<(Vec<Member>, String), String> {
+fn discovered_members(settings: &Settings, stored_name: Option<String>) -> Result<(Vec<Member>, String), String> {
     if settings.is_set("initial-cluster") {
         return Err("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\" or \"discovery-srv\"".into());
     }
-    match concur::offline::member_name(data_dir).map_err(|error| error.to_string())? {
-        Some(name) => Ok((listed_members(settings, &name, true)?, name)),
+    match stored_name {
+        Some(name) => listed_members(settings, &name, Some(name.clone())),
         None => discovery::discover_members(
             settings.text("discovery-srv"),
             settings.text("discovery-srv-name"),
