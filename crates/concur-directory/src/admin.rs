@@ -293,7 +293,7 @@ impl Directory {
             }
             Some(node) if !region.is_empty() && node.region != *region => Err(AlreadyExists(format!(
                 "a node named {name} already exists, and its region cannot change. Run `concur node drain {name}` and `concur node remove \
-                 {name}`, delete its data directory, and add it again with --region {region}"
+                 {name}`, move its data directory away, and add it again with --region {region}"
             ))),
             None if self.nodes.len() >= NODES_MAX => Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes"))),
             _ => Ok(Command::AddNode(newcomer)),

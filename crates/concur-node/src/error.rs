@@ -34,7 +34,7 @@ pub enum NodeError {
     #[error(
         "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description are invalid under \
         another. Start with the original configuration, and change the running cluster with `concur member` or `concur strategy switch`. \
-        A new cluster needs empty data directories",
+        A new cluster needs new data directories",
         path.display()
     )]
     OtherSystem {

@@ -30,7 +30,7 @@ pub(super) fn check_restore_finished(data_dir: &Path) -> Result<(), NodeError> {
     if data_dir.join(RESTORE_STAGING_DIR).exists() && !data_dir.join("identity").exists() {
         return Err(invalid_data_error(
             data_dir,
-            "a restore into it was interrupted or is still running. Run the restore again, or empty the directory",
+            "a restore into it was interrupted or is still running. Run the restore again, or move the directory away",
         ));
     }
     Ok(())

@@ -299,7 +299,7 @@ const EXPLANATIONS: &[Explanation] = &[
         "data directory belongs to another system",
         "A data directory records its cluster, its member and the membership in which it voted. With a different member list, its votes \
          would count towards quorums that might not intersect the old ones. Start with the original members and strategy, and change them \
-         while the cluster runs. Empty the data directories only to found a new cluster.",
+         while the cluster runs. Use new data directories only to found a new cluster.",
     ),
     entry("C062", "unknown member", "The node's name (`--name`) must match a listed member."),
     entry(

@@ -145,7 +145,7 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
     text + &format!(
         "next: start {name} on {} with the same command as before; then add members with `{command}`.\n\
          Start each with an empty data directory and `--initial-cluster-state existing`, or `--join` for `concur zookeeper`.\n\
-         Never start the other members on their old data directories: delete or archive them\n",
+         Never start the other members on their old data directories: move them away, and keep them\n",
         data_dir.display()
     )
 }

@@ -181,7 +181,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) fn stale_disk_message(name: &str, reason: StaleDisk) -> String {
     format!(
         "{name} {reason}: an old copy of its data directory was restored, which lacks its latest votes. Stop it and restore the newest data \
-        directory, or empty it and rebuild it with `concur member replace {name}`. If that leaves no quorum, as when all \
+        directory, or move this one away and rebuild the member with `concur member replace {name}`. If that leaves no quorum, as when all \
         volumes were restored from snapshots, stop all members and run `concur recover` on the one with the newest copy"
     )
 }

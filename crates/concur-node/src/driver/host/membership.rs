@@ -166,7 +166,7 @@ impl Host {
         match self.membership.removed_at {
             None if is_removed => {
                 tracing::warn!(
-                    "this node was removed from the cluster and is stopping. To add it again, delete its data directory first, and start it \
+                    "this node was removed from the cluster and is stopping. To add it again, move its data directory away, and start it \
                     with `--initial-cluster-state existing`, or with `--join` for `concur zookeeper`"
                 );
                 self.membership.removed_at = Some(now);

@@ -20,7 +20,7 @@ pub(super) fn find_mismatch(groups: &[GroupListing], peer_rules: &[DecisionRules
     let group = groups.iter().find(differs)?;
     Some(format!(
         "{own_name} and {peer_name} were started with different strategies, orders, voters or quorums for the namespace {}; {own_name} has {}. \
-         Give all members the same file and flags, and empty the data directory of a member that had wrong ones",
+         Give all members the same file and flags, and move away the data directory of a member that had wrong ones",
         group.namespace,
         describe(group)
     ))

@@ -86,7 +86,7 @@ impl PeerDirectory {
         if !is_own_cluster || !(has_left_all || is_bootstrapping_again || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
-        let reason = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
+        let reason = "the member has been permanently removed from the cluster: to add it again, move its data directory away first";
         Err(HelloRejection { kind: RejectionKind::Removed, reason: reason.into() })
     }
 
