@@ -228,6 +228,9 @@ impl StatusArgs {
             for report in tasks {
                 reports.push(report.await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?);
             }
+            if cluster.is_none() {
+                report_missing_replicas(&mut reports);
+            }
             self.output.print(&Value::Array(reports.iter().map(|report| report.to_json(&reports)).collect()), |is_wide| {
                 let namespaces = cluster.as_ref().map(|cluster| format!("\n{}", namespaces_text(cluster, is_wide)));
                 status_text(&reports, is_wide) + &namespaces.unwrap_or_default()
@@ -352,6 +355,22 @@ fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<
     let etcd_alarms = etcd_status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
     etcd_alarms.for_each(|(_, alarm)| errors.retain(|error| *error != format!("{alarm} in namespace default")));
     errors
+}
+
+/// Adds an error to each member that a namespace lists as a voter, but that has no replica of it.
+fn report_missing_replicas(reports: &mut [MemberReport]) {
+    let groups: Vec<GroupStatus> =
+        reports.iter().flat_map(|report| &report.native_status).flat_map(|status| status.groups.clone()).collect();
+    for report in reports {
+        let Some(status) = &report.native_status else { continue };
+        for GroupStatus { namespace, members, .. } in &groups {
+            let error = format!("it votes in namespace {namespace}, but does not run it: check its configuration and its log");
+            let is_voter = members.iter().any(|member| member.role == "voter" && member.node == report.member.id);
+            if is_voter && status.groups.iter().all(|own| own.namespace != *namespace) && !report.namespace_errors.contains(&error) {
+                report.namespace_errors.push(error);
+            }
+        }
+    }
 }
 
 /// Returns a namespace's alarms, and its unreachable voters that have no row of their own.

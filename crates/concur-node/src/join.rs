@@ -2,11 +2,15 @@
 //!
 //! The node stores the response in its data directory before acting on it, and records that this incarnation began by joining. Such a disk
 //! never votes unless a configuration names it. After a restart the node requests only the namespaces that it has been added to since
-//! (`added_namespaces.rs`).
+//! (`added_namespaces.rs`), and founds those that are new in its configuration (`new_namespaces.rs`).
 
 pub mod added_namespaces;
 #[cfg(feature = "serve")]
 mod membership_query;
+#[cfg(feature = "serve")]
+pub(crate) mod new_namespaces;
+#[cfg(feature = "serve")]
+mod quorum_probe;
 
 use super::error::{NodeError, io};
 use bytes::Bytes;
@@ -15,6 +19,8 @@ use concur_peers::Configuration;
 use concur_store::dir::{read_checksummed, write_checksummed};
 #[cfg(feature = "serve")]
 pub(crate) use membership_query::{MembershipQuery, query_configurations};
+#[cfg(feature = "serve")]
+pub use quorum_probe::find_running_quorums;
 use std::path::Path;
 
 /// The cluster's response to a joining node.

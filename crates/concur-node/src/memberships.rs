@@ -65,14 +65,19 @@ pub(super) fn apply_hosted(
     Ok(has_directory)
 }
 
-/// Queries the other members for the groups that this node has been added to since its last start.
+/// Queries the other members for the groups that this node has been added to since its last start. A node that has joined also founds
+/// the groups that are new in its configuration, and records them in `hosted`.
 #[cfg(feature = "serve")]
 pub(super) fn discover_added(
     config: &NodeConfig,
     identity: &ClusterIdentity,
     engine: &RedbEngine,
     memberships: &[Membership],
+    disk: &concur_store::dir::Identity,
+    hosted: &mut HostedGroups,
 ) -> Result<Vec<Membership>, NodeError> {
+    use super::join::{added_namespaces, new_namespaces};
+
     let is_member_of = |id| memberships.iter().any(|membership| membership.group.id == id);
     // An initial member of every namespace can skip the query.
     if identity.join_record.is_none() && !config.join_existing && config.groups.iter().all(|group| is_member_of(group.id)) {
@@ -101,14 +106,24 @@ pub(super) fn discover_added(
             .get(&group.id)
             .is_none_or(|known_configurations| known_configurations.cluster_id == group.configuration.cluster_id)
     };
-    let mut listed_groups = query.query_groups(identity.link_cluster_id, is_own_cluster)?;
-    listed_groups.retain(|group| !is_member_of(group.id) && group.id != directory_id() && group.id == group_id(&group.namespace));
-    config.memberships_of_joined_groups(
-        &super::join::added_namespaces::store_joinable(&config.data_dir, &identity.name, listed_groups)?,
-        &config.groups,
-        identity,
-        true,
-    )
+    let mut reported = query.query_groups(identity.link_cluster_id, is_own_cluster)?;
+    let mut added_memberships = Vec::new();
+    if let Some(sibling) = known_configurations.values().next().filter(|_| identity.join_record.is_some()) {
+        let initial_groups = new_namespaces::initial_groups(config)?;
+        for group in config.groups.iter().filter(|group| !is_member_of(group.id) && !initial_groups.contains(&group.id)) {
+            let is_taken = hosted.tombstones.contains_key(&group.id) || hosted.groups.values().any(|record| record.name == group.name);
+            if !is_taken && let Some(record) = new_namespaces::founding_record(config, group, disk, sibling, &reported) {
+                hosted.groups.insert(group.id, record);
+                hosted.write(&config.data_dir)?;
+                added_memberships.extend(config.hosted_membership(hosted, group.id, identity)?);
+                reported.with_this_node.retain(|listed| listed.id != group.id);
+            }
+        }
+    }
+    reported.with_this_node.retain(|group| !is_member_of(group.id) && group.id != directory_id() && group.id == group_id(&group.namespace));
+    let joined_groups = added_namespaces::store_joinable(&config.data_dir, &identity.name, reported.with_this_node)?;
+    added_memberships.extend(config.memberships_of_joined_groups(&joined_groups, &config.groups, identity, true)?);
+    Ok(added_memberships)
 }
 
 /// The regions that this node's groups list for it, beginning with the primary group's.

@@ -48,15 +48,25 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     metadata_files::record_last_alive(&data_dir, last_alive_ms)?;
     region::fix_region(&mut data_dir, &mut config)?;
     let (log, mut recovered_log) = open_log(&config, &mut data_dir)?;
-    data_dir.ensure_reserve(config.reserve_bytes)?;
     let engine = engine::open_engine(&data_dir, recovered_log.groups.values().any(|records| !records.is_empty()))?;
 
     let mut memberships = memberships::load_stored(&config, &cluster_identity, &engine)?;
-    let hosted = HostedGroups::read(&config.data_dir)?;
+    #[cfg_attr(not(feature = "serve"), allow(unused_mut))]
+    let mut hosted = HostedGroups::read(&config.data_dir)?;
     let has_directory = memberships::apply_hosted(&mut memberships, &hosted, &config, &cluster_identity, &engine)?;
     if is_restart && !has_directory && !matches!(transport, PeerTransport::InProcess(_)) {
         #[cfg(feature = "serve")]
-        memberships.extend(memberships::discover_added(&config, &cluster_identity, &engine, &memberships)?);
+        memberships.extend(memberships::discover_added(
+            &config,
+            &cluster_identity,
+            &engine,
+            &memberships,
+            data_dir.identity(),
+            &mut hosted,
+        )?);
+    } else if !is_restart && cluster_identity.join_record.is_some() {
+        #[cfg(feature = "serve")]
+        crate::join::new_namespaces::initial_groups(&config)?;
     }
     if config.region().is_empty() {
         let listed_regions = memberships::listed_regions(&memberships, &config, &cluster_identity, &engine)?;
@@ -92,6 +102,8 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
         .into_iter()
         .map(|group| launcher.prepare_launch(group, &hosted, BootCount(local_identity.disk.nonce)))
         .collect::<Result<_, _>>()?;
+    // This comes last, because on a full disk the steps above need the space.
+    data_dir.ensure_reserve(context.config.reserve_bytes)?;
     Ok(OpenedStorage { log, engine, data_dir, launcher, launches, stopped_groups: recovered_log.groups, hosted, identity })
 }
 

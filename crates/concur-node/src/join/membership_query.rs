@@ -12,11 +12,12 @@ use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Group};
 use concur_tls::Dialer;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
+use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 /// How long a node keeps trying to join, and the timeout of each query.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// `concur member add` changes one namespace at a time, and `default` last. A node that only some namespaces list waits for the rest, until
 /// the list has been stable for this long (with and without `default` in it).
@@ -35,6 +36,12 @@ pub(crate) struct MembershipQuery<'a> {
     pub(crate) member_addresses: Vec<&'a str>,
     /// Connects to the members.
     pub(crate) dialer: &'a Dialer,
+}
+
+/// The groups that the other members run.
+pub(crate) struct ReportedGroups {
+    pub(crate) with_this_node: Vec<JoinedGroup>,
+    pub(crate) without_this_node: Vec<GroupId>,
 }
 
 impl JoinRecord {
@@ -151,29 +158,33 @@ impl MembershipQuery<'_> {
         (replies, errors)
     }
 
-    /// Queries once for the groups that list this member of `cluster`. `is_own_cluster` excludes the groups of another cluster with the
+    /// Queries once for the groups of `cluster`. `is_own_cluster` excludes the groups of another cluster with the
     /// same names.
-    pub(crate) fn query_groups(&self, cluster: u64, is_own_cluster: impl Fn(&JoinedGroup) -> bool) -> Result<Vec<JoinedGroup>, NodeError> {
-        let run_query = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let (replies, _) = runtime.block_on(self.query_all(RESTART_RESPONSE_TIMEOUT));
-            // A DNS lookup may still be blocked.
-            runtime.shutdown_background();
-            Ok(replies)
-        };
-        // The caller's thread may have a runtime already.
-        let replies =
-            std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, run_query)?.join().unwrap_or(Ok(Vec::new())));
-        let mut replies = replies.map_err(io("cannot query the other members"))?;
+    pub(crate) fn query_groups(&self, cluster: u64, is_own_cluster: impl Fn(&JoinedGroup) -> bool) -> Result<ReportedGroups, NodeError> {
+        let (mut replies, _) = run_queries(|| self.query_all(RESTART_RESPONSE_TIMEOUT))?;
         replies.retain(|reply| {
             reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_own_cluster))
         });
-        Ok(newest_groups(&replies).unwrap_or_default())
+        let without_this_node = replies.iter().flat_map(|reply| &reply.other_groups).map(|&id| GroupId(id)).collect();
+        Ok(ReportedGroups { with_this_node: newest_groups(&replies).unwrap_or_default(), without_this_node })
     }
 }
 
+/// Runs queries on a thread of their own, because the caller's may have a runtime already.
+pub(super) fn run_queries<F: Future<Output: Send>>(queries: impl FnOnce() -> F + Send) -> Result<F::Output, NodeError> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let output = runtime.block_on(queries());
+        // A DNS lookup may still be blocked.
+        runtime.shutdown_background();
+        Ok(output)
+    };
+    std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, run)?.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        .map_err(io("cannot query the other members"))
+}
+
 /// Returns every group in the replies with its latest configuration, or `None` if one cannot be decoded.
-fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>> {
+pub(super) fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>> {
     let mut groups: Vec<JoinedGroup> = Vec::new();
     for group in replies.iter().flat_map(|reply| &reply.groups) {
         let (id, configuration) = (GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?);
@@ -207,7 +218,7 @@ pub(crate) async fn query_configurations(
     }
 }
 
-async fn query_peer(
+pub(super) async fn query_peer(
     dialer: &Dialer,
     address: &str,
     name: &str,
@@ -233,7 +244,7 @@ fn own_addresses(own_address: &str) -> Vec<String> {
     addresses
 }
 
-enum QueryError {
+pub(super) enum QueryError {
     Permanent(String),
     Retryable(String),
 }

@@ -1,0 +1,51 @@
+//! Namespaces that are added to the configuration of a node that has joined its cluster.
+//!
+//! The node founds such a namespace together with its other voters, as an initial member does. It must not found a namespace that is older
+//! than its disk, because a lost disk may have voted there. So it records the configured namespaces at its first start, and founds only
+//! later ones.
+
+use super::membership_query::ReportedGroups;
+use crate::config::{GroupOptions, NodeConfig};
+use crate::directory::HostedRecord;
+use crate::error::{NodeError, io};
+use bytes::Bytes;
+use concur_core::{GroupId, Ordering, Wire};
+use concur_peers::{Configuration, KIND_LEVEL};
+use concur_store::dir::{Identity, read_checksummed, write_checksummed};
+
+const FILE_NAME: &str = "initial-namespaces";
+
+/// Returns the groups that were configured at the first start, and records them if this is that start.
+pub(crate) fn initial_groups(config: &NodeConfig) -> Result<Vec<GroupId>, NodeError> {
+    let path = config.data_dir.join(FILE_NAME);
+    // Replacing a damaged record is safe: the node then founds none of the namespaces that are configured now.
+    if let Some(ids) = read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::from_bytes(&Bytes::from(bytes)).ok()) {
+        return Ok(ids);
+    }
+    let ids: Vec<GroupId> = config.groups.iter().map(|group| group.id).collect();
+    write_checksummed(&path, &ids.to_bytes()).map_err(io(format!("cannot write {}", path.display())))?;
+    Ok(ids)
+}
+
+/// The record with which this disk founds `group`, unless the configuration or another member denies it a vote there. `sibling` is the
+/// configuration of another group on this node.
+pub(crate) fn founding_record(
+    config: &NodeConfig,
+    group: &GroupOptions,
+    disk: &Identity,
+    sibling: &Configuration,
+    reported: &ReportedGroups,
+) -> Option<HostedRecord> {
+    let may_vote = |configuration: &Configuration| {
+        configuration.member_by_name(&disk.name).is_some_and(|member| configuration.may_vote(member.id, disk.incarnation))
+    };
+    let is_denied = reported.without_this_node.contains(&group.id)
+        || reported.with_this_node.iter().any(|listed| listed.id == group.id && !may_vote(&listed.configuration));
+    if is_denied || group.quorums.voters.iter().any(|id| usize::from(id.0) >= config.members.len()) {
+        return None;
+    }
+    let level = if group.kind.is_empty() { sibling.level } else { sibling.level.max(KIND_LEVEL) };
+    let configuration = Configuration { level, cluster_id: sibling.cluster_id, ..config.initial_configuration(group) };
+    let is_per_key = group.order == Ordering::Partial;
+    may_vote(&configuration).then(|| HostedRecord { name: group.name.clone(), is_per_key, configuration, has_joined: false })
+}

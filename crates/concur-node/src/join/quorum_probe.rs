@@ -1,0 +1,84 @@
+//! The quorum probe finds the groups of a stopped node that can commit without it.
+//!
+//! It asks each known voter for its configurations, and then the voters that those name, because the node may have missed changes. It has
+//! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running.
+
+use super::JoinedGroup;
+use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
+use crate::error::NodeError;
+use crate::ids::directory_id;
+use concur_core::{GroupId, Phase, Strategy};
+use concur_peers::{Configuration, Member};
+use concur_store::dir::Identity;
+use concur_tls::Dialer;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often the probe follows newer configurations to further voters.
+const ROUNDS_MAX: usize = 4;
+
+/// Returns the groups in which the running voters are a quorum, with those voters' names. `groups` has the node's own configurations.
+///
+/// # Errors
+///
+/// Fails if no thread or runtime can be started.
+pub fn find_running_quorums(
+    node: &Identity,
+    mut groups: BTreeMap<GroupId, Configuration>,
+    find_strategy: fn(&str) -> Option<Strategy>,
+) -> Result<BTreeMap<GroupId, Vec<String>>, NodeError> {
+    let (mut probed, mut running_replicas, mut unverified_nodes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for _ in 0..ROUNDS_MAX {
+        let others = groups.values().flat_map(|group| &group.members).filter(|member| member.name != node.name);
+        let members: Vec<Member> = others.filter(|member| probed.insert((member.name.clone(), member.peer.clone()))).cloned().collect();
+        let responses = run_queries(|| join_all(members.iter().map(|member| query_member(node.cluster, member))))?;
+        for (Member { name, .. }, response) in members.into_iter().zip(responses) {
+            let Response::Groups(reported_groups) = response else {
+                unverified_nodes.insert(name);
+                continue;
+            };
+            for JoinedGroup { id, configuration, .. } in reported_groups {
+                let known = groups.get(&id);
+                // A replica from before a restore or a recovery cannot vote in this history.
+                if id == directory_id() || known.is_some_and(|known| known.history > configuration.history) {
+                    continue;
+                }
+                running_replicas.insert((id, name.clone()));
+                if known.map_or(configuration.member_by_name(&node.name).is_some(), |known| known.epoch < configuration.epoch) {
+                    groups.insert(id, configuration);
+                }
+            }
+        }
+    }
+    let running_quorum = |(&id, configuration): (&GroupId, &Configuration)| {
+        let is_running = |name: &String| unverified_nodes.contains(name) || running_replicas.contains(&(id, name.clone()));
+        let voters = configuration.members.iter().filter(|member| member.role.votes() && is_running(&member.name));
+        let quorums = configuration.quorums(&find_strategy(&configuration.strategy)?);
+        let is_quorum = quorums.is_quorum(Phase::Accept, voters.clone().map(|member| member.id).collect());
+        is_quorum.then(|| (id, voters.map(|member| member.name.clone()).collect()))
+    };
+    Ok(groups.iter().filter_map(running_quorum).collect())
+}
+
+enum Response {
+    /// The groups that the member runs; none if it is unreachable.
+    Groups(Vec<JoinedGroup>),
+    /// The member listens, but does not report its groups.
+    Unverified,
+}
+
+async fn query_member(link_cluster_id: u64, Member { name, peer, .. }: &Member) -> Response {
+    let dialer = Dialer::default();
+    let query = async {
+        if concur_tls::is_tls(peer) {
+            return dialer.dial(concur_tls::host_port(peer)).await.ok().map(|_| Response::Unverified);
+        }
+        // The reply has the groups that list the given member, so this asks the member about itself.
+        match query_peer(&dialer, peer, name, "", vec![peer.clone()]).await {
+            Ok(reply) if reply.cluster == link_cluster_id => Some(newest_groups(&[reply]).map_or(Response::Unverified, Response::Groups)),
+            Err(QueryError::Permanent(_)) => Some(Response::Unverified),
+            Ok(_) | Err(QueryError::Retryable(_)) => None,
+        }
+    };
+    tokio::time::timeout(RESPONSE_TIMEOUT, query).await.ok().flatten().unwrap_or(Response::Groups(Vec::new()))
+}
