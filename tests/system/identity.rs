@@ -35,7 +35,7 @@ async fn remove_member(cluster: &Cluster, i: usize) {
 }
 
 /// Starts a member with its own `--initial-cluster` list.
-fn start_with_member_list(cluster: &mut Cluster, i: usize, own_peer: &str, peers: [&str; 3]) {
+pub(crate) fn start_with_member_list(cluster: &mut Cluster, i: usize, own_peer: &str, peers: [&str; 3]) {
     let mut command = crate::concur();
     command
         .args(["serve", "--log-segment-bytes", "1MiB", "--name", &format!("n{i}"), "--data-dir"])

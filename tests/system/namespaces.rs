@@ -131,6 +131,32 @@ fn member_add_skips_restricted_namespaces_which_a_node_joins_when_it_restarts() 
     }
 }
 
+#[tokio::test]
+async fn rebuilt_members_found_a_namespace_that_is_added_to_the_file() {
+    let mut cluster = bootstrap_cluster("namespaces-rebuilt", "", &["default"]);
+    for i in [1, 2] {
+        cluster.kill(i);
+        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+        start_initial_member(&mut cluster, i, &JOIN_ARGS);
+        client_command(&cluster, 0, &["member", "replace", &format!("n{i}")]).args(WAIT_ARGS).assert_success();
+    }
+    let file = cluster.dir().join("founders.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + OPEN_NAMESPACE_TOML).unwrap();
+    for i in [1, 2] {
+        cluster.kill(i);
+        start_initial_member(&mut cluster, i, &JOIN_ARGS);
+    }
+    retry_command(&cluster, 1, &["put", "key", "open", "--namespace", "open"]);
+    let status = || client_command(&cluster, 0, &["status"]).output().unwrap();
+    wait_until!(cluster, text(&status().stdout).contains("votes in namespace open, but does not run it"));
+    for i in [0, 1] {
+        cluster.kill(i);
+        start_initial_member(&mut cluster, i, &[]);
+    }
+    (0..3).for_each(|i| assert_serves(&cluster, i, "open"));
+    retry_command(&cluster, 0, &["status"]);
+}
+
 #[test]
 fn status_reports_a_lost_voter_that_only_another_namespace_lists() {
     let mut cluster = bootstrap_cluster("namespaces-status", OPEN_NAMESPACE_TOML, &["open"]);
@@ -163,8 +189,24 @@ async fn forced_cluster_serves_its_namespaces_and_former_members_exit() {
         wait_until!(cluster, cluster.process(i).exit_status().is_some());
         assert!(cluster.log(i).contains("removed from the cluster"), "{}", cluster.log(i));
     }
-    let recover_output = concur().args(["recover", "--force-new-cluster", "--yes", "--data-dir"]).arg(cluster.data_dir(1)).assert_success();
+    let mut recover = concur();
+    recover.args(["recover", "--force-new-cluster", "--yes", "--data-dir"]).arg(cluster.data_dir(1));
+    recover.assert_fails_with(1, &["default (n0)", "open (n0)"]);
+    let recover_output = recover.arg("--ignore-quorum").assert_success();
     assert!(recover_output.contains("listed: continues at revision"), "{recover_output}");
+}
+
+#[test]
+fn recovery_is_refused_while_a_namespace_has_a_quorum_elsewhere() {
+    let mut cluster = bootstrap_cluster("namespaces-refuse", LISTED_NAMESPACE_TOML, &["listed", "default"]);
+    cluster.process(1).terminate();
+    let mut recover = concur();
+    recover.args(["recover", "--force-new-cluster", "--yes", "--data-dir"]).arg(cluster.data_dir(1));
+    recover.assert_fails_with(1, &["a quorum is running for default (n0, n2). ", "--ignore-quorum"]);
+    start_initial_member(&mut cluster, 1, &[]);
+    assert_serves(&cluster, 1, "listed");
+    [1, 2].into_iter().for_each(|i| cluster.kill(i));
+    recover.assert_success();
 }
 
 #[test]

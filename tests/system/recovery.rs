@@ -4,10 +4,11 @@
 //! Members are real processes. Every write that was acknowledged before a loss, and applied by the surviving members, must remain
 //! afterwards.
 
+use crate::identity::start_with_member_list;
 use crate::{SHORT_TIMEOUTS, cluster, concur, test_each_strategy};
 use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, CommandExt, text, wait_until};
+use concur_testkit::{Cluster, CommandExt, free_address, text, wait_until};
 use std::path::{Path, PathBuf};
 
 const KEY_COUNT: usize = 200;
@@ -83,6 +84,49 @@ async fn cluster_restores_from_a_snapshot_and_rejects_corrupt_files() {
     let second_file = cluster.dir().file("again.snapshot");
     let restored_snapshot = concur().args(["snapshot", "save", &second_file, "--endpoints", &cluster.endpoints(&[3])]).json_output();
     assert_ne!(restored_snapshot["cluster"], save_output["cluster"]);
+}
+
+/// Starts three members, of which n0 is cut off and lacks the returned revision.
+async fn start_with_stale_member() -> (Cluster, i64) {
+    let mut cluster = configure_cluster("cut-off", "raft", 3).start_all();
+    cluster.put(0, "key", "old").await;
+    cluster.process(0).terminate();
+    let unused_addresses = [(); 3].map(|()| free_address());
+    start_with_member_list(&mut cluster, 0, &unused_addresses[0], unused_addresses.each_ref().map(String::as_str));
+    let revision = cluster.put(1, "key", "new").await;
+    cluster.get_serializable(0, "key").await;
+    (cluster, revision)
+}
+
+fn save_command(cluster: &Cluster, arguments: &str, endpoints: &[usize]) -> std::process::Command {
+    let mut command = concur();
+    command
+        .args(arguments.split(' '))
+        .args(["--timeout", "60s", "--endpoints", &cluster.endpoints(endpoints)])
+        .current_dir(&**cluster.dir());
+    command
+}
+
+#[tokio::test]
+async fn backup_skips_a_member_that_is_cut_off() {
+    let (cluster, revision) = start_with_stale_member().await;
+    assert_eq!(save_command(&cluster, "backup save backup", &[0, 1, 2]).json_output()["namespaces"][0]["revision"], revision);
+}
+
+#[tokio::test]
+#[ignore = "waits for several timeouts; `cargo xtask full partition` runs it"]
+async fn stale_state_is_saved_only_if_no_member_has_a_quorum() {
+    let (mut cluster, revision) = start_with_stale_member().await;
+    let snapshot_commands = ["snapshot save file", "snapshot save file --format etcd"];
+    for arguments in snapshot_commands {
+        assert_eq!(save_command(&cluster, arguments, &[0]).json_output()["revision"], revision, "{arguments}");
+    }
+    [1, 2].into_iter().for_each(|i| cluster.kill(i));
+    save_command(&cluster, "backup save backup", &[0]).assert_fails_with(4, &["no backup was made", "--allow-stale"]);
+    for arguments in snapshot_commands.into_iter().chain(["backup save backup --allow-stale"]) {
+        let output = save_command(&cluster, arguments, &[0]).output().unwrap();
+        assert!(output.status.success() && text(&output.stderr).contains("could not reach a quorum"), "{arguments}: {output:?}");
+    }
 }
 
 /// Covers a flipped bit, a truncated file and trailing data.

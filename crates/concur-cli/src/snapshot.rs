@@ -8,6 +8,7 @@ mod backup;
 mod destination;
 mod manifest;
 mod save;
+mod source;
 mod summary;
 
 pub(crate) use backup::BackupCommand;
@@ -160,6 +161,9 @@ pub(crate) struct RecoverArgs {
     /// Confirm that acknowledged writes may be lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
+    /// Recover even if a namespace has a quorum on other nodes; they will exit, and their latest writes are lost
+    #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
+    ignore_quorum: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -289,7 +293,8 @@ impl RecoverArgs {
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
-        let recovered = offline::recover_as_sole_member(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
+        let recover = if self.ignore_quorum { offline::recover_as_sole_member } else { offline::recover_after_quorum_loss };
+        let recovered = recover(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
         for warning in recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered)) {
             print_message(MessageKind::Warning, &warning);
         }

@@ -19,7 +19,7 @@ pub use concur_etcd_api::storage_format::{
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
-pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
+pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_after_quorum_loss, recover_as_sole_member};
 pub use residency::RuleOverrides;
 pub use snapshot::{
     Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,

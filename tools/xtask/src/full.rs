@@ -235,6 +235,7 @@ fn run_recipe_tests(options: &Options) -> Result<()> {
 }
 
 fn run_partition_tests(options: &Options) -> Result<()> {
+    system_tests("recovery::stale_state --ignored").run()?;
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
     tools::require(&["ip"])?;
     let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
@@ -243,8 +244,9 @@ fn run_partition_tests(options: &Options) -> Result<()> {
 
 fn run_power_loss_tests(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to mount file systems");
-    tools::require(&["mkfs.ext4", "python3"])?;
+    tools::require(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "fallocate", "python3"])?;
     script("tests/power/power_loss.py").arg(tools::build_concur()?).arg(options.count.to_string()).run()?;
+    system_tests("file_systems:: --ignored").run()?;
     system_tests("group_threads:: --ignored").run()
 }
 

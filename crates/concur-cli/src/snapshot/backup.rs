@@ -2,8 +2,9 @@
 
 use super::destination::{Destination, SaveError};
 use super::save::{save_snapshot, serving_namespaces, sync_parent, write_durably};
+use super::source::{Staleness, save_from_any_member};
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs, io_failure, manifest};
-use crate::connection::{ConnectArgs, block_on};
+use crate::connection::{ConnectArgs, Connection, block_on};
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
@@ -40,6 +41,9 @@ pub(crate) struct BackupSaveArgs {
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
+    /// Also save namespaces without a quorum, which may lack acknowledged writes
+    #[arg(long, env = "CONCUR_ALLOW_STALE")]
+    allow_stale: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -82,8 +86,7 @@ impl BackupCommand {
 
 impl BackupSaveArgs {
     async fn run(self) -> CliResult {
-        let session = DirectorySession::open(&self.connect_args).await?;
-        let cluster = session.list().await?;
+        let (cluster, session, sources) = self.list_namespaces().await?;
         if let Some(region) = &self.region
             && cluster.has_directory
             && cluster.regions.iter().all(|known| known.name != *region)
@@ -91,7 +94,6 @@ impl BackupSaveArgs {
             let message = format!("there is no region `{region}`; add it with `concur region add {region}`");
             return Err(Failure::new(ExitStatus::InvalidInput, message));
         }
-        let sources = self.list_namespaces(&cluster).await;
         create_empty_directory(&self.directory)?;
         let Contents { entries, skipped } = self.save_all(&session, &cluster, &sources).await.inspect_err(|_| {
             // Leave the directory empty, so that the command can be repeated.
@@ -117,30 +119,44 @@ impl BackupSaveArgs {
         Ok(())
     }
 
-    /// The namespaces of the whole cluster, by name.
-    async fn list_namespaces(&self, view: &ClusterView) -> BTreeMap<String, Source> {
-        if view.is_stale {
-            print_message(MessageKind::Warning, "the directory has no quorum, so the backup may lack the newest namespaces");
-        }
+    /// The most recent view of the cluster, the session that gave it, and the namespaces of the whole cluster, by name.
+    async fn list_namespaces(&self) -> CliResult<(ClusterView, DirectorySession, BTreeMap<String, Source>)> {
+        let list = async |connect_args: &ConnectArgs| {
+            let session = DirectorySession::open(connect_args).await?;
+            CliResult::Ok((session.list().await?, session))
+        };
+        let (mut cluster, mut session) = list(&self.connect_args).await?;
         let mut sources = BTreeMap::new();
-        add_sources(&mut sources, view, &self.connect_args);
-        if view.has_directory {
-            return sources;
-        }
-        // Without a directory, each node knows only its own namespaces.
-        let node_addresses = view.nodes.iter().map(|node| concur_tls::address(&node.client));
+        add_sources(&mut sources, &cluster, &self.connect_args);
+        // Without a directory, each node knows only its own namespaces. A node that is cut off may have an old directory, or none.
+        let node_addresses = cluster.nodes.iter().map(|node| concur_tls::address(&node.client));
         for endpoint in self.connect_args.preferring(node_addresses).endpoints {
+            if cluster.has_directory && !cluster.is_stale {
+                break;
+            }
             let mut at_node = self.connect_args.clone();
             at_node.endpoints = vec![endpoint.clone()];
-            match async { DirectorySession::open(&at_node).await?.list().await }.await {
-                Ok(view) => add_sources(&mut sources, &view, &self.connect_args.preferring(at_node.endpoints().into_iter())),
+            let node_first = self.connect_args.preferring(at_node.endpoints().into_iter());
+            match list(&at_node).await {
+                Ok((view, node_session)) if view.has_directory && !(view.is_stale && cluster.has_directory) => {
+                    (cluster, session, sources) = (view, node_session, BTreeMap::new());
+                    add_sources(&mut sources, &cluster, &node_first);
+                }
+                _ if cluster.has_directory => {}
+                Ok((view, _)) => add_sources(&mut sources, &view, &node_first),
                 Err(failure) => {
                     let context = format!("the backup lacks any namespace that only {endpoint} knows");
                     print_message(MessageKind::Warning, &failure.with_context(&context).into_message());
                 }
             }
         }
-        sources
+        if cluster.is_stale {
+            if !self.allow_stale {
+                return Err(Failure::from(SaveError::Stale).with_context("no backup was made, because the directory was not read"));
+            }
+            print_message(MessageKind::Warning, "the directory has no quorum, so the backup may lack the newest namespaces");
+        }
+        Ok((cluster, session, sources))
     }
 
     /// Writes the snapshots, the audit log that records them, and then the manifest.
@@ -150,8 +166,8 @@ impl BackupSaveArgs {
             match self.save_namespace(cluster, source, &file_name(index, name)).await {
                 Ok(entry) => contents.entries.push(entry),
                 Err(SaveError::Refused(reason)) => drop(contents.skipped.insert(name.clone(), reason)),
-                Err(SaveError::Failed(failure)) => {
-                    return Err(failure.with_context(&format!("no backup was made, because {name} was not saved")));
+                Err(error) => {
+                    return Err(Failure::from(error).with_context(&format!("no backup was made, because {name} was not saved")));
                 }
             }
         }
@@ -176,11 +192,12 @@ impl BackupSaveArgs {
         if *rule != RegionRule::Anywhere && !region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions)) {
             return Err(SaveError::Refused(format!("it must stay in {rule}")));
         }
-        let connection = connect_args.connect_for_snapshot(name).await?;
         let destination = self.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
-        let (summary, size_bytes) = save_snapshot(&connection, name, destination, &self.directory.join(file_name)).await?;
+        let (file, fallback) = (self.directory.join(file_name), if self.allow_stale { Staleness::Allowed } else { Staleness::Rejected });
+        let save = async |connection: &Connection, staleness| save_snapshot(connection, name, destination, staleness, &file).await;
+        let ((summary, size_bytes), endpoint) = save_from_any_member(connect_args, name, fallback, save).await?;
         if summary.group != namespace.id {
-            let reason = format!("{} serves another namespace of that name; repeat the command", connection.endpoint);
+            let reason = format!("{endpoint} serves another namespace of that name; repeat the command");
             return Err(Failure::new(ExitStatus::Failure, reason).into());
         }
         Ok(manifest::entry(cluster, namespace, file_name, &summary, size_bytes))

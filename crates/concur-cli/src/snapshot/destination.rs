@@ -26,6 +26,8 @@ pub(super) enum Destination<'a> {
 pub(super) enum SaveError {
     /// The residency rule forbids it, for this reason.
     Refused(String),
+    /// The member has no quorum.
+    Stale,
     Failed(Failure),
 }
 
@@ -39,6 +41,10 @@ impl From<SaveError> for Failure {
     fn from(error: SaveError) -> Self {
         match error {
             SaveError::Refused(reason) => Self::new(ExitStatus::Failure, format!("no snapshot was saved: {reason}")),
+            SaveError::Stale => Self::new(
+                ExitStatus::NoQuorum,
+                "no reachable member has a quorum. Start the other voters, or pass --allow-stale to save a state that may lack the latest writes",
+            ),
             SaveError::Failed(failure) => failure,
         }
     }

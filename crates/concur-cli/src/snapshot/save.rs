@@ -3,6 +3,7 @@
 
 use super::destination::{Destination, SaveError};
 use super::io_failure;
+use super::source::{Staleness, is_unavailable, save_from_any_member};
 use super::summary::{self, concur_details, concur_headline, concur_json};
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
 use crate::directory::DirectorySession;
@@ -14,17 +15,20 @@ use concur::offline::{self, EtcdSummary, FileOptions, SnapshotInfo, Summary};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, RegionRule};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
-use concur_proto::etcdserverpb::{self, maintenance_client::MaintenanceClient};
+use concur_proto::etcdserverpb::{self, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use tonic::Streaming;
+use tonic::{Code, Request, Streaming};
 
 /// The maximum number of received chunks that are waiting to be written.
 const BUFFERED_CHUNKS_MAX: usize = 4;
+/// How a request is repeated while the member is sending another snapshot.
+const BUSY_RETRIES_MAX: usize = 10;
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -68,13 +72,15 @@ impl SaveArgs {
 
     fn run_concur(self) -> CliResult {
         block_on(async move {
-            let connection = self.connect().await?;
-            let (summary, bytes) = save_snapshot(&connection, &self.namespace, self.destination(), &self.file).await?;
+            let save = async |connection: &Connection, staleness| {
+                save_snapshot(connection, &self.namespace, self.destination(), staleness, &self.file).await
+            };
+            let ((summary, bytes), endpoint) = save_from_any_member(&self.connect_args, &self.namespace, Staleness::Allowed, save).await?;
             self.report_omissions().await;
             let namespace = if self.namespace.is_empty() { "default" } else { &self.namespace };
             let mut value = concur_json(&summary, &self.file, bytes);
             value["namespace"] = namespace.into();
-            value["asked"] = connection.endpoint.clone().into();
+            value["asked"] = endpoint.into();
             self.output.print(&value, |wide| {
                 let file = self.file.display();
                 format!(
@@ -121,33 +127,31 @@ impl SaveArgs {
         }
     }
 
-    /// Connects to a member of the namespace.
-    async fn connect(&self) -> CliResult<Connection> {
-        match self.namespace.as_str() {
-            "" => self.connect_args.connect_to_primary().await,
-            namespace => self.connect_args.connect_for_snapshot(namespace).await,
+    async fn save_etcd_snapshot(&self, connection: &Connection, staleness: Staleness) -> Result<(EtcdSummary, u64), SaveError> {
+        if staleness == Staleness::Rejected {
+            // etcd's stream does not say whether the member has caught up, but it has after a linearizable read.
+            let request = etcdserverpb::MemberListRequest { linearizable: true };
+            match connection.call(RequestKind::Read, client!(ClusterClient, connection).member_list(request)).await {
+                Err(failure) if is_unavailable(&failure) && connection.list_members().await.is_ok() => return Err(SaveError::Stale),
+                result => drop(result?),
+            }
         }
+        let mut client = client!(MaintenanceClient, connection);
+        let call = async |request| client.snapshot(request).await;
+        let chunks = self.destination().request(connection, etcdserverpb::SnapshotRequest {}, call).await?;
+        let temp_path = temporary_path(&self.file);
+        let saved = write_etcd_snapshot(connection, chunks, &temp_path).await.inspect_err(|_| drop(std::fs::remove_file(&temp_path)))?;
+        rename_durably(&temp_path, &self.file)?;
+        Ok(saved)
     }
 
-    /// Saves an etcd-format snapshot.
     fn run_etcd(self) -> CliResult {
         block_on(async move {
-            let connection = self.connect().await?;
-            let mut client = client!(MaintenanceClient, connection);
-            let chunks = self
-                .destination()
-                .request(&connection, etcdserverpb::SnapshotRequest {}, async |request| client.snapshot(request).await)
-                .await?;
-            let temp_path = temporary_path(&self.file);
-            let write_result = write_etcd_snapshot(&connection, chunks, &temp_path).await;
-            if write_result.is_err() {
-                drop(std::fs::remove_file(&temp_path));
-            }
-            let (summary, bytes) = write_result?;
-            rename_durably(&temp_path, &self.file)?;
+            let save = async |connection: &Connection, staleness| self.save_etcd_snapshot(connection, staleness).await;
+            let ((summary, bytes), endpoint) = save_from_any_member(&self.connect_args, &self.namespace, Staleness::Allowed, save).await?;
             self.report_omissions().await;
             let mut value = summary::etcd_json(&summary, &self.file, bytes);
-            value["asked"] = connection.endpoint.clone().into();
+            value["asked"] = endpoint.into();
             self.output.print(&value, |_| format!("{}   {}\n", self.file.display(), summary::etcd_headline(&summary, bytes)))
         })
     }
@@ -163,13 +167,24 @@ pub(super) async fn save_snapshot(
     connection: &Connection,
     namespace: &str,
     destination: Destination<'_>,
+    staleness: Staleness,
     file: &Path,
 ) -> Result<(Summary, u64), SaveError> {
     let mut client = client!(ConcurClient, connection);
     let message = SnapshotRequest { namespace: namespace.into() };
-    let chunks = destination.request(connection, message, async |request| client.snapshot(request).await).await?;
+    let call = async |request: Request<SnapshotRequest>| {
+        // A member sends one snapshot at a time, and may not have noticed yet that this command abandoned a stale one.
+        for _ in 0..BUSY_RETRIES_MAX {
+            match client.snapshot(Request::from_parts(request.metadata().clone(), Default::default(), request.get_ref().clone())).await {
+                Err(status) if status.code() == Code::ResourceExhausted => tokio::time::sleep(BUSY_RETRY_INTERVAL).await,
+                result => return result,
+            }
+        }
+        client.snapshot(request).await
+    };
+    let chunks = destination.request(connection, message, call).await?;
     let temp_path = temporary_path(file);
-    let write_result = write_concur_snapshot(connection, chunks, &temp_path).await;
+    let write_result = write_concur_snapshot(connection, chunks, staleness, &temp_path).await;
     if write_result.is_err() {
         drop(std::fs::remove_file(&temp_path));
     }
@@ -223,7 +238,12 @@ async fn write_etcd_snapshot(
 }
 
 /// Streams a Concur snapshot to a file, verifying it as it arrives.
-async fn write_concur_snapshot(connection: &Connection, mut chunks: Streaming<SnapshotPart>, path: &Path) -> CliResult<(Summary, u64)> {
+async fn write_concur_snapshot(
+    connection: &Connection,
+    mut chunks: Streaming<SnapshotPart>,
+    staleness: Staleness,
+    path: &Path,
+) -> Result<(Summary, u64), SaveError> {
     let file = create_private_file(path).map_err(|error| io_failure("write", path, &error))?;
     let (sender, receiver) = sync_channel(BUFFERED_CHUNKS_MAX);
     let verifier = tokio::task::spawn_blocking(move || {
@@ -231,7 +251,7 @@ async fn write_concur_snapshot(connection: &Connection, mut chunks: Streaming<Sn
         let summary = offline::inspect_snapshot(&mut reader);
         (summary, reader.written_bytes, reader.file)
     });
-    let receive_result = forward_chunks(connection, &mut chunks, sender).await;
+    let receive_result = forward_chunks(connection, &mut chunks, staleness, sender).await;
     let (summary, bytes, file) = verifier.await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
     // Report a broken stream first, because it is the cause of a truncated file.
     receive_result?;
@@ -241,14 +261,19 @@ async fn write_concur_snapshot(connection: &Connection, mut chunks: Streaming<Sn
     Ok((summary, bytes))
 }
 
-async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<SnapshotPart>, sender: SyncSender<bytes::Bytes>) -> CliResult {
-    let (mut progress, mut is_stale) = (Progress::start(), false);
+async fn forward_chunks(
+    connection: &Connection,
+    chunks: &mut Streaming<SnapshotPart>,
+    staleness: Staleness,
+    sender: SyncSender<bytes::Bytes>,
+) -> Result<(), SaveError> {
+    let mut progress = Progress::start();
     loop {
         let chunk = tokio::time::timeout(connection.timeout, chunks.message()).await;
         let chunk = chunk.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("the next chunk did not arrive within --timeout")));
         match chunk {
+            Ok(Some(chunk)) if !chunk.caught_up && staleness == Staleness::Rejected => return Err(SaveError::Stale),
             Ok(Some(chunk)) => {
-                is_stale |= !chunk.caught_up;
                 progress.add(chunk.payload.len());
                 // Blocking on the disk is fine: the runtime has no other work. The verifier drops the receiver on an error, and reports the
                 // error itself.
@@ -256,18 +281,8 @@ async fn forward_chunks(connection: &Connection, chunks: &mut Streaming<Snapshot
                     return Ok(());
                 }
             }
-            Ok(None) if is_stale => {
-                let endpoint = &connection.endpoint;
-                print_message(
-                    MessageKind::Note,
-                    &format!(
-                        "{endpoint} could not reach a quorum: the snapshot contains this member's applied state, and may lack the latest writes"
-                    ),
-                );
-                return Ok(());
-            }
             Ok(None) => return Ok(()),
-            Err(status) => return Err(connection.to_failure(RequestKind::Read, &status).await),
+            Err(status) => return Err(connection.to_failure(RequestKind::Read, &status).await.into()),
         }
     }
 }

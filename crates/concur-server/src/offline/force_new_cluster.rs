@@ -15,7 +15,7 @@ use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, StateMachine, Strategy, Time};
 use concur_kv::{Kv, Revision};
-use concur_node::join::{JoinRecord, added_namespaces};
+use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive,
 };
@@ -63,7 +63,19 @@ pub struct RecoveredGroup {
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened or its data
 /// is corrupt.
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, false)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional)
+}
+
+/// Like [`recover_as_sole_member`], but first contacts the other members. The recovery would stop those that run, and lose their writes.
+///
+/// # Errors
+///
+/// Also returns [`OfflineError::Node`], and recovers nothing, if the running voters of one of the node's namespaces are a quorum.
+pub fn recover_after_quorum_loss(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    recover_groups(data_dir, find_strategy, Mode::RequireQuorumLoss)
 }
 
 /// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
@@ -73,14 +85,18 @@ pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option
 ///
 /// Returns [`OfflineError::Node`] if the directory cannot be opened or its data is corrupt.
 pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    if DataDir::peek_identity(data_dir)?.is_none() { Ok(Vec::new()) } else { recover_groups(data_dir, find_strategy, true) }
+    if DataDir::peek_identity(data_dir)?.is_none() { Ok(Vec::new()) } else { recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter) }
 }
 
-fn recover_groups(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    skip_if_sole_voter: bool,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Unconditional,
+    RequireQuorumLoss,
+    SkipSoleVoter,
+}
+
+fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, mode: Mode) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
     last_alive_ms.map_or(Ok(()), |wall_ms| record_last_alive(&dir, wall_ms))?;
@@ -91,12 +107,15 @@ fn recover_groups(
 
     let name = &dir.identity().name;
     let (mut kept_groups, mut dropped_groups, mut last_replayed) = (BTreeMap::new(), Vec::new(), None);
+    // The replay gives this node all voting weight, so only these configurations have the real quorums.
+    let mut stored_configurations = BTreeMap::new();
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
         drop(last_replayed.take());
         match node.replay_group(group)? {
             Some(replayed) => {
                 kept_groups.insert(group, replayed.configuration.clone());
+                stored_configurations.insert(group, replayed.result.before.clone());
                 last_replayed = Some(replayed);
             }
             None => dropped_groups.push(group),
@@ -110,6 +129,9 @@ fn recover_groups(
     let is_only_node = dropped_groups.is_empty() && kept_groups.values().chain(&directory).all(|group| is_sole_voter(group, name));
     if skip_if_sole_voter && is_only_node && !is_interrupted {
         return Ok(Vec::new());
+    }
+    if mode == Mode::RequireQuorumLoss {
+        check_quorum_loss(&dir, stored_configurations, find_strategy)?;
     }
 
     begin_recovery(&dir)?;
@@ -135,6 +157,26 @@ fn recover_groups(
     }
     finish_recovery(&dir)?;
     Ok(recovered_groups)
+}
+
+fn check_quorum_loss(
+    dir: &DataDir,
+    groups: BTreeMap<GroupId, Configuration>,
+    find_strategy: fn(&str) -> Option<Strategy>,
+) -> Result<(), NodeError> {
+    let describe =
+        |(group, voters): (GroupId, Vec<String>)| format!("{} ({})", super::namespace_name(dir.root(), group), voters.join(", "));
+    let quorums: Vec<String> = find_running_quorums(dir.identity(), groups, find_strategy)?.into_iter().map(describe).collect();
+    if quorums.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "a quorum is running for {}. A recovery covers all of this node's namespaces, so it would stop those members and lose their latest \
+         writes. Start this node again, and save an unavailable namespace with `concur backup save --allow-stale`. To accept the loss, pass \
+         --ignore-quorum",
+        quorums.join(", ")
+    );
+    Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) })
 }
 
 fn is_sole_voter(configuration: &Configuration, name: &str) -> bool {
