@@ -11,8 +11,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::wait_queue::{WaitQueue, Waiter, create_revision_equals, first_result, key_query, put_op, watch_changes};
-use super::{Etcd, errors, key_value, requires_leader, unexpected_reply};
+use super::wait_queue::{WaitQueue, Waiter, create_revision_equals, put_op, watch_changes};
+use super::{Etcd, errors, key_value, requires_leader};
 use crate::metrics::Call;
 use concur_kv_service::watch::WatchSpec;
 
@@ -100,28 +100,22 @@ fn missing_leader_field() -> Status {
     Status::unknown(r#""leader" field must be provided"#)
 }
 
+fn not_leader() -> Status {
+    Status::unknown("election: not leader")
+}
+
 async fn campaign(waiter: &Waiter, request: pb::CampaignRequest) -> Result<pb::CampaignResponse, Status> {
     let (queue, lease) = (WaitQueue::new(&request.name), waiter.lease_or_grant(request.lease).await?);
-    let key = queue.key(lease);
-    let enqueue_txn = Txn {
-        compare: vec![create_revision_equals(key.clone(), Revision(0))],
-        success: vec![put_op(&key, request.value.clone(), lease)],
-        failure: vec![Op::Range(key_query(&key)), put_op(&key, request.value, lease)],
-    };
-    let (replies, is_new, header) = waiter.execute_txn(enqueue_txn).await?;
-    let own_key = first_result(replies.first());
-    let create_revision = if is_new { Revision(header.revision) } else { own_key.ok_or_else(unexpected_reply)?.create_revision };
-    let guard = waiter.guard_key(key.clone(), Revision(header.revision));
-    waiter.wait_for_predecessors(&queue, create_revision).await?;
-    guard.disarm();
-    let leader = pb::LeaderKey { name: request.name, key, rev: create_revision.0, lease: lease.0 };
-    Ok(pb::CampaignResponse { header: Some(header), leader: Some(leader) })
+    let mut entry = waiter.enqueue(&queue, lease, Some(request.value)).await?;
+    waiter.wait_for_turn(&queue, &mut entry).await?.ok_or_else(not_leader)?;
+    let leader = pb::LeaderKey { name: request.name, key: entry.key, rev: entry.create_revision.0, lease: lease.0 };
+    Ok(pb::CampaignResponse { header: Some(entry.header), leader: Some(leader) })
 }
 
 async fn proclaim(waiter: &Waiter, key: Bytes, create_revision: Revision, value: Bytes, lease: LeaseId) -> Result<ResponseHeader, Status> {
     let compare = vec![create_revision_equals(key.clone(), create_revision)];
     let (_, is_leader, header) = waiter.execute_txn(Txn { compare, success: vec![put_op(&key, value, lease)], failure: vec![] }).await?;
-    if is_leader { Ok(header) } else { Err(Status::unknown("election: not leader")) }
+    if is_leader { Ok(header) } else { Err(not_leader()) }
 }
 
 /// Sends each leader and its proclaimed values, until the watch ends or the observer disconnects.

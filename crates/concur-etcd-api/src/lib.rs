@@ -46,6 +46,7 @@ pub mod storage_format;
 mod unary;
 mod wait_budget;
 mod wait_queue;
+mod waiting_client;
 mod watch;
 
 use concur_kv_grpc::{AccessControl, RangeReader, RequestMeter, paced};

@@ -4,11 +4,11 @@
 
 use crate::metrics::Call;
 use crate::wait_queue::{RETRY_DELAY, open_watch, watch_changes};
-use crate::{Etcd, RequestContext, kv_error_status, per_key, rejection_status, unexpected_reply};
+use crate::waiting_client::{WaitingClient, spawn_cleanup};
+use crate::{Etcd, RequestContext, errors, kv_error_status, per_key, rejection_status, unexpected_reply};
 use concur_core::Footprint;
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
-use concur_kv_service::auth::Credentials;
 use concur_kv_service::full_read_footprint;
 use concur_kv_service::watch::WatchSpec;
 use concur_node::handle::Level;
@@ -81,8 +81,18 @@ impl Locks for Etcd {
     async fn check(&self, request: Request<pb::CheckRequest>) -> CallResult<pb::CheckResponse> {
         let (caller, request) = Caller::split(self, request);
         let sequencer = parse_sequencer(&request.sequencer)?;
-        let (reply, _) = caller.run(sequencer.claim().name(), sequencer.check()).await?;
-        Ok(Response::new(pb::CheckResponse { held: reply.succeeded }))
+        let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
+        while let Some((change, deletion)) = caller.held_until(&sequencer).await? {
+            let remaining_time = deadline.saturating_duration_since(Instant::now());
+            if remaining_time.is_zero() {
+                return Ok(Response::new(pb::CheckResponse { held: true }));
+            }
+            tokio::select! {
+                () = caller.wait_for_change(change, remaining_time) => {}
+                Some(()) = async { caller.wait_for_change(deletion?, remaining_time).await; Some(()) } => {}
+            }
+        }
+        Ok(Response::new(pb::CheckResponse { held: false }))
     }
 
     async fn campaign(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
@@ -133,11 +143,11 @@ impl Etcd {
     }
 }
 
-/// The client of one call. It is authenticated again at each step, because users and roles may change during a wait.
+/// The client of one call.
 #[derive(Clone)]
 struct Caller {
     etcd: Etcd,
-    credentials: Arc<Credentials>,
+    client: Arc<WaitingClient>,
 }
 
 /// Withdraws a claim when its call is cancelled. A claim that holds its lock stays: a retry may have returned it.
@@ -145,26 +155,31 @@ struct CancelGuard {
     caller: Caller,
     call: AcquireCall,
     is_armed: bool,
+    /// Whether the store has accepted the call's first write, and with it the client's right to the entry.
+    is_authorized: bool,
 }
 
 impl Drop for CancelGuard {
     fn drop(&mut self) {
-        if let (true, Ok(runtime)) = (self.is_armed, tokio::runtime::Handle::try_current()) {
-            let (caller, call) = (self.caller.clone(), self.call.clone());
-            // If this fails, the entry ends with its lease.
-            runtime.spawn(async move { caller.run(call.claim().name(), call.cancel()).await });
+        if !self.is_armed {
+            return;
+        }
+        let (caller, name, cancel) = (self.caller.clone(), self.call.claim().name().clone(), self.call.cancel());
+        if self.is_authorized {
+            spawn_cleanup(caller.etcd.withdraw_with_retries(cancel));
+        } else {
+            spawn_cleanup(async move { drop(caller.run(&name, cancel).await) });
         }
     }
 }
 
 impl Caller {
     fn split<R>(etcd: &Etcd, request: Request<R>) -> (Self, R) {
-        let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
-        (Self { etcd: etcd.clone(), credentials }, request.into_inner())
+        (Self { etcd: etcd.clone(), client: WaitingClient::new(Call::Lock, &request) }, request.into_inner())
     }
 
     async fn context(&self) -> Result<RequestContext, Status> {
-        self.etcd.reauthenticate(Call::Lock, &self.credentials).await
+        self.client.context(&self.etcd).await
     }
 
     async fn acquire(&self, request: pb::AcquireRequest) -> Result<pb::AcquireResponse, Status> {
@@ -181,10 +196,13 @@ impl Caller {
             let message = format!("concur: the session has claimed this lock as {mode}, and would wait for itself; release it first");
             return Err(Status::failed_precondition(message));
         }
-        let mut guard = CancelGuard { caller: self.clone(), call: AcquireCall::new(acquisition), is_armed: true };
-        let result = self.run_acquisition(&mut guard.call, &claim, deadline).await;
-        // After a transient error the claim keeps its place, for the client's retry.
-        guard.is_armed = result.as_ref().is_err_and(|status| !matches!(status.code(), Code::Unavailable | Code::ResourceExhausted));
+        let mut guard = CancelGuard { caller: self.clone(), call: AcquireCall::new(acquisition), is_armed: true, is_authorized: false };
+        let result = self.run_acquisition(&mut guard, &claim, deadline).await;
+        guard.is_armed = result.as_ref().is_err_and(|status| !keeps_place(status));
+        if guard.is_armed && guard.is_authorized {
+            // The entry goes before the reply, so that the client's next call does not race with its removal.
+            guard.is_armed = self.etcd.withdraw(guard.call.time_out()).await.is_err();
+        }
         let Some(sequencer) = result? else { return Ok(pb::AcquireResponse::default()) };
         let (epoch, revision) = sequencer.token();
         Ok(pb::AcquireResponse {
@@ -195,16 +213,32 @@ impl Caller {
         })
     }
 
-    async fn run_acquisition(&self, call: &mut AcquireCall, claim: &Claim, deadline: Option<Instant>) -> Result<Option<Sequencer>, Status> {
+    async fn run_acquisition(
+        &self,
+        guard: &mut CancelGuard,
+        claim: &Claim,
+        deadline: Option<Instant>,
+    ) -> Result<Option<Sequencer>, Status> {
+        let call = &mut guard.call;
         loop {
             let (reply, epoch) = self.run(claim.name(), call.request()).await?;
+            guard.is_authorized = !self.etcd.is_per_key();
             let Some(progress) = call.advance(&reply, epoch) else {
                 self.require_live_lease(claim.lease()).await?;
                 return Err(Status::aborted("concur: the claim was released while this call waited; acquire again to join the queue"));
             };
             match progress {
                 Progress::Continue => {}
-                Progress::Held(sequencer) => return self.require_live_lease(claim.lease()).await.map(|()| Some(sequencer)),
+                Progress::Held(sequencer) => {
+                    let is_held = self.held_until(&sequencer).await?.is_some();
+                    self.require_live_lease(claim.lease()).await?;
+                    if is_held {
+                        return Ok(Some(sequencer));
+                    }
+                    // Only this acquisition's remaining key is removed: the client may have acquired the lock again meanwhile.
+                    self.run(claim.name(), Txn { compare: sequencer.guard(), ..claim.release() }).await?;
+                    return Err(Status::aborted("concur: a key of the lock was deleted; acquire again to join the queue"));
+                }
                 Progress::LimitConflict(limit) => {
                     self.release(claim).await?;
                     return Err(Status::failed_precondition(format!("concur: the lock's holders use the limit {limit}; use the same")));
@@ -219,6 +253,16 @@ impl Caller {
                 }
             }
         }
+    }
+
+    /// As [`Sequencer::held_until`], from a new read.
+    async fn held_until(&self, sequencer: &Sequencer) -> Result<Option<(Wakeup, Option<Wakeup>)>, Status> {
+        let name = sequencer.claim().name();
+        let (reply, _) = match self.run(name, sequencer.inspect()).await {
+            Err(status) if status.code() == Code::PermissionDenied => self.run(name, sequencer.check()).await?,
+            result => result?,
+        };
+        Ok(sequencer.held_until(&reply))
     }
 
     /// A lease that is past its deadline keeps its keys until its expiry is applied.
@@ -309,14 +353,14 @@ impl Caller {
         }
     }
 
-    /// Returns after a change, and also early: when the watch fails, as after a compaction, the caller just reads again.
-    async fn wait_for_change(&self, Wakeup { key, range_end, revision, .. }: Wakeup, timeout: Duration) {
+    /// Returns after a change, and also early: when the watch fails, after a compaction or without a leader, the caller just reads again.
+    async fn wait_for_change(&self, Wakeup { key, range_end, revision, ignores_puts, .. }: Wakeup, timeout: Duration) {
         let wait = async {
             if self.etcd.is_per_key() {
                 return tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let spec = WatchSpec { key, range_end, start_revision: revision.0, ..WatchSpec::default() };
-            if let Ok(mut watch) = open_watch(&self.etcd, spec).await {
+            let spec = WatchSpec { key, range_end, start_revision: revision.0, no_put: ignores_puts, ..WatchSpec::default() };
+            if let Ok(mut watch) = open_watch(&self.etcd, spec, true).await {
                 while let Some(Ok((_, changes))) = watch.next().await.map(watch_changes) {
                     if !changes.is_empty() {
                         return;
@@ -327,6 +371,11 @@ impl Caller {
         };
         let _ = tokio::time::timeout(timeout.min(RECHECK_INTERVAL), wait).await;
     }
+}
+
+/// Whether the claim stays in the queue after this error, for the client's retry.
+fn keeps_place(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) && status.message() != errors::NO_SPACE.text
 }
 
 fn parse_claim(name: String, lease: i64, mode: i32, limit: u32) -> Result<Claim, Status> {

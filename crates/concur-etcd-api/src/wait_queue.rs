@@ -11,6 +11,7 @@
 //! the revision that its own call wrote. Otherwise a late deletion would release a lock that the retry has acquired.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,7 @@ use tonic::{Code, Status};
 
 use super::{Etcd, RequestContext, errors, unexpected_reply};
 use crate::metrics::Call;
-use concur_kv_service::auth::Credentials;
+use crate::waiting_client::{WaitingClient, is_transient, spawn_cleanup};
 use concur_kv_service::watch::{
     Change, Response, ResponseKind, ResponseReceiver, StreamEndReason, StreamId, WatchAction, WatchRequest, WatchSpec, queue,
 };
@@ -44,32 +45,49 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone)]
 pub(super) struct Waiter {
     etcd: Etcd,
-    call: Call,
-    /// The client's credentials, which each step checks again.
-    credentials: Arc<Credentials>,
+    client: Arc<WaitingClient>,
     /// The client's deadline, if it set one.
     deadline: Option<Instant>,
 }
 
-/// Deletes a key from the queue on drop, unless it is disarmed.
-pub(super) struct KeyGuard {
-    waiter: Waiter,
-    key: Bytes,
-    mod_revision: Revision,
-    is_disarmed: bool,
+/// A call's key in a queue.
+pub(super) struct QueueEntry {
+    pub(super) key: Bytes,
+    pub(super) create_revision: Revision,
+    /// The header of the call's write of the key.
+    pub(super) header: ResponseHeader,
+    is_first: bool,
+    guard: KeyGuard,
 }
 
-impl KeyGuard {
-    pub(super) fn disarm(mut self) {
-        self.is_disarmed = true;
-    }
+/// Deletes a key from the queue on drop, if it is armed and no later call has rewritten the key.
+struct KeyGuard {
+    etcd: Etcd,
+    key: Bytes,
+    mod_revision: Revision,
+    is_armed: bool,
 }
 
 impl Drop for KeyGuard {
     fn drop(&mut self) {
-        if let (false, Ok(runtime)) = (self.is_disarmed, tokio::runtime::Handle::try_current()) {
-            let (waiter, key, mod_revision) = (self.waiter.clone(), self.key.clone(), self.mod_revision);
-            runtime.spawn(async move { waiter.leave_queue(key, mod_revision).await });
+        if self.is_armed {
+            let (key, target) = (self.key.clone(), Target::Mod(self.mod_revision));
+            let delete = Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() });
+            let compare = vec![Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target }];
+            spawn_cleanup(self.etcd.clone().withdraw_with_retries(Txn { compare, success: vec![delete], failure: vec![] }));
+        }
+    }
+}
+
+type EntryWrite = Pin<Box<dyn Future<Output = Result<QueueEntry, Status>> + Send>>;
+
+/// The write of a key, which may be applied even if its call ends. It then completes in the background, so that the key gets its guard.
+struct PendingEntry(Option<EntryWrite>);
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        if let Some(write) = self.0.take() {
+            spawn_cleanup(async move { drop(write.await) });
         }
     }
 }
@@ -80,10 +98,9 @@ impl Waiter {
         call: Call,
         request: &tonic::Request<R>,
     ) -> impl Future<Output = Result<Self, Status>> + Send + use<R> {
-        let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
+        let client = WaitingClient::new(call, request);
         let timeout = request.metadata().get("grpc-timeout").and_then(|value| super::parse_timeout(value.as_bytes()));
-        let waiter =
-            Self { etcd: etcd.clone(), call, credentials, deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)) };
+        let waiter = Self { etcd: etcd.clone(), client, deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)) };
         // An `Observe` stream waits for a leader instead of failing.
         let admission_result = match call {
             Call::Observe => super::check_client_version(request.metadata()),
@@ -110,7 +127,7 @@ impl Waiter {
 
     /// Authenticates the client again, because users and roles may change during a wait.
     async fn reauthenticate(&self) -> Result<RequestContext, Status> {
-        let context = self.etcd.reauthenticate(self.call, &self.credentials).await?;
+        let context = self.client.context(&self.etcd).await?;
         let deadline = self.deadline.map_or(context.deadline, |expires_at| expires_at.min(context.deadline));
         Ok(RequestContext::new(deadline, context.account))
     }
@@ -138,7 +155,7 @@ impl Waiter {
         }
     }
 
-    /// Reads the first key of a range. Retries while there is no leader, which is safe for a read.
+    /// Reads the first key of a range. Retries without a leader and under overload, which is safe for a read.
     pub(super) async fn first_key(&self, query: RangeQuery) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
         loop {
             match self.etcd.query(Query::Range(query.clone()), Level::Strong, &self.reauthenticate().await?).await {
@@ -157,13 +174,58 @@ impl Waiter {
         self.etcd.header(revision).ok_or_else(unexpected_reply)
     }
 
+    /// Writes the lease's key. An existing key keeps its place, and without `value` also its value.
+    pub(super) async fn enqueue(&self, queue: &WaitQueue, lease: LeaseId, value: Option<Bytes>) -> Result<QueueEntry, Status> {
+        let (waiter, key) = (Self { deadline: None, ..self.clone() }, queue.key(lease));
+        let rewrite = match value.clone() {
+            Some(value) => put_op(&key, value, lease),
+            None => Op::Put(Put { key: key.clone(), ignore_value: true, ignore_lease: true, ..Put::default() }),
+        };
+        let holder = Op::Range(queue.oldest_key_query());
+        let txn = Txn {
+            compare: vec![create_revision_equals(key.clone(), Revision(0))],
+            success: vec![put_op(&key, value.unwrap_or_default(), lease), holder.clone()],
+            failure: vec![Op::Range(key_query(&key)), holder, rewrite],
+        };
+        let write = async move {
+            let (replies, is_new, header) = waiter.execute_txn(txn).await?;
+            let mod_revision = Revision(header.revision);
+            let create_revision = first_result(replies.first()).map_or(mod_revision, |own_key| own_key.create_revision);
+            let is_first = first_result(replies.get(1)).is_none_or(|holder| holder.create_revision == create_revision);
+            // If this call has ended already, an existing key may belong to its retry.
+            let guard = KeyGuard { etcd: waiter.etcd, key: key.clone(), mod_revision, is_armed: is_new };
+            Ok(QueueEntry { key, create_revision, header, is_first, guard })
+        };
+        let mut pending = PendingEntry(None);
+        let result = pending.0.insert(Box::pin(write)).await;
+        pending.0 = None;
+        result
+    }
+
+    /// Waits until the entry is the first of its queue, and returns the header of the request that showed this. `None` if the entry was
+    /// deleted, even if its key has joined again.
+    pub(super) async fn wait_for_turn(&self, queue: &WaitQueue, entry: &mut QueueEntry) -> Result<Option<ResponseHeader>, Status> {
+        entry.guard.is_armed = !entry.is_first;
+        if entry.is_first {
+            return Ok(Some(entry.header));
+        }
+        self.wait_for_predecessors(queue, entry.create_revision).await?;
+        let (own_key, header) = self.first_key(key_query(&entry.key)).await?;
+        entry.guard.is_armed = false;
+        Ok(own_key.is_some_and(|key| key.create_revision == entry.create_revision).then_some(header))
+    }
+
     /// Waits until every key in the queue that was created before this revision is deleted.
-    pub(super) async fn wait_for_predecessors(&self, queue: &WaitQueue, create_revision: Revision) -> Result<(), Status> {
+    async fn wait_for_predecessors(&self, queue: &WaitQueue, create_revision: Revision) -> Result<(), Status> {
         loop {
             let query = RangeQuery { max_create_revision: Revision(create_revision.0 - 1), ..queue.newest_key_query() };
             let (predecessor, header) = self.first_key(query).await?;
             let Some(predecessor) = predecessor else { return Ok(()) };
-            self.wait_for_delete(predecessor.key, Revision(header.revision)).await?;
+            match self.wait_for_delete(predecessor.key, Revision(header.revision)).await {
+                // The watch is compacted if this member catches up from a snapshot.
+                Err(status) if status.message() == errors::COMPACTED.text => tokio::time::sleep(RETRY_DELAY).await,
+                result => result?,
+            }
         }
     }
 
@@ -179,30 +241,15 @@ impl Waiter {
     }
 
     pub(super) async fn watch(&self, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
-        open_watch(&self.etcd, spec).await
-    }
-
-    /// Creates the guard for a key that this call has put at `mod_revision`.
-    pub(super) fn guard_key(&self, key: Bytes, mod_revision: Revision) -> KeyGuard {
-        KeyGuard { waiter: self.clone(), key, mod_revision, is_disarmed: false }
-    }
-
-    /// Deletes the key, unless a later call has rewritten it.
-    async fn leave_queue(mut self, key: Bytes, mod_revision: Revision) {
-        self.deadline = None;
-        let delete = Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() });
-        let is_unchanged = Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target: Target::Mod(mod_revision) };
-        if let Err(status) = self.execute_txn(Txn { compare: vec![is_unchanged], success: vec![delete], failure: vec![] }).await {
-            tracing::debug!(%status, "cannot leave the wait queue; the key will be deleted with its lease");
-        }
+        open_watch(&self.etcd, spec, false).await
     }
 }
 
 /// Opens a stream with one watch.
-pub(super) async fn open_watch(etcd: &Etcd, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
+pub(super) async fn open_watch(etcd: &Etcd, spec: WatchSpec, needs_leader: bool) -> Result<ResponseReceiver, Status> {
     let (store, stream) = (&etcd.store, StreamId::next());
     let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-    for action in [WatchAction::Open { sender, needs_leader: false }, WatchAction::Create(spec)] {
+    for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(spec)] {
         store.send_watch_request(WatchRequest { stream, action }).await.map_err(super::rejection_status)?;
     }
     Ok(receiver)
@@ -219,7 +266,7 @@ impl WaitQueue {
     }
 
     /// The key for a lease: the prefix and the id in hexadecimal, formatted as Go does.
-    pub(super) fn key(&self, lease: LeaseId) -> Bytes {
+    fn key(&self, lease: LeaseId) -> Bytes {
         let sign = if lease.0 < 0 { "-" } else { "" };
         [&self.prefix[..], format!("{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
     }
@@ -250,7 +297,7 @@ impl WaitQueue {
     }
 }
 
-pub(super) fn key_query(key: &Bytes) -> RangeQuery {
+fn key_query(key: &Bytes) -> RangeQuery {
     RangeQuery { key: key.clone(), ..RangeQuery::default() }
 }
 
@@ -264,7 +311,7 @@ pub(super) fn put_op(key: &Bytes, value: Bytes, lease: LeaseId) -> Op {
 }
 
 /// The first key in the result of a transaction's range operation.
-pub(super) fn first_result(reply: Option<&OpReply>) -> Option<&KeyValue> {
+fn first_result(reply: Option<&OpReply>) -> Option<&KeyValue> {
     match reply {
         Some(OpReply::Range(range)) => range.kvs.first(),
         _ => None,
@@ -274,11 +321,6 @@ pub(super) fn first_result(reply: Option<&OpReply>) -> Option<&KeyValue> {
 /// Converts an error as etcd's internal client does.
 fn to_client_error(status: Status) -> Status {
     if status.code() == Code::DeadlineExceeded { status } else { Status::unknown(status.message()) }
-}
-
-/// Whether a retry under another leader may succeed.
-fn is_transient(status: &Status) -> bool {
-    [errors::NO_LEADER, errors::LEADER_CHANGED, errors::TIMED_OUT].iter().any(|error| error.text == status.message())
 }
 
 /// Extracts the revision and the changes from a watch response. A response that ends the watch is an error.

@@ -24,6 +24,8 @@ use std::str::FromStr;
 
 /// The value of `NAME` while it is held jointly.
 const JOINT_VALUE: Bytes = Bytes::from_static(b"concur: held jointly");
+/// The value of `NAME` while its exclusive holder also has an entry.
+const QUEUED_VALUE: Bytes = Bytes::from_static(b"concur: held exclusively");
 /// The number of keys that the first read of a queue returns. It grows until it decides the question.
 const WINDOW_KEYS_MIN: i64 = 8;
 
@@ -167,6 +169,29 @@ impl Sequencer {
         when(self.guard(), vec![], vec![])
     }
 
+    /// Like [`check`](Self::check), and also reads both of the holder's keys. It needs permission for the queue.
+    #[doc(hidden)]
+    pub fn inspect(&self) -> Txn {
+        let entry = RangeQuery { key: self.claim.entry_key(), keys_only: true, ..RangeQuery::default() };
+        when(self.guard(), vec![read(&self.claim.name), Op::Range(entry)], vec![])
+    }
+
+    /// The changes that may end this acquisition, from the reply to [`inspect`](Self::inspect) or [`check`](Self::check). `None` if it has
+    /// ended. A holder needs both of its keys: etcd's clients ignore `NAME`, and single-key clients ignore the entry.
+    #[doc(hidden)]
+    pub fn held_until(&self, reply: &TxnReply) -> Option<(Wakeup, Option<Wakeup>)> {
+        let token_change = reply.succeeded.then(|| Wakeup::after(reply, (self.claim.token_key(), Bytes::new())))?;
+        let [name, entry] = ranges(reply).map(|range| range.kvs.first()).collect::<Vec<_>>()[..] else { return Some((token_change, None)) };
+        let other_key = match self.claim.mode {
+            LockMode::Exclusive if name?.value != QUEUED_VALUE => return Some((token_change, None)),
+            LockMode::Exclusive => entry?,
+            _ => name?,
+        };
+        // Proclamations and further joint holders rewrite this key.
+        let deletion = Wakeup { ignores_puts: true, ..Wakeup::after(reply, (other_key.key.clone(), Bytes::new())) };
+        (other_key.create_revision <= self.revision).then_some((token_change, Some(deletion)))
+    }
+
     /// Replaces a leader's value, if it still leads. `None` unless the lock is exclusive.
     pub fn proclaim(&self, value: Bytes) -> Option<Txn> {
         let key = self.claim.entry_key();
@@ -252,6 +277,14 @@ pub struct Wakeup {
     pub range_end: Bytes,
     /// The first revision that was not read.
     pub revision: Revision,
+    /// Whether only a deletion matters.
+    pub ignores_puts: bool,
+}
+
+impl Wakeup {
+    fn after(reply: &TxnReply, (key, range_end): (Bytes, Bytes)) -> Self {
+        Self { key, range_end, revision: Revision(reply.revision.0 + 1), ignores_puts: false }
+    }
 }
 
 impl Acquisition {
@@ -298,7 +331,7 @@ impl Acquisition {
             let sequencer = Sequencer { claim: self.claim.clone(), epoch, revision: key.mod_revision };
             return if phase == Phase::Inspect { Progress::Held(sequencer) } else { Progress::Continue };
         }
-        let wait = |(key, range_end)| Progress::Wait(Wakeup { key, range_end, revision: Revision(reply.revision.0 + 1) });
+        let wait = |keys| Progress::Wait(Wakeup::after(reply, keys));
         if self.has_queue {
             let (Some(entry), Some(window)) = (entry, ranges.get(2)) else {
                 (self.phase, self.position) = (Phase::Join, Revision(0));
@@ -367,7 +400,7 @@ impl Acquisition {
         let is_free = vec![compare(&claim.name, Target::Version(0))];
         let mut conditions = vec![compare(&entry_key, Target::Create(self.position))];
         let writes = if claim.mode == LockMode::Exclusive {
-            vec![claim.put(claim.name.clone(), Bytes::new())]
+            vec![claim.put(claim.name.clone(), if self.has_queue { QUEUED_VALUE } else { Bytes::new() })]
         } else {
             conditions.push(compare(&entry_key, Target::Version(1)));
             vec![Op::Put(Put { key: claim.name.clone(), value: JOINT_VALUE, ..Put::default() }), claim.put(entry_key, self.value.clone())]
@@ -417,9 +450,9 @@ impl LeaderSearch {
             self.window_keys = self.window_keys.saturating_mul(4);
             return None;
         }
-        let (key, range_end) = entry.map_or_else(|| queue_range(&self.name), |entry| (entry.key.clone(), Bytes::new()));
+        let keys = entry.map_or_else(|| queue_range(&self.name), |entry| (entry.key.clone(), Bytes::new()));
         let leader = entry.map(|entry| Leader { lease: entry.lease, value: entry.value.clone(), revision: entry.create_revision });
-        Some((leader, Wakeup { key, range_end, revision: Revision(reply.revision.0 + 1) }))
+        Some((leader, Wakeup::after(reply, keys)))
     }
 }
 

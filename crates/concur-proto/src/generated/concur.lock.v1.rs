@@ -78,6 +78,9 @@ pub struct ReleaseRequest {
 pub struct CheckRequest {
     #[prost(string, tag = "1")]
     pub sequencer: ::prost::alloc::string::String,
+    /// How long to wait while the lock is held. The call returns as soon as the lock is lost.
+    #[prost(uint32, tag = "2")]
+    pub wait_ms: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckResponse {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use crate::common::TestNode;
+use crate::common::{TestNode, TestOptions, auth_commands};
 use bytes::Bytes;
+use concur_proto::concur::lock::v1::{AcquireRequest, locks_client::LocksClient};
 use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::v3electionpb as epb;
@@ -163,6 +165,65 @@ async fn waiter_whose_key_is_gone_does_not_get_the_lock() {
     locks.unlock(UnlockRequest { key: held_lock.key }).await.expect("the lock is released");
     let waiter = timeout(TIMEOUT, waiter).await.expect("the call completes in time").expect("the task does not panic");
     assert_eq!(error_code_and_text(waiter), (Code::Unknown, "mutex: session is expired".into()));
+}
+
+#[tokio::test]
+async fn candidate_whose_key_was_deleted_does_not_lead_even_if_the_key_returns() {
+    for does_key_return in [false, true] {
+        let node = TestNode::start().await;
+        let channel = node.channel().await;
+        let mut locks = LockClient::new(channel.clone());
+        let key = locks.lock(lock_request("m", 0)).await.unwrap().into_inner().key;
+        let campaign = epb::CampaignRequest { name: "m".into(), lease: grant_lease(&node, 2).await, value: "".into() };
+        let mut elections = ElectionClient::new(channel.clone());
+        let waiter = tokio::spawn(async move { elections.campaign(campaign).await });
+        wait_for_key_count(&node, "m/", 2).await;
+        locks.unlock(UnlockRequest { key: "m/2".into() }).await.unwrap();
+        if does_key_return {
+            KvClient::new(channel).put(pb::PutRequest { key: "m/2".into(), lease: 2, ..Default::default() }).await.unwrap();
+        }
+        locks.unlock(UnlockRequest { key }).await.unwrap();
+        let result = timeout(TIMEOUT, waiter).await.unwrap().unwrap();
+        assert_eq!(error_code_and_text(result), (Code::Unknown, "election: not leader".into()));
+    }
+}
+
+#[tokio::test]
+async fn waiter_that_loses_its_access_leaves_the_queue() {
+    for (service, is_cancelled) in ["lock", "election", "locks"].into_iter().flat_map(|service| [(service, false), (service, true)]) {
+        let node = TestNode::start_with(TestOptions { initial_commands: auth_commands(false), ..TestOptions::default() }).await;
+        let (channel, lease) = (node.channel().await, grant_lease(&node, 2).await);
+        let key = LockClient::new(channel.clone()).lock(lock_request("m", 0)).await.unwrap().into_inner().key;
+        let acquire = |channel: tonic::transport::Channel| async move {
+            match service {
+                "lock" => LockClient::new(channel).lock(lock_request("m", lease)).await.map(drop),
+                "election" => ElectionClient::new(channel)
+                    .campaign(epb::CampaignRequest { name: "m".into(), lease, value: "".into() })
+                    .await
+                    .map(drop),
+                _ => LocksClient::new(channel).acquire(AcquireRequest { name: "m".into(), lease, ..Default::default() }).await.map(drop),
+            }
+        };
+        let waiter = tokio::spawn(acquire(channel.clone()));
+        wait_for_key_count(&node, "m/", 2).await;
+        let mut auth = AuthClient::new(channel.clone());
+        auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+        let token =
+            auth.authenticate(pb::AuthenticateRequest { name: "root".into(), password: "secret".into() }).await.unwrap().into_inner().token;
+        let mut kv = KvClient::with_interceptor(channel, |mut request: Request<()>| {
+            request.metadata_mut().insert("token", token.parse().unwrap());
+            Ok(request)
+        });
+        if is_cancelled {
+            waiter.abort();
+        } else {
+            kv.delete_range(pb::DeleteRangeRequest { key, ..Default::default() }).await.unwrap();
+            timeout(TIMEOUT, waiter).await.unwrap().unwrap().expect_err("the waiter has no token");
+        }
+        let range = pb::RangeRequest { key: "m/2".into(), ..Default::default() };
+        let removal = async { while kv.range(range.clone()).await.unwrap().into_inner().count > 0 {} };
+        timeout(TIMEOUT, removal).await.unwrap_or_else(|_| panic!("the entry stays: {service}, cancelled: {is_cancelled}"));
+    }
 }
 
 #[tokio::test]

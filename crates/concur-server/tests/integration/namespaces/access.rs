@@ -293,7 +293,9 @@ fn valid_request(method: &str, service: &prost_reflect::ServiceDescriptor, names
         ("Locks", "Acquire" | "Campaign" | "Release" | "Resign" | "Leader" | "Observe") => {
             locks::ReleaseRequest { name: "k".into(), lease: LEASE_ID, ..Default::default() }.encode_to_vec()
         }
-        ("Locks", "Check" | "Proclaim") => locks::CheckRequest { sequencer: format!("exclusive:0.2:{LEASE_ID}:k") }.encode_to_vec(),
+        ("Locks", "Check" | "Proclaim") => {
+            locks::CheckRequest { sequencer: format!("exclusive:0.2:{LEASE_ID}:k"), wait_ms: 0 }.encode_to_vec()
+        }
         ("Concur", "OpenSession") => native::OpenSessionRequest { namespace, session: 1, ..Default::default() }.encode_to_vec(),
         ("Concur", "Execute") => {
             let command = Command::Put(Put { key, ..Put::default() }).to_bytes();
