@@ -1,6 +1,6 @@
 //! Leader election: an exclusive lock whose holder publishes a value.
 
-use crate::lock::wait_for_change;
+use crate::lock::{POLL_INTERVAL, wait_for_change};
 use crate::{ClientError, Lock, LockError, LockOptions, Store};
 use bytes::Bytes;
 use concur_kv::lock::{Leader, LeaderSearch, Wakeup};
@@ -29,6 +29,20 @@ impl LeaderObserver {
                 return Ok(leader);
             }
             wait_for_change(&self.store, wakeup).await;
+        }
+    }
+
+    /// Like [`next`](Self::next), but waits through outages of any length. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`next`](Self::next) that are not [transient](ClientError::is_transient).
+    pub async fn next_retrying(&mut self) -> Result<Option<Leader>, ClientError> {
+        loop {
+            match self.next().await {
+                Err(error) if error.is_transient() => tokio::time::sleep(POLL_INTERVAL).await,
+                result => return result,
+            }
         }
     }
 }

@@ -4,16 +4,11 @@
 //! considers a lease lost no later than the store does. This is best effort: a paused process notices nothing. An external resource that a
 //! lease protects must check a [fencing token](crate::FencingToken).
 
-use crate::{ClientError, Store};
+use crate::{ClientError, KeepAlive, Store};
 use concur_kv::{Command, KvError, LeaseId, Reply};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-
-/// The number of renewals per TTL.
-const RENEWALS_PER_TTL: u32 = 3;
-/// The delay before a failed renewal is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+use tokio::task::JoinSet;
 
 /// A lease that is kept alive until it is dropped. Dropping it on a tokio runtime revokes it immediately; otherwise it expires after its
 /// TTL.
@@ -22,8 +17,9 @@ pub struct Lease {
     store: Store,
     id: LeaseId,
     /// When the holder considers the lease expired.
-    expiry: watch::Receiver<Duration>,
-    keep_alive_task: JoinHandle<()>,
+    expiry: watch::Sender<Duration>,
+    /// The tasks that move the expiry.
+    tasks: JoinSet<()>,
     is_revoked: bool,
 }
 
@@ -42,9 +38,30 @@ impl Lease {
         let Reply::LeaseGranted { id, ttl_s, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?.value else {
             return Err(ClientError::Malformed("the reply does not match the request"));
         };
-        let (sender, expiry) = watch::channel(expiry_time(sent_at, ttl_s));
-        let keep_alive_task = tokio::spawn(keep_alive(store.clone(), id, delay, sender));
-        Ok(Self { store: store.clone(), id, expiry, keep_alive_task, is_revoked: false })
+        let mut keep_alive = KeepAlive::new(store.clone(), id, delay);
+        keep_alive.record_renewal(sent_at, ttl_s);
+        if keep_alive.is_due() {
+            // A grant that had to fail over may have used up the TTL. After an error, the background task retries.
+            let _ = keep_alive.next().await;
+        }
+        let mut lease = Self { store: store.clone(), id, expiry: watch::Sender::default(), tasks: JoinSet::new(), is_revoked: false };
+        lease.start_renewals(keep_alive);
+        Ok(lease)
+    }
+
+    /// Holds the lease from the last renewal of `keep_alive` on. This revives a lost lease, so no user may have seen that loss.
+    pub(crate) fn start_renewals(&mut self, keep_alive: KeepAlive) {
+        (self.expiry, self.tasks) = (watch::Sender::new(keep_alive.expires_at()), JoinSet::new());
+        self.tasks.spawn(renew_until_lost(keep_alive, self.expiry.clone()));
+    }
+
+    /// Counts the lease as lost, and stops its renewals, once `event` completes.
+    pub(crate) fn lose_after(&mut self, event: impl Future<Output = ()> + Send + 'static) {
+        let expiry = self.expiry.clone();
+        self.tasks.spawn(async move {
+            event.await;
+            expiry.send_replace(Duration::ZERO);
+        });
     }
 
     /// The lease ID, with which keys are attached to it ([`kv::Put::lease`](crate::kv::Put)).
@@ -69,7 +86,7 @@ impl Lease {
 
     /// Waits until more than `margin` remains, or the lease is lost.
     pub(crate) async fn wait_until_renewed(&self, margin: Duration) {
-        let mut expiry = self.expiry.clone();
+        let mut expiry = self.expiry.subscribe();
         tokio::select! {
             true = async { expiry.wait_for(|expires_at| expires_at.saturating_sub(now()) > margin).await.is_ok() } => {}
             () = self.lost() => {}
@@ -78,18 +95,14 @@ impl Lease {
 
     /// Waits until at most `margin` remains.
     pub(crate) async fn wait_until_remaining(&self, margin: Duration) {
-        let mut expiry = self.expiry.clone();
+        let mut expiry = self.expiry.subscribe();
         loop {
             let remaining_time = expiry.borrow_and_update().saturating_sub(now()).saturating_sub(margin);
             if remaining_time.is_zero() {
                 return;
             }
             // Timers stop while the machine is suspended, so keep each sleep short.
-            let poll = tokio::time::sleep(remaining_time.min(Duration::from_secs(1)));
-            tokio::select! {
-                () = poll => {}
-                changed = expiry.changed() => if changed.is_err() { tokio::time::sleep(remaining_time.min(Duration::from_secs(1))).await },
-            }
+            let _ = tokio::time::timeout(remaining_time.min(Duration::from_secs(1)), expiry.changed()).await;
         }
     }
 
@@ -99,7 +112,7 @@ impl Lease {
     ///
     /// As for [`Store::execute`]. A lease that has already expired is not an error.
     pub async fn revoke(mut self) -> Result<(), ClientError> {
-        self.keep_alive_task.abort();
+        self.tasks.abort_all();
         let result = send_revoke(&self.store, self.id).await;
         // If this future is dropped earlier, the lease is revoked in the background.
         self.is_revoked = true;
@@ -109,7 +122,6 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.keep_alive_task.abort();
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !self.is_revoked
         {
@@ -126,39 +138,24 @@ pub(crate) async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), Client
     }
 }
 
-/// Renews a lease until it is lost.
-async fn keep_alive(store: Store, id: LeaseId, delay: Duration, expiry: watch::Sender<Duration>) {
-    let mut renewal_delay = expiry.borrow().saturating_sub(now()).saturating_sub(delay) / RENEWALS_PER_TTL;
+async fn renew_until_lost(mut keep_alive: KeepAlive, expiry: watch::Sender<Duration>) {
+    let mut changes = expiry.subscribe();
     loop {
-        tokio::time::sleep(renewal_delay).await;
-        let sent_at = now();
-        let remaining_time = expiry.borrow().saturating_sub(sent_at);
+        let remaining_time = changes.borrow_and_update().saturating_sub(now());
         if remaining_time.is_zero() {
             return;
         }
-        renewal_delay = match tokio::time::timeout(remaining_time, store.execute(Command::LeaseRenew { ids: vec![id] })).await {
-            Ok(Ok(response)) => match response.value {
-                Reply::LeasesRenewed { ttls_s, .. } if ttls_s.first().is_some_and(|&ttl_s| ttl_s > 0) => {
-                    let expires_at = expiry_time(sent_at, ttls_s[0]);
-                    // The process may have been paused, and reported the loss already.
-                    if now() >= *expiry.borrow() {
-                        break;
-                    }
-                    expiry.send_replace(expires_at);
-                    (expires_at.saturating_sub(sent_at).saturating_sub(delay) / RENEWALS_PER_TTL)
-                        .saturating_sub(now().saturating_sub(sent_at))
-                }
-                _ => break,
-            },
-            Ok(Err(ClientError::Store(KvError::LeaseNotFound))) => break,
-            Ok(Err(_)) | Err(_) => RETRY_DELAY,
+        let result = tokio::select! {
+            result = keep_alive.next() => result,
+            _ = tokio::time::timeout(remaining_time, changes.changed()) => continue,
         };
+        expiry.send_modify(|expires_at| match result {
+            // The process may have been paused, and reported the loss already.
+            Ok(_) if now() < *expires_at => *expires_at = keep_alive.expires_at(),
+            Err(ClientError::Store(KvError::LeaseNotFound)) => *expires_at = Duration::ZERO,
+            _ => {}
+        });
     }
-    expiry.send_replace(Duration::ZERO);
-}
-
-fn expiry_time(sent_at: Duration, ttl_s: i64) -> Duration {
-    sent_at.saturating_add(Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0)))
 }
 
 /// A monotonic clock that, where the platform supports it, keeps running while the machine is suspended.

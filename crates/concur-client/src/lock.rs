@@ -4,19 +4,27 @@
 //! the resource remembers the largest token that it has seen, and rejects requests with a smaller one.
 
 use crate::lease::{Lease, send_revoke};
-use crate::{ClientError, Level, Store, Watch};
+use crate::{ClientError, KeepAlive, Level, Store, Watch};
 use bytes::Bytes;
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{KvError, LeaseId, RangeQuery, Revision, Txn};
 use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The interval at which a waiter polls if it cannot watch, and retries after a transient error.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which a waiter reads again without a wakeup, because the member that serves its watch may be cut off.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a lock is held before its keys are watched, so that a short hold costs no further requests.
+const WATCH_DELAY: Duration = Duration::from_millis(50);
+/// The interval at which a holder polls if it has none of the [`HOLDER_PERMITS`].
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Limits the holders that watch their keys or poll often. A connection has 4,096 streams by default, and renewals need some of them.
+static HOLDER_PERMITS: Semaphore = Semaphore::const_new(256);
 
 /// The token that a lock's holder presents to the protected resource. Every later holder of the same lock has a larger token. This also
 /// holds across a restore from a snapshot, if the restored cluster starts in an epoch that the old one never reached: by default a thousand
@@ -115,7 +123,7 @@ pub enum LockState {
     Lost,
 }
 
-/// A lock that is held until it is dropped or its lease is lost.
+/// A lock that is held until it is dropped, its lease is lost, or one of its keys is deleted.
 #[derive(Debug)]
 pub struct Lock {
     contender: Contender,
@@ -165,7 +173,7 @@ impl Lock {
         }
     }
 
-    /// Waits until the lock is [lost](LockState::Lost); see [`Lease::lost`].
+    /// Waits until the lock is [lost](LockState::Lost): its lease was revoked, a key was deleted, or no renewal succeeded in time.
     pub async fn lost(&self) {
         self.contender.lease.lost().await;
     }
@@ -266,44 +274,40 @@ impl Store {
 
     /// Acquires an exclusive lock, a shared one or a semaphore's permit, in order of arrival. Dropping the future leaves the queue.
     ///
-    /// A waiter keeps its place through failures for as long as its lease lasts, and then joins again with a new one. An exclusive lock
+    /// A waiter keeps its place through failures and outages. If its lease has ended, it joins again with a new one. An exclusive lock
     /// uses only the key `name`, without a queue, if the namespace is ordered per key or the user has no permission for the prefix `name/`.
     ///
     /// # Errors
     ///
-    /// [`LockError::Busy`], [`LockError::LimitConflict`], or any error of [`Store::lease`] or [`Store::txn`].
+    /// [`LockError::Busy`], [`LockError::LimitConflict`], or any error of [`Store::lease`] or [`Store::txn`]. Once the cluster has
+    /// answered, transient errors are retried until the wait time has passed.
     pub async fn acquire(&self, name: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
         let name = name.into();
         let deadline = options.wait_time.and_then(|wait_time| Instant::now().checked_add(wait_time));
         let needs_queue = options.needs_queue || options.mode != LockMode::Exclusive;
-        let mut has_queue = !self.is_ordered_per_key(&name).await?;
+        let is_per_key = self.is_ordered_per_key(&name).await?;
+        let mut has_queue = !is_per_key;
         if needs_queue && !has_queue {
             return Err(needs_total_order().into());
         }
         loop {
-            let lease = Lease::grant_with_delay(self, options.ttl, options.lock_delay).await?;
+            let lease = retry_until(deadline, || Lease::grant_with_delay(self, options.ttl, options.lock_delay)).await?;
             let claim = Claim::new(name.clone(), options.mode, lease.id());
-            let contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
+            let mut contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
             let acquisition = match has_queue {
                 true => Acquisition::new(claim, options.value.clone()),
                 false => Acquisition::without_queue(name.clone(), contender.lease.id()),
             };
-            let result = tokio::select! {
-                result = self.run_acquisition(acquisition, deadline) => result,
-                () = contender.lease.lost() => continue,
-            };
-            match result {
+            match self.acquire_with_lease(&mut contender.lease, options.lock_delay, acquisition, deadline).await {
                 Ok(sequencer) => {
-                    let lock = Lock { contender, sequencer, lock_delay: options.lock_delay };
-                    if lock.changed(LockState::Jeopardy).await == LockState::Held {
-                        return Ok(lock);
-                    }
+                    contender.lease.lose_after(self.clone().wait_for_loss(sequencer.clone(), is_per_key));
+                    return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay });
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
                 Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => has_queue = false,
                 Err(LockError::Client(error)) => {
                     // A program that exits on this error would end a revocation in the background, and block the queue for a time to live.
-                    if !is_transient(&error) {
+                    if !error.is_transient() {
                         let _ = contender.leave().await;
                     }
                     return Err(error.into());
@@ -322,7 +326,63 @@ impl Store {
     ///
     /// As for [`query`](Self::query).
     pub async fn check(&self, sequencer: &Sequencer) -> Result<bool, ClientError> {
-        Ok(self.txn(sequencer.check()).await?.value.succeeded)
+        Ok(self.held_until(sequencer).await?.is_some())
+    }
+
+    /// As [`Sequencer::held_until`], from a new read.
+    async fn held_until(&self, sequencer: &Sequencer) -> Result<Option<(Wakeup, Option<Wakeup>)>, ClientError> {
+        let reply = match self.txn(sequencer.inspect()).await {
+            Err(ClientError::Store(KvError::PermissionDenied)) => self.txn(sequencer.check()).await?,
+            result => result?,
+        };
+        Ok(sequencer.held_until(&reply.value))
+    }
+
+    /// Returns once a read shows that the acquisition has ended. While reads fail, the lease decides.
+    async fn wait_for_loss(self, sequencer: Sequencer, is_per_key: bool) {
+        tokio::time::sleep(WATCH_DELAY).await;
+        let mut permit = None;
+        loop {
+            permit = permit.or_else(|| HOLDER_PERMITS.try_acquire().ok());
+            match self.held_until(&sequencer).await {
+                Ok(None) => return,
+                _ if permit.is_none() => tokio::time::sleep(SLOW_POLL_INTERVAL).await,
+                Ok(Some((change, deletion))) if !is_per_key => tokio::select! {
+                    () = wait_for_change(&self, change) => {}
+                    Some(()) = async { wait_for_change(&self, deletion?).await; Some(()) } => {}
+                },
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Runs an acquisition until it holds the lock outside jeopardy, or the store no longer has the lease.
+    async fn acquire_with_lease(
+        &self,
+        lease: &mut Lease,
+        lock_delay: Duration,
+        acquisition: Acquisition,
+        deadline: Option<Instant>,
+    ) -> Result<Sequencer, LockError> {
+        loop {
+            tokio::select! {
+                result = self.run_acquisition(acquisition.clone(), deadline) => {
+                    let sequencer = result?;
+                    lease.wait_until_renewed(lock_delay).await;
+                    if lease.remaining() > lock_delay {
+                        return Ok(sequencer);
+                    }
+                }
+                () = lease.lost() => {}
+            }
+            // The store keeps the lease through an outage. With a new one, this client would wait behind its own entry.
+            let renew = || async {
+                let mut keep_alive = KeepAlive::new(self.clone(), lease.id(), lock_delay);
+                keep_alive.next().await.map(|_| keep_alive)
+            };
+            let keep_alive = retry_until(deadline, renew).await?;
+            lease.start_renewals(keep_alive);
+        }
     }
 
     async fn run_acquisition(&self, mut acquisition: Acquisition, deadline: Option<Instant>) -> Result<Sequencer, LockError> {
@@ -331,7 +391,7 @@ impl Store {
         loop {
             let reply = match self.txn(acquisition.request()).await {
                 // An auth token that has ended may be replaced. If it is not, the lease ends the wait.
-                Err(error) if !remaining_time().is_zero() && (is_transient(&error) || (was_accepted && is_token_rejected(&error))) => {
+                Err(error) if !remaining_time().is_zero() && (error.is_transient() || (was_accepted && error.is_unauthenticated())) => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -368,14 +428,17 @@ impl LockError {
     }
 }
 
-fn is_transient(error: &ClientError) -> bool {
-    matches!(error, ClientError::NotDone(_) | ClientError::Unknown(_))
-}
-
-fn is_token_rejected(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused(reason) => reason.contains("invalid auth token"),
-        error => matches!(error, ClientError::Store(KvError::AuthOldRevision)),
+/// Repeats a request after transient errors, until the deadline if there is one.
+async fn retry_until<T, F>(deadline: Option<Instant>, request: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    loop {
+        match request().await {
+            Err(error) if error.is_transient() && deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
+            result => return result,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -384,12 +447,14 @@ pub(crate) fn needs_total_order() -> ClientError {
 }
 
 /// Returns after a change, and also early: the caller just reads again.
-pub(crate) async fn wait_for_change(store: &Store, Wakeup { key, range_end, revision, .. }: Wakeup) {
+pub(crate) async fn wait_for_change(store: &Store, Wakeup { key, range_end, revision, ignores_puts, .. }: Wakeup) {
     let change = async {
-        if let Ok(mut watcher) = store.watch(Watch { key, range_end, revision: revision.0.unsigned_abs(), ..Watch::default() }).await
-            && watcher.next().await.is_ok()
-        {
-            return;
+        if let Ok(mut watcher) = store.watch(Watch { key, range_end, revision: revision.0.unsigned_abs(), ..Watch::default() }).await {
+            while let Ok(changes) = watcher.next().await {
+                if !ignores_puts || changes.iter().any(|change| change.value.is_none()) {
+                    return;
+                }
+            }
         }
         // The watch fails in a namespace ordered per key, and after a compaction.
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -9,6 +9,7 @@ use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
+use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -75,6 +76,10 @@ impl NodeChannel {
 
     pub(crate) fn auth_client(&self) -> AuthClient<AuthenticatedChannel> {
         AuthClient::new(self.channel.clone())
+    }
+
+    pub(crate) fn lease_client(&self) -> LeaseClient<AuthenticatedChannel> {
+        LeaseClient::new(self.channel.clone())
     }
 
     pub(crate) fn directory_client(&self) -> DirectoryClient<AuthenticatedChannel> {
