@@ -1,7 +1,10 @@
 //! Locks and elections on real processes: the client library, the lock service, and `concur lock`.
 
+mod faults;
 mod fencing;
+mod loss;
 mod service;
+mod terminal;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use concur_client::kv::{Command as StoreCommand, Compare, Op, Put, RangeQuery, Relation, Target, Txn};
@@ -84,7 +87,7 @@ async fn service_library_etcd_and_single_key_clients_exclude_each_other() {
     service.resign(pb::ReleaseRequest { name: "n".into(), lease, ..Default::default() }).await.unwrap();
     assert_eq!(leaders.message().await.unwrap().unwrap().lease, 0);
     assert!(!kv.txn(guarded).await.unwrap().into_inner().succeeded);
-    assert!(!service.check(pb::CheckRequest { sequencer: held.sequencer }).await.unwrap().into_inner().held);
+    assert!(!service.check(pb::CheckRequest { sequencer: held.sequencer, wait_ms: 0 }).await.unwrap().into_inner().held);
     service.close_session(pb::SessionRequest { lease }).await.unwrap();
     assert_eq!(service.acquire(request(None)).await.unwrap_err().code(), tonic::Code::NotFound);
 }
@@ -189,11 +192,11 @@ async fn command_gets_the_sequencer_and_signals_and_its_exit_code_is_returned() 
     lock.release().await.unwrap();
     cli(&cluster, &["lock", "n", "--", "./no-such-program"]).assert_fails_with(127, &["cannot run ./no-such-program"]);
     cli(&cluster, &["lock", "--check", &sequencer]).assert_fails_with(1, &["no longer"]);
-    let script = "trap 'exit 9' INT; echo started >&2; while :; do sleep 0.05; done";
+    let script = "trap 'exit 9' TERM; echo started >&2; while :; do sleep 0.05; done";
     let mut parent =
         Process::start(&mut cli(&cluster, &["lock", "n", "--", "sh", "-c", script]), cluster.dir().file("signal.log").as_ref());
     parent.wait_for_log("started");
-    parent.signal(Signal::INT);
+    parent.signal(Signal::TERM);
     assert_eq!(parent.wait_for_exit().code(), Some(9));
 }
 
@@ -208,7 +211,7 @@ async fn holder_and_waiter_outlast_their_auth_tokens() {
         let mut command = cli(&cluster, &["lock", "n", "--ttl", "600", "--user", "root:secret", "--", "sh", "-c", script]);
         Process::start(&mut command, cluster.dir().file(name).as_ref())
     };
-    let mut holder = start_command("holder.log", "trap 'exit 0' INT; echo started >&2; while :; do sleep 0.05; done");
+    let mut holder = start_command("holder.log", "trap 'exit 0' TERM; echo started >&2; while :; do sleep 0.05; done");
     holder.wait_for_log("started");
     let mut waiter = start_command("waiter.log", "true");
     cluster.wait_for("the waiter to join", || {
@@ -216,7 +219,7 @@ async fn holder_and_waiter_outlast_their_auth_tokens() {
     });
     // Setting a password ends the user's tokens.
     cli(&cluster, &["user", "passwd", "root:secret", "--user", "root:secret"]).assert_success();
-    holder.signal(Signal::INT);
+    holder.signal(Signal::TERM);
     assert!(holder.wait_for_exit().success() && !holder.log().contains("cannot release"), "{}", holder.log());
     assert!(waiter.wait_for_exit().success(), "{}", waiter.log());
 }

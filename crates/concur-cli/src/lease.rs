@@ -1,14 +1,15 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
 use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
+use concur_client::kv::{KvError, LeaseId};
+use concur_client::{ClientError, KeepAlive};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use serde_json::{Value, json};
-use std::time::Duration;
 use tonic::Status;
 
 /// Manage leases; a lease's keys are deleted when it expires
@@ -123,24 +124,46 @@ pub(crate) struct KeepAliveArgs {
 
 impl KeepAliveArgs {
     async fn run(self) -> CliResult {
+        let connection = self.target.connect().await?;
+        if self.once {
+            return self.print_renewal(connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?);
+        }
+        let connect_args = self.target.connect_args.preferring(std::iter::once(connection.endpoint.clone()));
+        let options = connect_args.client_options(self.target.namespace.as_deref().unwrap_or_default()).await?;
+        let mut keep_alive = KeepAlive::open_etcd(options, LeaseId(self.id)).map_err(|error| self.to_failure(&error))?;
+        let mut result = keep_alive.next().await;
+        if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
+            return Err(connection.to_failure(RequestKind::Write, &Status::unavailable(cause)).await);
+        }
         loop {
-            let connection = self.target.connect().await?;
-            let seconds = connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?;
-            if seconds <= 0 {
-                return Err(Failure::new(
-                    ExitStatus::Failure,
-                    format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
-                ));
+            self.print_renewal(result.map_err(|error| self.to_failure(&error))?.as_secs().cast_signed())?;
+            result = keep_alive.next().await;
+            if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
+                print_message(MessageKind::Warning, &format!("cannot renew the lease; retrying: {cause}"));
+                result = keep_alive.next_retrying().await;
             }
-            let value = json!({ "id": format_lease_id(self.id), "seconds": seconds });
-            self.output.print_stream_item(&value, |_| format!("{}  {seconds} seconds\n", format_lease_id(self.id)))?;
-            if self.once {
-                return Ok(());
-            }
-            let interval = Duration::from_secs(u64::try_from(seconds).unwrap_or(1)) / 3;
-            tokio::time::sleep(interval).await;
         }
     }
+
+    fn to_failure(&self, error: &ClientError) -> Failure {
+        match error {
+            ClientError::Store(KvError::LeaseNotFound) => missing_lease(self.id),
+            error if error.is_unauthenticated() => Failure::new(ExitStatus::InvalidInput, error.to_string()),
+            error => Failure::new(ExitStatus::Failure, error.to_string()),
+        }
+    }
+
+    fn print_renewal(&self, seconds: i64) -> CliResult {
+        if seconds <= 0 {
+            return Err(missing_lease(self.id));
+        }
+        let value = json!({ "id": format_lease_id(self.id), "seconds": seconds });
+        self.output.print_stream_item(&value, |_| format!("{}  {seconds} seconds\n", format_lease_id(self.id)))
+    }
+}
+
+fn missing_lease(id: i64) -> Failure {
+    Failure::new(ExitStatus::Failure, format!("lease {} does not exist: it expired or was revoked", format_lease_id(id)))
 }
 
 /// Renews a lease once. Returns its TTL, or 0 if it no longer exists.
@@ -172,10 +195,7 @@ impl TimeToLiveArgs {
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
         if response.ttl < 0 {
-            return Err(Failure::new(
-                ExitStatus::Failure,
-                format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
-            ));
+            return Err(missing_lease(self.id));
         }
         let keys: Vec<String> = response.keys.iter().map(|key| escape_bytes(key)).collect();
         let value =

@@ -1,6 +1,7 @@
 //! `concur lock` and `concur elect`: run a command while holding a lock.
 
-mod login;
+mod job_control;
+mod signals;
 mod supervisor;
 mod watchdog;
 
@@ -12,12 +13,11 @@ use crate::output::escape_bytes;
 use crate::store::{NamespaceArgs, NativeStore};
 use clap::Args;
 use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer};
-use login::Login;
+use signals::{FORWARDED, Signals};
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
 use std::num::NonZeroU32;
 use std::time::Duration;
-use supervisor::Signals;
 
 /// The exit code if the wait time has passed.
 const BUSY_CODE: i32 = 75;
@@ -26,13 +26,11 @@ const LOST_CODE: i32 = 76;
 /// The exit codes if the command cannot be executed or does not exist, as in a shell.
 const NOT_EXECUTABLE_CODE: i32 = 126;
 const NOT_FOUND_CODE: i32 = 127;
-/// The delay before an observer retries a failed read.
-const OBSERVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long an interrupted waiter gives its lease's revocation, which runs in the background.
 const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
 
 const COMMAND_HELP: &str = "The command gets CONCUR_LOCK_TOKEN and CONCUR_LOCK_SEQUENCER. Its process group gets SIGTERM when --ttl passes \
-    without a renewal, and SIGKILL before --lock-delay has passed too.\n\
+    without a renewal, and SIGKILL before --lock-delay has passed too, or at once if the lease is revoked or a key is deleted.\n\
     The exit code is the command's, or 75 if --wait-time passed, or 76 if the lock may have been lost.";
 
 /// Run a command while holding a lock
@@ -105,7 +103,7 @@ impl LockArgs {
             }
             let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
             let name = self.name.unwrap_or_default();
-            self.holder.run(&native, &name, native.store().acquire(name.clone(), self.holder.options().with_mode(mode))).await
+            self.holder.run(&native, native.store().acquire(name, self.holder.options().with_mode(mode))).await
         })
     }
 }
@@ -116,7 +114,7 @@ impl ElectArgs {
             let native = self.holder.open().await?;
             if !self.observe {
                 let campaign = native.store().campaign(self.name.clone(), self.value, self.holder.options());
-                return self.holder.run(&native, &self.name, campaign).await;
+                return self.holder.run(&native, campaign).await;
             }
             let mut observer = native.store().observe(self.name.clone());
             let mut leader = native.map_client_error(observer.next().await).await?;
@@ -124,21 +122,12 @@ impl ElectArgs {
                 if writeln!(std::io::stdout(), "{}", leader.map_or("(no leader)".into(), |leader| escape_bytes(&leader.value))).is_err() {
                     return Ok(());
                 }
-                let mut has_warned = false;
-                // An observer runs for as long as the election matters, so it outlasts outages and its auth token.
-                leader = loop {
-                    match observer.next().await {
-                        Ok(leader) => break leader,
-                        Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                            print_message(
-                                MessageKind::Warning,
-                                &format!("cannot read the leader, which may have changed; retrying: {error}"),
-                            );
-                        }
-                        Err(_) => tokio::time::sleep(OBSERVE_RETRY_DELAY).await,
-                    }
-                    self.holder.login(&native, &self.name).refresh().await;
-                };
+                let mut result = observer.next().await;
+                if let Some(error) = result.as_ref().err().filter(|error| error.is_transient()) {
+                    print_message(MessageKind::Warning, &format!("cannot read the leader, which may have changed; retrying: {error}"));
+                    result = observer.next_retrying().await;
+                }
+                leader = native.map_client_error(result).await?;
             }
         })
     }
@@ -155,17 +144,11 @@ impl HolderArgs {
         options
     }
 
-    fn login<'a>(&'a self, native: &'a NativeStore, name: &'a str) -> Login<'a> {
-        let namespace = self.namespace.namespace.as_deref().unwrap_or_default();
-        Login { connect: &self.connect, namespace, store: native.store(), name, ttl: self.ttl }
-    }
-
-    async fn run(&self, native: &NativeStore, name: &str, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
+    async fn run(&self, native: &NativeStore, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
         let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot run the command: {error}"));
-        let mut signals = Signals::listen().map_err(io_failure)?;
-        let login = self.login(native, name);
+        let mut signals = Signals::listen(&FORWARDED).map_err(io_failure)?;
         let result = tokio::select! {
-            result = login.maintain_during(acquisition) => Ok(result),
+            result = acquisition => Ok(result),
             signal = signals.next() => Err(signal),
         };
         let lock = match result {
@@ -178,14 +161,17 @@ impl HolderArgs {
                 return from_exit_code(128 + signal.as_raw());
             }
         };
-        let outcome = login.maintain_during(supervisor::run(&self.command, &lock, self.lock_delay, &mut signals)).await;
-        login.refresh().await;
+        let mut outcome = supervisor::run(&self.command, &lock, self.lock_delay, &mut signals).await;
+        // The command may have ended before the news of a loss arrived.
+        if matches!(outcome, Ok(Some(_))) && native.store().check(lock.sequencer()).await == Ok(false) {
+            outcome = Ok(None);
+        }
         if let Err(error) = lock.release().await {
             print_message(MessageKind::Warning, &format!("cannot release the lock, so it ends with its lease: {error}"));
         }
         match outcome {
             Ok(Some(code)) => from_exit_code(code),
-            Ok(None) => fail(LOST_CODE, "the lock was not renewed in time and may be lost, so the command was ended"),
+            Ok(None) => fail(LOST_CODE, "the lock may be lost: it was revoked, deleted or not renewed in time while the command ran"),
             Err(error) => {
                 let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND_CODE } else { NOT_EXECUTABLE_CODE };
                 fail(code, &format!("cannot run {}: {error}", self.command.first().cloned().unwrap_or_default().display()))

@@ -1,5 +1,7 @@
 //! Runs a lock's command in the process group of a watchdog, and tells the watchdog of each renewal.
 
+use super::job_control::JobControl;
+use super::signals::{JOB_CONTROL, Signals};
 use super::watchdog::{self, KILL_MARGIN, POLL_INTERVAL};
 use concur_client::Lock;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -7,31 +9,8 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
-use std::task::Poll;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
-
-/// The signals that are forwarded to the command.
-pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
-
-impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2]
-            .into_iter()
-            .map(listen)
-            .collect::<Result<_, _>>()
-            .map(Self)
-    }
-
-    pub(super) async fn next(&mut self) -> Signal {
-        std::future::poll_fn(|context| {
-            let received = self.0.iter_mut().find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
-            received.map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
-    }
-}
 
 /// The watchdog, which leads the command's process group. Dropping it kills the whole group.
 struct ProcessGroup(Child);
@@ -44,7 +23,9 @@ impl ProcessGroup {
         watchdog.arg0("concur").arg("lock-watchdog").process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut group = Self(watchdog.spawn()?);
         // The watchdog writes one byte once it survives forwarded signals.
-        group.0.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?.read_exact(&mut [0])?;
+        let reports = group.0.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        reports.read_exact(&mut [0])?;
+        rustix::io::ioctl_fionbio(reports, true)?;
         Ok(group)
     }
 
@@ -54,6 +35,13 @@ impl ProcessGroup {
 
     fn signal(&self, signal: Signal) {
         let _ = kill_process_group(self.id(), signal);
+    }
+
+    /// The next job control signal that the group has received, if any.
+    fn received_signal(&mut self) -> Option<Signal> {
+        let mut number = [0];
+        self.0.stdout.as_mut()?.read_exact(&mut number).ok()?;
+        Signal::from_named_raw(number[0].into())
     }
 
     fn set_deadlines(&mut self, lost_at: Duration, lock_delay: Duration) -> io::Result<()> {
@@ -78,6 +66,7 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
     let (mut group, mut reported) = (ProcessGroup::start()?, lost_at());
     group.set_deadlines(reported, lock_delay)?;
     let mut child_exits = unix::signal(SignalKind::child())?;
+    let (mut job_signals, mut job_control) = (Signals::listen(&JOB_CONTROL)?, JobControl::new(group.id()));
     if !is_held() {
         return Ok(None);
     }
@@ -87,12 +76,19 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
         .env("CONCUR_LOCK_SEQUENCER", lock.sequencer().to_string())
         .process_group(group.id().as_raw_nonzero().get())
         .spawn()?;
-    let mut was_always_held = true;
+    let (mut was_always_held, mut was_signalled) = (true, false);
     loop {
+        if let Some(signal) = group.received_signal() {
+            job_control.handle_command_signal(signal);
+        }
         let status = child.try_wait()?;
         was_always_held &= is_held();
         if let Some(status) = status {
-            return Ok(was_always_held.then(|| status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))));
+            let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
+            if !was_signalled {
+                job_control.relay_interrupt(code);
+            }
+            return Ok(was_always_held.then_some(code));
         }
         let deadline = lost_at();
         let is_renewed = deadline > reported + POLL_INTERVAL;
@@ -102,10 +98,20 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
             group.signal(Signal::KILL);
             // The command may have left the group.
             let _ = child.kill();
+        } else {
+            job_control.poll();
         }
         reported = if is_renewed { deadline } else { reported };
         tokio::select! {
-            signal = signals.next() => group.signal(signal),
+            signal = signals.next() => {
+                group.signal(signal);
+                if ![Signal::USR1, Signal::USR2].contains(&signal) && lock.remaining() > KILL_MARGIN {
+                    was_signalled = true;
+                    // A stopped command would not end.
+                    group.signal(Signal::CONT);
+                }
+            }
+            signal = job_signals.next() => job_control.handle_own_signal(signal),
             _ = child_exits.recv() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }

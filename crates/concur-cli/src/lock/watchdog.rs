@@ -1,15 +1,15 @@
 //! The watchdog: a process that ends a lock's command even if `concur lock` is stopped or killed.
 //!
 //! It leads the command's process group. Each line of its input has two times, for SIGTERM and for SIGKILL. The end of its input means
-//! that its parent has died.
+//! that its parent has died. It writes one byte when it is ready, and then the number of each job control signal that the group receives.
 
-use super::supervisor::Signals;
+use super::signals::{FORWARDED, JOB_CONTROL, Signals};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
-use std::io::Write;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::io;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// How long before the lease can end the command is killed.
 pub(super) const KILL_MARGIN: Duration = Duration::from_millis(200);
@@ -20,31 +20,37 @@ pub(crate) fn run() -> CliResult {
     if getpgrp() != getpid() {
         return Err(Failure::new(ExitStatus::UsageError, "only `concur lock` and `concur elect` start the watchdog"));
     }
-    block_on(async {
-        let _ignored_signals = Signals::listen().map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
-        let (sender, deadlines) = mpsc::sync_channel(1);
-        std::thread::spawn(move || {
-            std::io::stdin().lines().map_while(|line| parse_deadlines(&line.ok()?)).try_for_each(|times| sender.send(times))
-        });
-        let _ = writeln!(std::io::stdout());
-        // The parent starts the command only after it has sent the first line.
-        let Ok((mut terminate_at, mut kill_at)) = deadlines.recv() else { return Ok(()) };
-        let mut is_terminating = false;
-        while now() < kill_at {
-            if now() >= terminate_at && !std::mem::replace(&mut is_terminating, true) {
-                let _ = kill_current_process_group(Signal::TERM);
-            }
-            match deadlines.recv_timeout(POLL_INTERVAL) {
-                Ok(times) => ((terminate_at, kill_at), is_terminating) = (times, is_terminating && now() >= times.0),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    terminate_at = Duration::ZERO;
-                    std::thread::sleep(if is_terminating { POLL_INTERVAL } else { Duration::ZERO });
-                }
-            }
+    block_on(async { enforce_deadlines().await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string())) })
+}
+
+async fn enforce_deadlines() -> io::Result<()> {
+    let (_ignored_signals, mut job_signals) = (Signals::listen(&FORWARDED)?, Signals::listen(&JOB_CONTROL)?);
+    let (sender, mut deadlines) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        io::stdin().lines().map_while(|line| parse_deadlines(&line.ok()?)).try_for_each(|times| sender.blocking_send(times))
+    });
+    // A stopped parent reads nothing, and must not block the watchdog.
+    rustix::io::ioctl_fionbio(io::stdout(), true)?;
+    rustix::io::write(io::stdout(), b"\n")?;
+    // The parent starts the command only after it has sent the first line.
+    let Some((mut terminate_at, mut kill_at)) = deadlines.recv().await else { return Ok(()) };
+    let (mut is_terminating, mut has_parent) = (false, true);
+    while now() < kill_at {
+        if now() >= terminate_at && !std::mem::replace(&mut is_terminating, true) {
+            let _ = kill_current_process_group(Signal::TERM);
         }
-        kill_current_process_group(Signal::KILL).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
-    })
+        tokio::select! {
+            times = deadlines.recv(), if has_parent => match times {
+                Some(times) => ((terminate_at, kill_at), is_terminating) = (times, is_terminating && now() >= times.0),
+                None => (terminate_at, has_parent) = (Duration::ZERO, false),
+            },
+            signal = job_signals.next() => {
+                let _ = rustix::io::write(io::stdout(), &[signal.as_raw() as u8]);
+            }
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+    Ok(kill_current_process_group(Signal::KILL)?)
 }
 
 fn parse_deadlines(line: &str) -> Option<(Duration, Duration)> {
