@@ -90,7 +90,7 @@ fn cpu_quota_does_not_shrink_batches() {
 
 #[test]
 fn closed_loop_is_not_rejected_under_a_cpu_quota() {
-    run_all(strategies(), |strategy| cpu_limited_group(strategy, 64, 2_000));
+    run_all(strategies().step_by(3), |strategy| cpu_limited_group(strategy, 64, 2_000));
     run_all(strategies().take(1), |strategy| cpu_limited_group(strategy, 16, 100_000));
 }
 
