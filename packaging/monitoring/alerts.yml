@@ -81,7 +81,7 @@ groups:
           severity: warning
         annotations:
           summary: "Writes queue for {{ $value | humanizeDuration }} on {{ $labels.instance }} in namespace {{ $labels.namespace }}"
-          description: The member is near its capacity. It rejects writes once they wait 100 ms.
+          description: The member is near its capacity. In a flood, it rejects writes once they wait 100 ms.
 
       - alert: ConcurWritesRejected
         expr: |
