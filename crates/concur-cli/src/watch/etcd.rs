@@ -83,7 +83,7 @@ impl EtcdWatch {
         Ok(response.events)
     }
 
-    /// A new watch tries each endpoint once. A watch that has begun waits for any time.
+    /// A new watch tries each endpoint once. A watch that has begun, or whose server awaits a leader, waits for any time.
     async fn open_with_retry(&mut self) -> CliResult<WatchStream> {
         let mut failure_count = 0;
         loop {
@@ -97,7 +97,7 @@ impl EtcdWatch {
             };
             failure_count += 1;
             let has_tried_all = failure_count == self.connect_args.endpoints().len();
-            if !is_transient(&failure) || (has_tried_all && self.history.is_none()) {
+            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !failure.message().contains("no leader")) {
                 return Err(failure);
             }
             if has_tried_all {
