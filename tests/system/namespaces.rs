@@ -131,6 +131,31 @@ fn member_add_skips_restricted_namespaces_which_a_node_joins_when_it_restarts() 
     }
 }
 
+#[test]
+fn added_member_founds_only_a_namespace_whose_voters_the_others_confirm() {
+    let mut cluster = bootstrap_cluster("namespaces-other-file", "", &["default"]);
+    let file = cluster.dir().join("founders.toml");
+    let three_members = std::fs::read_to_string(&file).unwrap();
+    let (peer, client) = (cluster.peer_address(3), cluster.client_address(3));
+    let four_members = format!("{three_members}[[members]]\nname = \"n3\"\npeer = \"{peer}\"\nclient = \"{client}\"\n");
+    std::fs::write(&file, &four_members).unwrap();
+    start_initial_member(&mut cluster, 3, &JOIN_ARGS);
+    client_command(&cluster, 0, &["member", "add", "n3", cluster.peer_address(3)]).args(WAIT_ARGS).assert_success();
+    let restart = |cluster: &mut Cluster, i, sections: &str| {
+        cluster.kill(i);
+        std::fs::write(&file, format!("{four_members}{sections}")).unwrap();
+        start_initial_member(cluster, i, &[]);
+        assert_serves(cluster, i, "default");
+    };
+    restart(&mut cluster, 3, OPEN_NAMESPACE_TOML);
+    cluster.process(3).wait_for_log("no other member runs the namespace");
+
+    let pair_toml = "[[namespace]]\nname = \"pair\"\nmembers = [\"n0\", \"n3\"]\n";
+    restart(&mut cluster, 0, pair_toml);
+    restart(&mut cluster, 3, pair_toml);
+    retry_command(&cluster, 3, &["put", "key", "pair", "--namespace", "pair"]);
+}
+
 #[tokio::test]
 async fn rebuilt_members_found_a_namespace_that_is_added_to_the_file() {
     let mut cluster = bootstrap_cluster("namespaces-rebuilt", "", &["default"]);

@@ -3,6 +3,9 @@
 //! The node founds such a namespace together with its other voters, as an initial member does. It must not found a namespace that is older
 //! than its disk, because a lost disk may have voted there. So it records the configured namespaces at its first start, and founds only
 //! later ones.
+//!
+//! Its file may list other members than theirs. Founding from it would create a second group, and the members of the first would reject
+//! this node in every namespace. So the file must match the running group or, before there is one, list the cluster's initial members.
 
 use super::membership_query::ReportedGroups;
 use crate::config::{GroupOptions, NodeConfig};
@@ -47,5 +50,19 @@ pub(crate) fn founding_record(
     let level = if group.kind.is_empty() { sibling.level } else { sibling.level.max(KIND_LEVEL) };
     let configuration = Configuration { level, cluster_id: sibling.cluster_id, ..config.initial_configuration(group) };
     let is_per_key = group.order == Ordering::Partial;
-    may_vote(&configuration).then(|| HostedRecord { name: group.name.clone(), is_per_key, configuration, has_joined: false })
+    if !may_vote(&configuration) {
+        return None;
+    }
+    let is_agreed = match reported.with_this_node.iter().find(|listed| listed.id == group.id) {
+        Some(listed) => listed.is_per_key == is_per_key && listed.configuration.is_initial(&configuration),
+        None => config.link_cluster_id() == disk.cluster,
+    };
+    if !is_agreed {
+        tracing::warn!(
+            namespace = group.name,
+            "no other member runs the namespace as this node's file describes it: restart this node after an initial member with the same \
+             file, or use `concur namespace create`"
+        );
+    }
+    is_agreed.then(|| HostedRecord { name: group.name.clone(), is_per_key, configuration, has_joined: false })
 }
