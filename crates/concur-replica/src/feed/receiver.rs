@@ -48,6 +48,8 @@ pub(crate) struct FeedReceiver {
     /// Entries that a voter has received from the source but not yet applied.
     buffered_entries: Vec<FeedEntry>,
     buffered_bytes: usize,
+    /// A non-voter's accepted entries that follow a partly applied batch.
+    postponed_entries: Vec<FeedEntry>,
     proximity: Proximity,
     /// Whether the source seemed stale at the last request.
     seemed_stale: bool,
@@ -82,6 +84,7 @@ impl FeedReceiver {
     /// Requests the feed again, after a snapshot was installed.
     pub(crate) fn restart(&mut self, now: Time) {
         (self.expected_position, self.request_at, self.unanswered_request_count) = (None, now, 0);
+        self.postponed_entries.clear();
     }
 
     pub(crate) fn wake_at(&self, cx: &Context) -> Option<Time> {
@@ -105,7 +108,7 @@ impl FeedReceiver {
     /// Sends a feed request if one is due. `is_fetching` is whether a snapshot transfer explains why the source sends no entries.
     pub(crate) fn request_if_due(&mut self, is_fetching: bool, group: GroupView<'_>, out: &mut Output) {
         let cx = group.cx;
-        if !self.is_following(cx) || self.request_at > cx.now {
+        if !self.is_following(cx) || self.request_at > cx.now || !self.postponed_entries.is_empty() {
             return;
         }
         self.request_at = cx.now + cx.settings.config.heartbeat * 2;
@@ -264,6 +267,14 @@ impl FeedReceiver {
 
     pub(crate) fn take_buffered_entries(&mut self) -> Vec<FeedEntry> {
         std::mem::take(&mut self.buffered_entries)
+    }
+
+    pub(crate) fn postpone_entries(&mut self, entries: impl Iterator<Item = FeedEntry>) {
+        self.postponed_entries.extend(entries);
+    }
+
+    pub(crate) fn take_postponed_entries(&mut self) -> Vec<FeedEntry> {
+        std::mem::take(&mut self.postponed_entries)
     }
 
     /// Drops the buffered entries. Without them, later chunks would leave a gap.

@@ -133,6 +133,10 @@ impl<M: StateMachine> Replica<M> {
             Body::SnapshotChunk(_) | Body::SnapshotRequest { .. } | Body::FeedChunk(_) if self.is_applying() => {
                 self.inbox.defer(Event::Message { from, bytes: bytes.clone() }, &self.cx, out);
             }
+            // It must not overtake the postponed entries.
+            Body::FeedChunk(_) if self.applier.has_resumed() && !self.cx.lifecycle.is_voter() => {
+                self.inbox.defer(Event::Message { from, bytes: bytes.clone() }, &self.cx, out);
+            }
             // These messages describe replica state rather than decisions, so they are valid in every epoch.
             Body::Progress { applied_frontier, durable_frontier, incarnation } => {
                 self.handle_progress(from, applied_frontier, durable_frontier, incarnation, out)

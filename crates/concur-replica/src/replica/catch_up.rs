@@ -76,11 +76,20 @@ impl<M: StateMachine> Replica<M> {
         assert!(self.cx.lifecycle.is_changing_epoch(), "the buffered entries must include the reconfiguration entry");
     }
 
+    /// Continues a non-voter's feed in the step after a long batch: first the rest of that batch's chunk, and then the deferred chunks.
+    pub(super) fn resume_feed(&mut self, out: &mut Output) {
+        let entries = self.feeds.receiver.take_postponed_entries();
+        self.apply_feed_entries(entries, out);
+        self.inbox.requeue_deferred();
+    }
+
     /// Applies new entries in the source's order, until this replica's own protocol takes over.
     fn apply_feed_entries(&mut self, entries: Vec<FeedEntry>, out: &mut Output) {
         let is_total_order = self.cx.settings.strategy.traits.order == Ordering::Total;
-        let mut has_progressed = false;
-        for FeedEntry { epoch, instances, value, order } in entries {
+        let (mut entries, mut has_progressed) = (entries.into_iter(), false);
+        while !self.is_applying()
+            && let Some(FeedEntry { epoch, instances, value, order }) = entries.next()
+        {
             let instance = instances.first;
             if epoch < self.cx.epoch() || (epoch == self.cx.epoch() && self.state.sequencer.contains(instance)) {
                 continue;
@@ -88,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
             // Stop if this replica votes in the later epoch, or if the source sent its entries in an invalid order.
             let has_gap = is_total_order && epoch == self.cx.epoch() && instance.number != self.state.sequencer.applied_count();
             let is_invalid_reconfig = matches!(&value, Value::Seal(reconfig) if !self.cx.is_valid_reconfig(reconfig));
-            if epoch > self.cx.epoch() || self.cx.lifecycle.is_changing_epoch() || self.is_applying() || has_gap || is_invalid_reconfig {
+            if epoch > self.cx.epoch() || self.cx.lifecycle.is_changing_epoch() || has_gap || is_invalid_reconfig {
                 self.feeds.receiver.record_gap();
                 break;
             }
@@ -99,6 +108,9 @@ impl<M: StateMachine> Replica<M> {
             while self.cx.lifecycle.is_voter() && self.is_applying() {
                 self.resume_long_command(out);
             }
+        }
+        if self.is_applying() {
+            self.feeds.receiver.postpone_entries(entries);
         }
         if has_progressed {
             self.feeds.receiver.record_progress(self.cx.now);

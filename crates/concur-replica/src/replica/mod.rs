@@ -88,6 +88,7 @@ impl<M: StateMachine> Replica<M> {
             }
             // Any other event must see the state that it would have seen without the deferral.
             self.applier.end_deferral();
+            self.resume_feed(out);
             self.execute(out);
         }
         if self.cx.lifecycle.is_outdated() {

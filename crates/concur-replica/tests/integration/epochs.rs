@@ -1,6 +1,6 @@
 //! Membership and strategy changes while commands are being applied.
 
-use crate::sum_machine::decode_sum;
+use crate::sum_machine::{SLOW_AMOUNT, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use concur_core::{Epoch, Frontier, ReplicaId, Rng};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome, Role};
@@ -103,6 +103,29 @@ fn learner_reports_catch_up_immediately() {
     cluster.run_until("the learner has caught up", |cluster| cluster.applied_count(index, 7) == 300);
     cluster.run_for(ELECTION_TIMEOUT / 100);
     assert_eq!(cluster.replica(0).status().peers.last().unwrap().1.lag, Some(0));
+}
+
+#[test]
+fn learner_continues_its_feed_after_each_long_command() {
+    for setup in protocol_setups(3) {
+        let name = setup.strategy.traits.name;
+        let mut cluster = start_ready_cluster(Setup { slow_step_count: 2, ..setup });
+        let index = add_observer(&mut cluster, "n4", false);
+        cluster.isolate(index);
+        for _ in 0..50 {
+            let request_id = cluster.submit_command(0, None, &[7, SLOW_AMOUNT]);
+            cluster.await_ok(request_id);
+        }
+        cluster.heal_links();
+        // These arrive while the learner applies the earlier ones.
+        for _ in 0..30 {
+            cluster.submit_command(0, None, &[7, SLOW_AMOUNT]);
+            cluster.run_for(Duration::from_millis(10));
+        }
+        cluster.run_for(2 * ELECTION_TIMEOUT);
+        assert_eq!(cluster.applied_count(index, 7), 80, "{name}");
+        cluster.converge();
+    }
 }
 
 #[test]

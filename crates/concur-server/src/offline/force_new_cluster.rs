@@ -360,14 +360,16 @@ impl Survivor<'_> {
         let settings = self.settings(me, &configuration, strategy, ordering);
         let recovered = RecoveredState { records, state_entries: entries };
         let mut replica = Replica::start(settings, recovered, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-        let mut now = Time(0);
-        while now.since(Time(0)) < REPLAY_DURATION || replica.is_applying() {
+        let (mut now, mut was_applying) = (Time(0), false);
+        // The step that completes a long batch leaves the remaining decisions to the next.
+        while now.since(Time(0)) < REPLAY_DURATION || was_applying || replica.is_applying() {
             replica.offer(Event::RecordsDurable(output.last_ticket));
             if let Some(batch) = &output.write_batch {
                 replica.offer(Event::StateStored(batch.mark.frontier.clone()));
             }
             output.clear();
-            if !replica.is_applying() {
+            was_applying = replica.is_applying();
+            if !was_applying {
                 now = replica.wake_at().max(now + Duration::from_millis(1));
             }
             replica.step(now, wall_ms, &mut output);
