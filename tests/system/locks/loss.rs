@@ -79,3 +79,25 @@ async fn service_does_not_return_a_lock_whose_entry_was_deleted() {
     assert_eq!(service.acquire(request.clone()).await.unwrap_err().code(), tonic::Code::Aborted);
     assert_ne!(service.acquire(request).await.unwrap().into_inner().sequencer, first);
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn command_that_starts_its_own_process_group_ends_with_the_lock() {
+    let (cluster, store) = start(1).await;
+    for name in ["revoked", "orphaned"] {
+        let script = "echo $CONCUR_LOCK_SEQUENCER $$ started >&2; exec sleep 600";
+        let mut command = cli(&cluster, &["lock", name, "--ttl", "30", "--", "timeout", "600", "sh", "-c", script]);
+        let mut holder = Process::start(&mut command, cluster.dir().file(name).as_ref());
+        holder.wait_for_log("started");
+        let log = holder.log();
+        let words: Vec<_> = log.split(' ').collect();
+        if name == "revoked" {
+            break_lock(&store, &words[0].parse().unwrap(), Removal::Lease).await;
+        } else {
+            holder.signal(super::Signal::KILL);
+        }
+        holder.wait_for_exit();
+        let is_running = || std::fs::read(format!("/proc/{}/cmdline", words[1])).is_ok_and(|line| !line.is_empty());
+        cluster.wait_for("the child of the command to end", || (!is_running()).then_some(()));
+    }
+}

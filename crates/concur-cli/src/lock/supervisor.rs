@@ -44,8 +44,9 @@ impl ProcessGroup {
         Signal::from_named_raw(number[0].into())
     }
 
-    fn set_deadlines(&mut self, lost_at: Duration, lock_delay: Duration) -> io::Result<()> {
-        let line = format!("{} {}\n", lost_at.saturating_sub(lock_delay).as_millis(), lost_at.saturating_sub(KILL_MARGIN).as_millis());
+    fn set_deadlines(&mut self, lost_at: Duration, lock_delay: Duration, command: Option<Pid>) -> io::Result<()> {
+        let [terminate_ms, kill_ms] = [lock_delay, KILL_MARGIN].map(|margin| lost_at.saturating_sub(margin).as_millis());
+        let line = format!("{terminate_ms} {kill_ms} {}\n", Pid::as_raw(command));
         self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(line.as_bytes())
     }
 }
@@ -64,7 +65,7 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
     let lost_at = || watchdog::now().saturating_add(lock.remaining());
     let is_held = || lock.is_held() && lock.remaining() > KILL_MARGIN;
     let (mut group, mut reported) = (ProcessGroup::start()?, lost_at());
-    group.set_deadlines(reported, lock_delay)?;
+    group.set_deadlines(reported, lock_delay, None)?;
     let mut child_exits = unix::signal(SignalKind::child())?;
     let (mut job_signals, mut job_control) = (Signals::listen(&JOB_CONTROL)?, JobControl::new(group.id()));
     if !is_held() {
@@ -76,6 +77,9 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
         .env("CONCUR_LOCK_SEQUENCER", lock.sequencer().to_string())
         .process_group(group.id().as_raw_nonzero().get())
         .spawn()?;
+    let command_id = Pid::from_child(&child);
+    // If the watchdog is dead, the next renewal ends the command.
+    let _ = group.set_deadlines(reported, lock_delay, Some(command_id));
     let (mut was_always_held, mut was_signalled) = (true, false);
     loop {
         if let Some(signal) = group.received_signal() {
@@ -88,15 +92,19 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
             if !was_signalled {
                 job_control.relay_interrupt(code);
             }
+            if !was_always_held {
+                let _ = kill_process_group(command_id, Signal::KILL);
+            }
             return Ok(was_always_held.then_some(code));
         }
         let deadline = lost_at();
         let is_renewed = deadline > reported + POLL_INTERVAL;
         // The watchdog may itself be stopped or dead.
-        if lock.remaining() <= KILL_MARGIN || (is_renewed && group.set_deadlines(deadline, lock_delay).is_err()) {
+        if lock.remaining() <= KILL_MARGIN || (is_renewed && group.set_deadlines(deadline, lock_delay, Some(command_id)).is_err()) {
             was_always_held = false;
             group.signal(Signal::KILL);
             // The command may have left the group.
+            let _ = kill_process_group(command_id, Signal::KILL);
             let _ = child.kill();
         } else {
             job_control.poll();
@@ -105,6 +113,7 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
         tokio::select! {
             signal = signals.next() => {
                 group.signal(signal);
+                let _ = kill_process_group(command_id, signal);
                 if ![Signal::USR1, Signal::USR2].contains(&signal) && lock.remaining() > KILL_MARGIN {
                     was_signalled = true;
                     // A stopped command would not end.

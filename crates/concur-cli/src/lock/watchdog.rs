@@ -1,12 +1,14 @@
 //! The watchdog: a process that ends a lock's command even if `concur lock` is stopped or killed.
 //!
-//! It leads the command's process group. Each line of its input has two times, for SIGTERM and for SIGKILL. The end of its input means
-//! that its parent has died. It writes one byte when it is ready, and then the number of each job control signal that the group receives.
+//! It leads the command's process group. Each line of its input has two times, for SIGTERM and for SIGKILL, and the command's
+//! process id, or 0 before its start. The end of its input means that its parent has died.
+//!
+//! It writes one byte when it is ready, and then the number of each job control signal that the group receives.
 
 use super::signals::{FORWARDED, JOB_CONTROL, Signals};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
+use rustix::process::{Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process_group};
 use std::io;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -33,15 +35,15 @@ async fn enforce_deadlines() -> io::Result<()> {
     rustix::io::ioctl_fionbio(io::stdout(), true)?;
     rustix::io::write(io::stdout(), b"\n")?;
     // The parent starts the command only after it has sent the first line.
-    let Some((mut terminate_at, mut kill_at)) = deadlines.recv().await else { return Ok(()) };
+    let Some((mut terminate_at, mut kill_at, mut command)) = deadlines.recv().await else { return Ok(()) };
     let (mut is_terminating, mut has_parent) = (false, true);
     while now() < kill_at {
         if now() >= terminate_at && !std::mem::replace(&mut is_terminating, true) {
-            let _ = kill_current_process_group(Signal::TERM);
+            let _ = signal_groups(command, Signal::TERM);
         }
         tokio::select! {
             times = deadlines.recv(), if has_parent => match times {
-                Some(times) => ((terminate_at, kill_at), is_terminating) = (times, is_terminating && now() >= times.0),
+                Some(times) => ((terminate_at, kill_at, command), is_terminating) = (times, is_terminating && now() >= times.0),
                 None => (terminate_at, has_parent) = (Duration::ZERO, false),
             },
             signal = job_signals.next() => {
@@ -50,12 +52,23 @@ async fn enforce_deadlines() -> io::Result<()> {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
-    Ok(kill_current_process_group(Signal::KILL)?)
+    signal_groups(command, Signal::KILL)
 }
 
-fn parse_deadlines(line: &str) -> Option<(Duration, Duration)> {
-    let (terminate_ms, kill_ms) = line.split_once(' ')?;
-    Some((Duration::from_millis(terminate_ms.parse().ok()?), Duration::from_millis(kill_ms.parse().ok()?)))
+/// A command such as `timeout` leaves this group, and leads one of its own.
+fn signal_groups(command: Option<Pid>, signal: Signal) -> io::Result<()> {
+    if let Some(command) = command {
+        let _ = kill_process_group(command, signal);
+    }
+    Ok(kill_current_process_group(signal)?)
+}
+
+fn parse_deadlines(line: &str) -> Option<(Duration, Duration, Option<Pid>)> {
+    let mut numbers = line.split(' ').map_while(|field| field.parse::<u64>().ok());
+    let (terminate_ms, kill_ms) = (numbers.next()?, numbers.next()?);
+    // A signal to group 1 would go to every process.
+    let command = numbers.next().filter(|&id| id > 1).and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    Some((Duration::from_millis(terminate_ms), Duration::from_millis(kill_ms), command))
 }
 
 /// A clock that all processes share and that, where the platform supports it, runs while the machine is suspended.
