@@ -81,6 +81,7 @@ impl Locks for Etcd {
     async fn check(&self, request: Request<pb::CheckRequest>) -> CallResult<pb::CheckResponse> {
         let (caller, request) = Caller::split(self, request);
         let sequencer = parse_sequencer(&request.sequencer)?;
+        let _reservation = (request.wait_ms > 0).then(|| self.wait_budget.reserve(&request)).transpose()?;
         let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
         while let Some((change, deletion)) = caller.held_until(&sequencer).await? {
             let remaining_time = deadline.saturating_duration_since(Instant::now());

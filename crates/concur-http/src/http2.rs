@@ -29,6 +29,7 @@ use super::write_coalescer::WriteCoalescer;
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
 use crate::pinger::Pinger;
+use crate::response_budget::ResponseBudget;
 use crate::scheduling::ClientConnection;
 use crate::shedding::Shedding;
 use crate::sliced_reader::SlicedReader;
@@ -73,7 +74,14 @@ pub(super) async fn serve(
     .await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
     let (mut pinger, mut shedding) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current().map(Shedding::new));
-    let mut driver = ConnectionDriver { connection, transport: &transport, service, client, calls: FuturesUnordered::new() };
+    let mut driver = ConnectionDriver {
+        connection,
+        transport: &transport,
+        service,
+        client,
+        budget: ResponseBudget::default(),
+        calls: FuturesUnordered::new(),
+    };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
     let mut is_overloaded = false;
     let result = poll_fn(|cx| {
@@ -140,6 +148,7 @@ struct ConnectionDriver<'c> {
     transport: &'c Transport,
     service: &'c dyn Http2Service,
     client: &'c ClientInfo,
+    budget: ResponseBudget,
     /// In-flight calls, started in arrival order and bounded by [`ServeLimits::streams_max`].
     calls: FuturesUnordered<CallFuture<'c>>,
 }
@@ -153,7 +162,7 @@ impl ConnectionDriver<'_> {
             // `poll_accept` also encodes the queued responses.
             while let Poll::Ready(accept_result) = self.connection.poll_accept(cx) {
                 let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
-                let mut responder = Responder::new(respond);
+                let mut responder = Responder::new(respond, self.budget.clone());
                 if responder.is_cancelled() {
                     continue;
                 }

@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::request_budget::EXEMPT_BYTES;
+use crate::response_budget::ResponseBudget;
 use crate::scheduling::{bulk_task, request_task};
 
 /// The size of a gRPC message's prefix: the compression flag and the length.
@@ -107,23 +108,26 @@ impl HttpBody for RequestBody {
 }
 
 /// Sends the response to one request. Dropping it without responding resets the stream.
-pub struct Responder(SendResponse<Bytes>);
+pub struct Responder {
+    respond: SendResponse<Bytes>,
+    budget: ResponseBudget,
+}
 
 impl Responder {
-    pub(super) fn new(respond: SendResponse<Bytes>) -> Self {
-        Self(respond)
+    pub(super) fn new(respond: SendResponse<Bytes>, budget: ResponseBudget) -> Self {
+        Self { respond, budget }
     }
 
     /// Whether the client has already cancelled the call.
     pub(super) fn is_cancelled(&mut self) -> bool {
-        self.0.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
+        self.respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     /// Awaits the future. Returns `None` if the client cancels the call or disconnects first.
     pub fn unless_cancelled<F: Future>(&mut self, mut response: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match response.as_mut().poll(cx) {
             Poll::Ready(response) => Poll::Ready(Some(response)),
-            Poll::Pending => self.0.poll_reset(cx).map(|_| None),
+            Poll::Pending => self.respond.poll_reset(cx).map(|_| None),
         })
     }
 
@@ -138,17 +142,21 @@ impl Responder {
         data.put_u8(0);
         data.put_u32(length);
         message.encode_raw(&mut data);
+        let Some(data) = self.budget.charge(data.into()) else {
+            // The status of an overload would say that the request had no effect.
+            return self.send_error(Status::unknown("concur: the request was executed, but too many responses are unread"));
+        };
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-        log_send_error(self.0.send_response(grpc_response(metadata, ()), false).and_then(|mut stream| {
-            stream.send_data(data.into(), false)?;
+        log_send_error(self.respond.send_response(grpc_response(metadata, ()), false).and_then(|mut stream| {
+            stream.send_data(data, false)?;
             stream.send_trailers(trailers)
         }));
     }
 
     /// Completes a gRPC call with only a status.
     pub fn send_error(mut self, status: Status) {
-        log_send_error(self.0.send_response(status.into_http(), true).map(drop));
+        log_send_error(self.respond.send_response(status.into_http(), true).map(drop));
     }
 
     /// Completes a gRPC call with a large body that supplies its own trailers.
@@ -176,8 +184,8 @@ impl Responder {
         if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
             head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
         }
-        let stream = self.0.send_response(Response::from_parts(head, ()), is_empty)?;
-        if is_empty { Ok(()) } else { send_body(stream, body).await }
+        let stream = self.respond.send_response(Response::from_parts(head, ()), is_empty)?;
+        if is_empty { Ok(()) } else { send_body(stream, body, &self.budget).await }
     }
 }
 
@@ -189,20 +197,21 @@ fn grpc_response<B>(metadata: HeaderMap, body: B) -> Response<B> {
 }
 
 /// Sends a body's frames as fast as flow control allows.
-async fn send_body(mut stream: SendStream<Bytes>, mut body: Body) -> Result<(), h2::Error> {
+async fn send_body(mut stream: SendStream<Bytes>, mut body: Body, budget: &ResponseBudget) -> Result<(), h2::Error> {
     loop {
         let next_frame = poll_fn(|cx| match stream.poll_reset(cx)? {
             Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
             Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Ok),
         });
         let data = match next_frame.await?.map(|frame| frame.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => data,
+            Some(Ok(Ok(data))) => budget.charge(data),
             Some(Ok(Err(trailers))) => return stream.send_trailers(trailers.into_trailers().unwrap_or_default()),
-            Some(Err(_)) => {
-                stream.send_reset(Reason::INTERNAL_ERROR);
-                return Err(Reason::INTERNAL_ERROR.into());
-            }
+            Some(Err(_)) => None,
             None => return stream.send_data(Bytes::new(), true),
+        };
+        let Some(data) = data else {
+            stream.send_reset(Reason::INTERNAL_ERROR);
+            return Err(Reason::INTERNAL_ERROR.into());
         };
         // Reserve connection window only when there is data. Otherwise idle watches would starve other streams.
         stream.reserve_capacity(data.len().min(1));

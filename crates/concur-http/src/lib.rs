@@ -27,6 +27,7 @@ mod ping_limit;
 mod pinger;
 pub mod probe;
 mod request_budget;
+mod response_budget;
 pub mod scheduling;
 mod server;
 mod shedding;

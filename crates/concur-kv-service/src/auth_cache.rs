@@ -165,6 +165,21 @@ mod tests {
     }
 
     #[test]
+    fn tokens_of_a_long_name_do_not_evict_others() {
+        let (mut kv, cache, user) = (store_with_auth(), AuthCache::default(), "u".repeat(1 << 20));
+        execute(&mut kv, AuthCommand::UserAdd { name: user.clone(), password: "hash".into(), no_password: false });
+        assign_token(&mut kv, "a.1");
+        for index in 0..40u8 {
+            let revision = kv.auth().revision();
+            execute(&mut kv, AuthCommand::Authenticate { user: user.clone(), token: vec![index; 32].into(), revision });
+            cache.update_from(kv.auth());
+        }
+        assert_eq!(kv.auth().assigned(0).0.count(), 17);
+        assert_eq!(cache.tokens().by_digest.len(), 32);
+        assert!(cache.user_of(&digest("a.1")).is_some() && cache.user_of(&[39; 32]).is_some());
+    }
+
+    #[test]
     fn cache_is_refreshed_after_snapshot_load() {
         let cache = AuthCache::default();
         let mut kv = Kv::new(Config::default());

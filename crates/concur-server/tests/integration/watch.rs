@@ -95,6 +95,29 @@ async fn long_watched_keys_share_a_limit() {
     assert!(!watches.create(watch_request("short", "")).await.canceled);
 }
 
+/// 2,100 changes and 2,100 ranges exceed the limit of one dispatch, so the watchers are served from the history.
+#[tokio::test]
+async fn large_fan_out_loses_and_repeats_no_event() {
+    let node = TestNode::start().await;
+    let mut kv = KvClient::new(node.channel().await);
+    let mut watches = WatchSession::open(node.channel().await).await;
+    for batch in 0..21 {
+        let requests = (0..100).map(|n| pb::PutRequest { key: format!("a{batch}/{n}").into(), ..Default::default() });
+        let success = requests.map(|put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }).collect();
+        kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+    watches.create(watch_request("a", "b")).await;
+    for _ in 0..2100 {
+        watches.send(RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: 100, ..watch_request("x", "z") })).await;
+    }
+    for _ in 0..2100 {
+        assert!(watches.next_response().await.created);
+    }
+    kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("b"), ..Default::default() }).await.unwrap();
+    let revision = put(&mut kv, "a", "last").await;
+    assert_eq!(watches.next_events(2101).await[2100], event(0, "a", "last", revision));
+}
+
 #[tokio::test]
 async fn events_after_creation_arrive_in_order() {
     let node = TestNode::start().await;

@@ -57,3 +57,12 @@ fn multi_read_counts_its_acl_checks() {
     let read = |count| error_of(tree.read(&Read::Multi(vec![Read::Exists { path: "/a".into() }; count]), &[], None));
     assert_eq!([read(10), read(10_000)], [None, Some(TreeError::ReplyTooLarge)]);
 }
+
+#[test]
+fn quota_limits_the_number_of_nodes() {
+    let mut tree = tree_with(Settings { quota_bytes: 64 * 70_000, ..Settings::default() });
+    let creates = Operation::Multi(vec![create("/a"); 70_000 - tree.statistics().node_count as usize]);
+    assert_eq!(tree.check_limits(&creates, &[], None), Ok(()));
+    write_all(&mut tree, [create("/b")]);
+    assert_eq!(tree.check_limits(&creates, &[], None), Err(TreeError::QuotaExceeded));
+}
