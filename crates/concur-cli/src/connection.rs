@@ -336,10 +336,7 @@ impl ConnectArgs {
         if !failure.has_status(ExitStatus::Unreachable) {
             return Err(failure);
         }
-        // A server's status needs a login too. A request that requires a leader is rejected at once, and needs none.
-        let mut probe = Request::new(pb::AuthStatusRequest {});
-        probe.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        match tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.auth_status(probe)).await {
+        match tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.auth_status(leader_probe())).await {
             Ok(Err(status)) if status.message() == NO_LEADER_MESSAGE => {
                 let own_name = self.namespace.as_ref().and_then(|name| name.to_str().ok());
                 let namespace = own_name.map_or("the primary namespace".into(), |name| format!("namespace {name}"));
@@ -457,6 +454,13 @@ macro_rules! client {
 }
 pub(crate) use client;
 
+/// A request that a server without a leader rejects at once. Unlike the server's status, that needs no login.
+fn leader_probe() -> Request<pb::AuthStatusRequest> {
+    let mut probe = Request::new(pb::AuthStatusRequest {});
+    probe.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    probe
+}
+
 impl Connection {
     /// Awaits a call, subject to the timeout. If no response arrives, diagnoses the cause.
     pub(crate) async fn call<T>(&self, kind: RequestKind, call: impl Future<Output = Result<Response<T>, Status>>) -> CliResult<T> {
@@ -507,7 +511,15 @@ impl Connection {
     async fn is_leaderless(&self) -> bool {
         let mut client = client!(MaintenanceClient, self);
         let status = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.status(pb::StatusRequest {})).await;
-        matches!(status, Ok(Ok(status)) if status.get_ref().leader == 0)
+        match status {
+            Ok(Ok(status)) => status.get_ref().leader == 0,
+            Ok(Err(_)) => {
+                let mut client = client!(AuthClient, self);
+                let probe = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.auth_status(leader_probe())).await;
+                matches!(probe, Ok(Err(status)) if status.message() == NO_LEADER_MESSAGE)
+            }
+            Err(_) => false,
+        }
     }
 
     /// Returns this server's member list.

@@ -74,3 +74,14 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
         assert!(concur_testkit::text(&output.stderr).contains("the primary namespace has no quorum"), "{output:?}");
     }
 }
+
+#[tokio::test]
+async fn snapshot_of_a_protected_namespace_reports_its_lost_quorum() {
+    let mut fleet = Fleet::start("protected-outage", 3, [0, 1, 2]);
+    enable_auth(&fleet).await;
+    fleet.retry(&format!("namespace create orders --members n1,n2 {ROOT}"));
+    fleet.retry(&format!("put key value -n orders {ROOT}"));
+    fleet.cluster.kill(2);
+    let save = format!("snapshot save {} -n orders --timeout 1s {ROOT}", fleet.cluster.dir().join("orders.snapshot").display());
+    fleet.cluster.wait_for("exit code 4", || fleet.command(&save).output().unwrap().status.code().filter(|&code| code == 4));
+}

@@ -49,7 +49,7 @@ impl AddArgs {
                 let message = format!("{contradiction}: unset CONCUR_JURISDICTION, or pass --jurisdiction to overrule the catalog");
                 return Err(Failure::new(ExitStatus::UsageError, message));
             }
-            print_message(MessageKind::Warning, &format!("{contradiction}; --jurisdiction overrules it"));
+            print_message(MessageKind::Warning, &contradiction);
         }
         let session = request.open().await?;
         // The catalog must not override jurisdictions that an operator has set.
