@@ -1,7 +1,8 @@
 //! The quorum probe finds the groups of a stopped node that can commit without it.
 //!
 //! It asks each known voter for its configurations, and then the voters that those name, because the node may have missed changes. It has
-//! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running.
+//! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running. So does a
+//! voter that listens and does not respond, because it may only be paused.
 
 use super::JoinedGroup;
 use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
@@ -13,6 +14,7 @@ use concur_store::dir::Identity;
 use concur_tls::Dialer;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::{Instant, timeout};
 
 /// How often the probe follows newer configurations to further voters.
 const ROUNDS_MAX: usize = 4;
@@ -69,16 +71,17 @@ enum Response {
 
 async fn query_member(link_cluster_id: u64, Member { name, peer, .. }: &Member) -> Response {
     let dialer = Dialer::default();
-    let query = async {
-        if concur_tls::is_tls(peer) {
-            return dialer.dial(concur_tls::host_port(peer)).await.ok().map(|_| Response::Unverified);
-        }
-        // The reply has the groups that list the given member, so this asks the member about itself.
-        match query_peer(&dialer, peer, name, "", vec![peer.clone()]).await {
-            Ok(reply) if reply.cluster == link_cluster_id => Some(newest_groups(&[reply]).map_or(Response::Unverified, Response::Groups)),
-            Err(QueryError::Permanent(_)) => Some(Response::Unverified),
-            Ok(_) | Err(QueryError::Retryable(_)) => None,
-        }
-    };
-    tokio::time::timeout(RESPONSE_TIMEOUT, query).await.ok().flatten().unwrap_or(Response::Groups(Vec::new()))
+    if !matches!(timeout(RESPONSE_TIMEOUT, dialer.dial(concur_tls::host_port(peer))).await, Ok(Ok(_))) {
+        return Response::Groups(Vec::new());
+    }
+    if concur_tls::is_tls(peer) {
+        return Response::Unverified;
+    }
+    // The reply has the groups that list the given member, so this asks the member about itself.
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    match timeout(RESPONSE_TIMEOUT, query_peer(&dialer, peer, name, "", vec![peer.clone()])).await {
+        Ok(Ok(reply)) if reply.cluster == link_cluster_id => newest_groups(&[reply]).map_or(Response::Unverified, Response::Groups),
+        Ok(Ok(_) | Err(QueryError::Retryable(_))) if Instant::now() < deadline => Response::Groups(Vec::new()),
+        _ => Response::Unverified,
+    }
 }
