@@ -14,7 +14,7 @@ use concur_store::dir::Identity;
 use concur_tls::Dialer;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// How often the probe follows newer configurations to further voters.
 const ROUNDS_MAX: usize = 4;
@@ -78,10 +78,9 @@ async fn query_member(link_cluster_id: u64, Member { name, peer, .. }: &Member) 
         return Response::Unverified;
     }
     // The reply has the groups that list the given member, so this asks the member about itself.
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     match timeout(RESPONSE_TIMEOUT, query_peer(&dialer, peer, name, "", vec![peer.clone()])).await {
         Ok(Ok(reply)) if reply.cluster == link_cluster_id => newest_groups(&[reply]).map_or(Response::Unverified, Response::Groups),
-        Ok(Ok(_) | Err(QueryError::Retryable(_))) if Instant::now() < deadline => Response::Groups(Vec::new()),
+        Ok(Ok(_) | Err(QueryError::Retryable(_))) => Response::Groups(Vec::new()),
         _ => Response::Unverified,
     }
 }
