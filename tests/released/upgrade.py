@@ -9,6 +9,8 @@ If the old binary has a directory, a created store and a tree must keep their da
 The first member is downgraded once before the feature level is raised. Needs etcdctl.
 With `grpc`, all members run from a file that sets `network.protocol = "grpc"`, and the new binary must use only gRPC.
 """
+import base64
+import itertools
 import json
 import os
 import shutil
@@ -37,13 +39,13 @@ expect, wait_for = checks.expect, testkit.wait_for
 programs, sampling_lock = {}, threading.Lock()
 
 
-def start(name, program):
+def start(name, program, *flags):
     with sampling_lock:
         programs[name] = program
     if uses_grpc_file:
-        members[name].spawn([program, "serve", "--config", write_grpc_file(), "--name", name, "--data-dir", members[name].data_dir])
+        members[name].spawn([program, "serve", "--config", write_grpc_file(), "--name", name, "--data-dir", members[name].data_dir, *flags])
     else:
-        members[name].start([program, "serve", "--strategy", strategy], list(members.values()))
+        members[name].start([program, "serve", "--strategy", strategy, *flags], list(members.values()))
 
 
 def write_grpc_file():
@@ -195,6 +197,23 @@ def check_namespaces(program, prefix):
     checks.expect_eq(f"the {prefix} namespaces keep their data", [prefix] * 2, values)
 
 
+def describe_namespace(name):
+    return json.loads(run_client(new, "namespace", "describe", name, "-o", "json"))
+
+
+def order_move_to_old_node():
+    """A namespace on upgraded nodes raises its level early. If it then moved to an old node, that node would lose its links."""
+    run_client(new, "namespace", "create", "ahead", "--members", "n1")
+    wait_for("the namespace to raise its level", lambda: 'namespace="ahead" epoch=1' in Path(members["n1"].log).read_text())
+    run_client(new, "namespace", "set", "ahead", "--members", "n1,n2,n3", "--wait", "false")
+
+
+def watched_events(lines):
+    """The revision and the key of each event."""
+    events = [event["kv"] for line in list(lines) if line.startswith("{") for event in json.loads(line)["Events"] or []]
+    return [(event["mod_revision"], base64.b64decode(event["key"]).decode()) for event in events]
+
+
 def grant_lease(seconds):
     return ctl("lease", "grant", str(seconds)).split()[1]
 
@@ -211,10 +230,10 @@ try:
     initial_ids, counters = ids(), CounterSampler()
     renewed_lease, abandoned_lease = grant_lease(5), grant_lease(5)
     ctl("put", "lock", "kept", f"--lease={renewed_lease}")
-    keep_alive, watcher = BackgroundClient("lease", "keep-alive", renewed_lease), BackgroundClient("watch", "w/", "--prefix", "--rev=1")
+    keep_alive, watcher = BackgroundClient("lease", "keep-alive", renewed_lease), BackgroundClient("watch", "w/", "--prefix", "--rev=1", "-w", "json")
     load = Load(4)
     # The old binary rejects new watches during a leadership transfer.
-    wait_for("the watch to start", lambda: "PUT" in watcher.lines)
+    wait_for("the watch to start", lambda: watched_events(watcher.lines))
 
     # Upgrade and downgrade n1, which is possible until the feature level is raised.
     for program in (new, old):
@@ -231,7 +250,11 @@ try:
         load.wait_for_progress(f"writes while {name} is down")
         start(name, new)
         members[name].wait_until_serving()
+        if name == "n1" and DIRECTORY_LEVEL <= old_level < new_level:
+            order_move_to_old_node()
     wait_for("the feature level to be raised", lambda: feature_levels() == [new_level] * 3)
+    if DIRECTORY_LEVEL <= old_level < new_level:
+        wait_for("the move to end after the upgrade", lambda: len(describe_namespace("ahead")["voters"]) == 3)
     load.wait_for_progress("writes after the level was raised")
     wait_for("the abandoned lease to expire", lambda: abandoned_lease not in (ctl("lease", "list") or abandoned_lease))
     expect("the renewed lease is alive", "kept" in (ctl("get", "lock") or "") and keep_alive.process.poll() is None, " ".join(keep_alive.lines[-2:]))
@@ -243,11 +266,13 @@ try:
     for prefix, keys in expected.items():
         stored = (ctl("get", prefix, "--prefix", "--keys-only") or "").split()
         expect("all acknowledged writes survive", stored == keys, f"{len(stored)} of {len(keys)}")
-        # A write whose response was lost is retried, so the watcher may see a key twice.
-        wait_for("the watcher to receive the last write", lambda keys=keys: keys[-1] in watcher.lines)
-        received = [line for line in watcher.lines if line.startswith(prefix)]
-        is_complete_and_ordered = received == sorted(received) and sorted(set(received)) == keys
+        # A write whose response was lost is retried, and its first attempt may commit later, so the watcher may see a key twice.
+        wait_for("the watcher to receive the last write", lambda keys=keys: keys[-1] in dict(watched_events(watcher.lines)).values())
+        received = [key for _, key in watched_events(watcher.lines) if key.startswith(prefix)]
+        is_complete_and_ordered = list(dict.fromkeys(received)) == keys
         expect("the watcher received every write in order", is_complete_and_ordered, f"{len(set(received))} of {len(keys)}")
+    gaps = [(a, b) for (a, _), (b, _) in itertools.pairwise(watched_events(watcher.lines)) if b != a + 1]
+    expect("the watcher received each revision once", not gaps, str(gaps[:3]))
     expect("the watch is still open", watcher.process.poll() is None, " ".join(watcher.lines[-2:]))
     wait_for("equal hashes", lambda: len(hashes()) == 1)
     expect("all members have the same hash", len(hashes()) == 1)
@@ -261,12 +286,12 @@ try:
     expect("no counter decreased", not counters.decreases, "; ".join(counters.decreases[:3]))
     checks.expect_eq("the cluster and member ids are unchanged", initial_ids, ids())
 
-    # n2 loses its directory, and restarts with its original flags.
+    # n2 loses its directory, and restarts with its original flags. In a cluster with a directory, it must join instead.
     members["n2"].stop(signal.SIGKILL)
     shutil.rmtree(members["n2"].data_dir)
-    start("n2", new)
+    start("n2", new, *(["--initial-cluster-state", "existing"] if old_level >= DIRECTORY_LEVEL else []))
     rebuild = [new, "member", "replace", "n2", "--endpoints", members["n1"].client, "--timeout", "60s"]
-    wait_for("n2 to be rebuilt", lambda: subprocess.run(rebuild, capture_output=True).returncode == 0)
+    wait_for("n2 to be rebuilt", lambda: subprocess.run([*rebuild, "--wait-time", "60s"], capture_output=True).returncode == 0)
     members["n2"].wait_until_serving()
     wait_for("equal hashes after the rebuild", lambda: len(hashes()) == 1)
     checks.expect_eq("the rebuilt member keeps its id", initial_ids, ids())

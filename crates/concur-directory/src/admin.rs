@@ -150,6 +150,8 @@ pub struct Environment {
     pub availability: Availability,
     /// The cluster id that clients see.
     pub cluster_id: u64,
+    /// The feature level of new namespaces. Every node must support it, also during an upgrade.
+    pub feature_level: u32,
     /// The namespace that holds the cluster's `root` user, and cannot be removed.
     pub primary_group: GroupId,
     /// The commands that a new namespace executes before any client's.
@@ -479,6 +481,7 @@ impl Directory {
         };
         let mut configuration = Configuration::initial(strategy.traits.name, (0..).zip(voters).map(member).collect());
         configuration.cluster_id = environment.cluster_id;
+        configuration.level = environment.feature_level;
         configuration.allowed_regions = self.allowed_regions(&spec.regions).map(Vec::from_iter);
         configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
         Ok(configuration)

@@ -42,6 +42,7 @@ impl Model {
             find_strategy: concur_decision::find,
             availability: self.availability.clone(),
             cluster_id: 7,
+            feature_level: concur_peers::FEATURE_LEVEL,
             primary_group: GroupId(0),
             initial_commands: Vec::new(),
         };

@@ -190,6 +190,7 @@ impl DirectoryHandle {
             find_strategy: config.find_strategy,
             availability: self.availability(directory, snapshot),
             cluster_id: identifying_group.map_or(0, |group| group.configuration.cluster_id),
+            feature_level: identifying_group.map_or(0, |group| group.configuration.level).max(concur_peers::DIRECTORY_LEVEL),
             primary_group: self.primary_group(),
             initial_commands,
         }

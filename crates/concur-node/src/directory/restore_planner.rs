@@ -63,6 +63,7 @@ impl RestorePlanner {
                 find_strategy,
                 availability: Default::default(),
                 cluster_id: 0,
+                feature_level: concur_peers::FEATURE_LEVEL,
                 primary_group,
                 initial_commands: Vec::new(),
             },

@@ -12,9 +12,10 @@ use crate::handle::{GroupRequest, TokenRequest};
 use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
-use concur_peers::{ChangeError, Outcome};
+use concur_peers::{Change, ChangeError, Outcome};
 use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
+use std::collections::BTreeMap;
 use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -53,6 +54,8 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     is_flush_requested: bool,
     /// All client streams must close.
     is_closing: bool,
+    /// The node id and the highest supported feature level of each peer, by name.
+    peer_levels: BTreeMap<String, (u64, u32)>,
 }
 
 impl<M: StateMachine> Group for ReplicaGroup<M> {
@@ -265,6 +268,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             used_resources_at: None,
             is_flush_requested: false,
             is_closing: false,
+            peer_levels: BTreeMap::new(),
         }
     }
 
@@ -319,6 +323,18 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 let _ = reply.send(Ok(Reply { body, stamp }));
             }
             GroupRequest::Change { change, epoch, deadline, reply } => {
+                // A node below the level of one of its groups loses the links of all its groups.
+                let level = local.replica.settings().configuration.level;
+                if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = &change
+                    && self
+                        .peer_levels
+                        .get(&newcomer.name)
+                        .is_some_and(|(node, supported)| *supported < level && nodes.node_ids.contains(node))
+                {
+                    let error = ChangeError::UnderWay { what: format!("the upgrade of {} to feature level {level}", newcomer.name) };
+                    let _ = reply.send(Ok(Reply { body: Outcome::Refused(error).to_bytes(), stamp: local.replica.current_stamp() }));
+                    return;
+                }
                 let timeout = local.time_left(deadline);
                 let request = match epoch {
                     Some(epoch) => Request::ChangeInEpoch { epoch, change, timeout },
@@ -366,6 +382,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
+        self.peer_levels.insert(peer_info.name.clone(), (node, peer_info.feature_level));
         self.local.enqueue_event(Event::PeerIdentity(peer_info.name.clone(), peer_info.identity.clone()));
         self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, peer_info.feature_level));
         let own_cluster_id = self.local.replica.settings().configuration.cluster_id;

@@ -30,6 +30,7 @@ impl World {
             find_strategy: self.parameters.find_strategy,
             availability: Availability { unreachable: self.nodes[node].view().unreachable, ..Availability::default() },
             cluster_id: 0,
+            feature_level: concur_peers::FEATURE_LEVEL,
             primary_group: PRIMARY_ID,
             initial_commands: vec![WriteId::INITIAL.payload()],
         };
