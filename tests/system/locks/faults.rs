@@ -111,6 +111,7 @@ async fn commands_and_waiting_calls_outlast_expiring_tokens() {
     let key = crate::repository_path("crates/concur-kv-service/tests/keys/ec.pem");
     let jwt = format!("jwt,sign-method=HS256,priv-key={},ttl=3s", key.display());
     let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4", "--auth-token", &jwt]).start_all();
+    cluster.put(0, "ready", "").await;
     for arguments in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
         cli(&cluster, arguments).assert_success();
     }

@@ -49,6 +49,7 @@ async fn library_and_service_report_each_removal_in_each_mode() {
 #[tokio::test]
 async fn loss_is_reported_under_per_key_order() {
     let cluster = crate::cluster("locks", 1).with_config("[system]\norder = \"per-key\"\n").with_args(&crate::SHORT_TIMEOUTS).start_all();
+    cluster.put(0, "ready", "").await;
     let store = Store::open(Options { timeout: TIMEOUT, ..Options::new(cluster.client_addresses()) }).unwrap();
     let run = |removal| assert_loss_is_reported(&cluster, &store, LockMode::Exclusive, removal);
     tokio::join!(run(Removal::Lease), run(Removal::Name));
