@@ -373,13 +373,7 @@ impl NodeConfig {
             batch_bytes_max: self.batch_bytes_max,
             batches_in_flight_max: self.batches_in_flight_max,
             pending_commands_max: self.pending_commands_max,
-            snapshot_chunk_bytes: SNAPSHOT_CHUNK_BYTES,
-            write_batch_bytes_min: WRITE_BATCH_BYTES_MIN,
-            ack_before_apply: true,
-            queue_delay_target: Some(QUEUE_DELAY_TARGET),
-            bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
             share: group.settings.share.unwrap_or(1),
-            detects_slow_members: true,
             ..Settings::new(Arc::new(config), group.strategy, boot)
         }
     }
@@ -416,12 +410,3 @@ pub(crate) struct Membership {
 const WINDOW_MAX: usize = 1024;
 /// Fits a request of 32 MiB, and keeps two batches within the largest frame.
 const MESSAGE_BYTES_MAX: usize = 48 << 20;
-/// The size of a snapshot chunk. A busy member sends about one per log sync.
-const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
-/// The queueing delay that an overloaded replica aims for.
-const QUEUE_DELAY_TARGET: Duration = Duration::from_millis(100);
-/// Smaller batches of changes wait for the next tick, so that collecting them does not delay acknowledgements or replies.
-const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
-/// A busy leader waits for another member's next batch, so that it shares a log sync with the leader's own (a *bundle*), only if that
-/// member's last two batches had at least this many commands. With fewer, another batch is unlikely to follow soon.
-const BUNDLE_COMMANDS_MIN: usize = 16;

@@ -118,7 +118,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The default settings, for a group that uses only `strategy`.
+    /// The settings that a node uses, for a group with static membership that uses only `strategy`.
     pub fn new(config: Arc<Config>, strategy: Strategy, boot_count: BootCount) -> Self {
         let configuration = Configuration::of_voters(config.epoch, strategy.traits.name, config.voters());
         Self {
@@ -139,22 +139,25 @@ impl Settings {
             boot_count,
             batches_in_flight_max: BATCHES_IN_FLIGHT_MAX,
             batch_spacing: Duration::from_millis(5),
-            bundle_commands_min: None,
+            // After fewer commands, another batch is unlikely to follow soon.
+            bundle_commands_min: Some(16),
             batch_commands_max: 4096,
             batch_bytes_max: 1 << 20,
             pending_commands_max: PENDING_COMMANDS_MAX,
             pending_bytes_max: 64 << 20,
-            queue_delay_target: None,
+            queue_delay_target: Some(Duration::from_millis(100)),
             share: 1,
-            detects_slow_members: false,
+            detects_slow_members: true,
             pending_reads_max: 16_384,
             inbox_messages_max: 16_384,
             session_ttl: Duration::from_secs(600),
             sessions_max: 100_000,
-            snapshot_chunk_bytes: 256 << 10,
+            // A busy member sends about one chunk per log sync.
+            snapshot_chunk_bytes: 1 << 20,
             transfer_retained_bytes_max: 256 << 20,
-            write_batch_bytes_min: 0,
-            ack_before_apply: false,
+            // Collecting the changes of every step would delay acknowledgements and replies.
+            write_batch_bytes_min: 48 << 10,
+            ack_before_apply: true,
             caught_up_lag_max: 1024,
             absence_timeout: None,
             feature_level_max: FEATURE_LEVEL,

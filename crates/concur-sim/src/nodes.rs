@@ -30,9 +30,6 @@ use std::time::Duration;
 
 /// The bytes of a checkpoint that are written at once, small enough that most checkpoints take several writes.
 pub(crate) const CHECKPOINT_STEP_BYTES: usize = 4096;
-/// The settings of a real node, which an overload run uses.
-const NODE_QUEUE_DELAY_TARGET: Duration = Duration::from_millis(100);
-const NODE_BUNDLE_COMMANDS_MIN: usize = 16;
 
 impl World<'_> {
     /// Starts a node's process.
@@ -259,6 +256,7 @@ impl World<'_> {
         settings.incarnation = node.disk_boot.incarnation;
         settings.has_joined_existing = node.groups[group].joined_existing;
         settings.strategy_lookup = schedule.strategies;
+        // The tuning varies with the seed, so that a short run reaches every limit and timeout.
         settings.fanout = tuning.volume;
         settings.batches_in_flight_max = tuning.batches_in_flight_max;
         settings.batch_spacing = tuning.batch_spacing;
@@ -270,12 +268,9 @@ impl World<'_> {
         settings.session_ttl = tuning.session_ttl;
         settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
         settings.leader_hold_down = tuning.lead_calm;
-        settings.ack_before_apply = schedule.acks_before_apply();
-        settings.bundle_commands_min = schedule.bundle_commands_min();
-        settings.queue_delay_target = schedule.queue_delay_target();
+        schedule.vary_settings(&mut settings, overload.is_some());
         if let Some(overload) = overload {
-            (settings.queue_delay_target, settings.bundle_commands_min) = (Some(NODE_QUEUE_DELAY_TARGET), Some(NODE_BUNDLE_COMMANDS_MIN));
-            (settings.batch_bytes_max, settings.detects_slow_members) = (overload.schedule.batch_bytes_max, true);
+            settings.batch_bytes_max = overload.schedule.batch_bytes_max;
         }
         settings.feature_level_max = node.feature_level;
         settings.is_recording_decisions = true;

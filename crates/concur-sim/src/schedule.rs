@@ -264,20 +264,22 @@ impl Schedule {
         (rng.chance(250_000) && !self.reports_full_state()).then(|| rng.below(4) as usize * 100)
     }
 
-    /// [`concur_replica::Settings::ack_before_apply`]. This has its own RNG.
-    pub(crate) fn acks_before_apply(&self) -> bool {
-        Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
-    }
-
-    /// [`concur_replica::Settings::bundle_commands_min`]. This has its own RNG.
-    pub(crate) fn bundle_commands_min(&self) -> Option<usize> {
+    /// Applies the run's deviations from a node's settings, other than its [`Tuning`]. Each has its own RNG.
+    pub(crate) fn vary_settings(&self, settings: &mut concur_replica::Settings, is_overload_run: bool) {
+        // Every step writes its changes, so that a crash can fall between any two.
+        settings.write_batch_bytes_min = 0;
+        // Offline replay applies before it acknowledges.
+        settings.ack_before_apply = Rng::new(self.seed ^ 0xac4f_1257).chance(500_000);
+        if is_overload_run {
+            return;
+        }
+        // Only overload runs measure disks and links.
+        settings.detects_slow_members = false;
+        // A few clients never reach a node's thresholds.
         let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
-        rng.chance(500_000).then(|| 1 + rng.below(3) as usize)
-    }
-
-    /// [`concur_replica::Settings::queue_delay_target`]. This has its own RNG.
-    pub(crate) fn queue_delay_target(&self) -> Option<Duration> {
-        (self.has_faults() && Rng::new(self.seed ^ 0x0e21_0ad5).chance(500_000)).then(|| self.tuning.heartbeat / 10)
+        settings.bundle_commands_min = rng.chance(500_000).then(|| 1 + rng.below(3) as usize);
+        settings.queue_delay_target =
+            (self.has_faults() && Rng::new(self.seed ^ 0x0e21_0ad5).chance(500_000)).then(|| self.tuning.heartbeat / 10);
     }
 
     /// Whether the replies to commands wait for all members, as with the execution `everywhere`. This has its own RNG.

@@ -399,6 +399,12 @@ impl Survivor<'_> {
                 concur_kv::Ordering::Total => Ordering::Total,
                 concur_kv::Ordering::PerKey => Ordering::Partial,
             },
+            // A replay has no peers, clients or ticks: each step applies its decisions and emits its changes.
+            write_batch_bytes_min: 0,
+            ack_before_apply: false,
+            bundle_commands_min: None,
+            queue_delay_target: None,
+            detects_slow_members: false,
             ..Settings::new(Arc::new(config), strategy, BootCount(random_run_id()))
         }
     }

@@ -15,6 +15,8 @@ use std::time::Duration;
 pub(super) const GROUP: GroupId = GroupId(0);
 /// The log growth that triggers a checkpoint.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
+/// How often a node collects the changes that no step has emitted.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most requests that one step handles.
 const STEP_REQUESTS_MAX: usize = 256;
 
@@ -52,6 +54,7 @@ pub(super) struct Process {
     /// The ticket of the last record that was appended.
     pub(super) last_appended: Ticket,
     pub(super) wake_at: Option<Time>,
+    flushed_at: Time,
     checkpoint_position: u64,
     views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
     snapshot_chunks: SnapshotCollector,
@@ -134,6 +137,7 @@ impl Node {
             disk_state: ResourceState::Idle,
             last_appended: Ticket(0),
             wake_at: None,
+            flushed_at: now,
             views: BTreeMap::new(),
             snapshot_chunks: SnapshotCollector::default(),
         });
@@ -148,8 +152,12 @@ impl Node {
     }
 
     /// Writes a step's changes to the engine, which takes no time. Returns the stored frontier, and whether the replica is waiting for it.
-    pub(super) fn store_changes(&mut self, out: &mut Output) -> Option<(Frontier, bool)> {
-        let collector = &mut self.process.as_mut().expect("only a running replica writes to the engine").snapshot_chunks;
+    pub(super) fn store_changes(&mut self, now: Time, out: &mut Output) -> Option<(Frontier, bool)> {
+        let process = self.process.as_mut().expect("only a running replica writes to the engine");
+        if out.write_batch.is_none() && (now.since(process.flushed_at) >= FLUSH_INTERVAL || !out.view_requests.is_empty()) {
+            (out.write_batch, process.flushed_at) = (process.replica.take_unflushed(), now);
+        }
+        let collector = &mut process.snapshot_chunks;
         out.snapshot_chunks.drain(..).for_each(|chunk| collector.add(chunk));
         let (install, batch) = (out.installed_snapshot.take().map(|install| collector.into_write_batch(install)), out.write_batch.take());
         let is_urgent = install.is_some() || batch.as_ref().is_some_and(|batch| batch.is_urgent);
@@ -227,9 +235,7 @@ pub(super) fn initial_configuration(load: &Load) -> Configuration {
     initial_config.quorums_by_region = load.quorums_by_region;
     for (replica, member) in initial_config.members.iter_mut().enumerate() {
         member.weight = load.weights.get(replica).copied().unwrap_or(1);
-        if load.quorums_by_region {
-            member.region = load.replicas[replica].to_string();
-        }
+        member.region = load.replicas[replica].to_string();
     }
     initial_config.first = load.leader.filter(|_| load.strategy.traits.has_leader).map(|leader| ReplicaId(leader as u8));
     initial_config
@@ -250,6 +256,7 @@ pub(super) fn replica_settings(load: &Load, initial_config: &Arc<Configuration>,
     };
     let mut settings = Settings::new(Arc::new(config), load.strategy, BootCount(boot_count));
     settings.configuration = initial_config.clone();
+    // The scenario chooses the first leader, and its election is not measured.
     settings.is_bootstrap = boot_count == 1;
     settings.order = match load.ordering {
         concur_kv::Ordering::Total => Ordering::Total,

@@ -179,7 +179,7 @@ impl Simulation<'_> {
     /// Performs a step's engine writes and snapshot reads, which take no time.
     fn perform_engine_io(&mut self, index: usize, out: &mut Output) {
         let node = &mut self.nodes[index];
-        if let Some((frontier, is_urgent)) = node.store_changes(out) {
+        if let Some((frontier, is_urgent)) = node.store_changes(self.now, out) {
             let process = node.process.as_mut().expect("the process is running");
             process.replica.offer(ReplicaEvent::StateStored(frontier));
             // A write that is not urgent can wait for the next step.

@@ -14,9 +14,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(750);
 /// Small enough that most snapshots have several chunks.
 const SNAPSHOT_CHUNK_BYTES: usize = 1024;
-/// The settings of a real node.
-const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
-const BUNDLE_COMMANDS_MIN: usize = 16;
 
 impl World {
     /// Starts a replica from the node's record of the group, and from what its disk has.
@@ -103,9 +100,6 @@ impl World {
             strategy_lookup: self.parameters.find_strategy,
             absence_timeout: Some(self.parameters.demotion_timeout),
             snapshot_chunk_bytes: SNAPSHOT_CHUNK_BYTES,
-            write_batch_bytes_min: WRITE_BATCH_BYTES_MIN,
-            bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
-            ack_before_apply: true,
             is_recording_decisions: true,
             ..Settings::new(Arc::new(config), strategy, boot)
         }

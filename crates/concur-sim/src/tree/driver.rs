@@ -15,9 +15,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Small enough that most snapshots have several chunks.
 const SNAPSHOT_CHUNK_BYTES: usize = 512;
-/// The settings of a real node.
-const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
-const BUNDLE_COMMANDS_MIN: usize = 16;
 /// The time from an input to the step that handles it.
 const STEP_DELAY: Duration = Duration::from_micros(100);
 const NEVER: Time = Time(u64::MAX);
@@ -94,9 +91,6 @@ impl World {
             strategy_lookup: self.parameters.find_strategy,
             pending_commands_max: self.parameters.pending_commands_max,
             snapshot_chunk_bytes: SNAPSHOT_CHUNK_BYTES,
-            write_batch_bytes_min: WRITE_BATCH_BYTES_MIN,
-            bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
-            ack_before_apply: true,
             ..Settings::new(Arc::new(config), strategy, boot)
         }
     }
