@@ -409,20 +409,8 @@ pub struct CompareArgs {
 
 /// Parses a duration with a unit. A bare number is rejected as ambiguous.
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digit_count = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digit_count);
-    let seconds_per_unit = match unit {
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err("expected a number with a unit, such as 500ms, 10s, 2m or 1h".into()),
-    };
-    let number: f64 = number.parse().map_err(|_| format!("`{number}` is not a number"))?;
-    Duration::try_from_secs_f64(number * seconds_per_unit)
-        .ok()
-        .filter(|duration| *duration <= DURATION_MAX)
-        .ok_or_else(|| "the maximum duration is 24h".into())
+    let duration = concur_core::parse_duration(text).ok_or("expected a number with a unit, such as 500ms, 10s, 2m or 1h")?;
+    Some(duration).filter(|duration| *duration <= DURATION_MAX).ok_or_else(|| "the maximum duration is 24h".into())
 }
 
 fn parse_positive_duration(text: &str) -> Result<Duration, String> {
@@ -463,7 +451,7 @@ mod tests {
     fn durations_require_a_unit() {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("1m30s"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("0s"), Ok(Duration::ZERO));
         assert!(parse_duration("1.2.3s").is_err());
     }

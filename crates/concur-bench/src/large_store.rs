@@ -9,6 +9,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use concur_core::internal::format_thousands;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
 use concur_proto::etcdserverpb::watch_request::RequestUnion;
@@ -22,7 +23,6 @@ use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
 use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::load::{self, LoadPlan, StopCondition};
 use crate::load_client::ClientProtocol;
-use crate::number_format::format_thousands;
 use crate::paced_puts::CALL_TIMEOUT;
 use crate::scale::dir_size_bytes;
 use crate::workload::{Workload, WorkloadSpec};

@@ -24,7 +24,6 @@ mod large_store;
 mod load;
 mod load_client;
 mod measurement;
-mod number_format;
 mod paced_puts;
 mod pauses;
 mod precise_timer;

@@ -12,11 +12,12 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
+use concur_core::internal::format_thousands;
+
 use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, EventTiming, SystemUnderTest};
 use crate::comparison::{baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::disk_probe::{DiskProbe, wait_for_stall_free_disk};
 use crate::measurement::Latency;
-use crate::number_format::format_thousands;
 use crate::paced_puts::{PaceConfig, PacedPuts, StepStats};
 use crate::workload::{Workload, WorkloadSpec};
 use crate::{BenchError, MachineInfo, PausesArgs, SystemInfo, bulk_load, load};

@@ -1,9 +1,10 @@
 //! Report formatting: plain text for a load run, Markdown tables for the suites.
 
+use concur_core::internal::{format_thousands, pluralise};
+
 use crate::comparison::{CaseResult, Comparison, MachineInfo, OPEN_LOOP_LOAD_FACTOR, Pairing, Pairings, Placement, SystemInfo};
 use crate::large_store::{self, LargeStoreReport};
 use crate::measurement::{Latency, LoadReport};
-use crate::number_format::format_thousands;
 use crate::pauses::{PauseEvent, PausesReport};
 use crate::ratios::PairedMetric;
 use crate::regions::{READ_LEVELS, RegionsReport};
@@ -60,10 +61,6 @@ pub(crate) fn format_load(report: &LoadReport) -> String {
         _ = writeln!(text, "generator   {cpu:.1} µs CPU per operation");
     }
     text
-}
-
-fn pluralise(number: usize, noun: &str) -> String {
-    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
 fn format_errors(report: &LoadReport) -> String {
@@ -336,8 +333,7 @@ mod tests {
     use crate::ratios::pair_metric;
 
     #[test]
-    fn numbers_use_separators_and_suitable_units() {
-        assert_eq!([0, 999, 1_000, 1_234_567].map(format_thousands), ["0", "999", "1,000", "1,234,567"]);
+    fn latencies_use_suitable_units() {
         assert_eq!(
             [0.4, 283.2, 1_530.0, 43_000.0, 250_000.0, 2_500_000.0].map(format_micros),
             ["0 µs", "283 µs", "1.53 ms", "43.00 ms", "250 ms", "2.50 s"]

@@ -16,6 +16,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use concur_core::internal::format_thousands;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
@@ -29,7 +30,6 @@ use crate::disk_probe::DiskProbe;
 use crate::load::{self, LoadPlan, StopCondition};
 use crate::load_client::ClientProtocol;
 use crate::measurement::{Latency, new_histogram};
-use crate::number_format::format_thousands;
 use crate::paced_puts::{CALL_TIMEOUT, PaceConfig, PacedPuts, StepStats, open_channels, record_latency};
 use crate::resource_usage;
 use crate::workload::Workload;

@@ -109,9 +109,9 @@ impl AdviseArgs {
         if self.apply && submitted.is_empty() && result.is_ok() {
             print_message(MessageKind::Note, "nothing was changed: there is no advice to apply");
         }
-        let (mut settling, mut applied) = (apply::Settling::new(Instant::now()), Vec::new());
+        let (mut waiter, mut applied) = (apply::ChangeWaiter::new(Instant::now()), Vec::new());
         for (namespace, alternative) in submitted {
-            match settling.await_setup(measurer, &namespace.namespace, &alternative.setup).await {
+            match waiter.await_setup(measurer, &namespace.namespace, &alternative.setup).await {
                 Ok(()) => applied.push((namespace, alternative)),
                 Err(failure) if result.is_ok() => result = Err(failure),
                 Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),

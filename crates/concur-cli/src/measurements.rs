@@ -8,100 +8,43 @@ use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
 use concur_core::Wire;
-use concur_measure::{NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode};
+pub(crate) use concur_measure::{ClusterMeasurements, NamespaceRules, describe_alarm};
+use concur_measure::{SURVEY_FORMAT, Survey};
 use concur_proto::concur::v1::MeasureRequest;
 use concur_proto::concur::v1::measurements_client::MeasurementsClient;
-use serde::Serialize;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::Code;
 
-/// The measurements of all reachable nodes, and the rules of the namespaces.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ClusterMeasurements {
-    /// The nodes that responded, sorted by name.
-    pub(crate) nodes: Vec<NodeMeasurements>,
-    /// The other nodes, sorted by name.
-    pub(crate) unreachable: Vec<UnreachableNode>,
-    pub(crate) has_directory: bool,
-    /// The nodes that may take further namespaces.
-    pub(crate) active_nodes: Vec<String>,
-    /// The nodes that are being drained or removed.
-    pub(crate) draining_nodes: Vec<String>,
-    /// The rules of each namespace. A namespace has none if the directory could not be listed.
-    pub(crate) rules: BTreeMap<String, NamespaceRules>,
-}
-
-/// What an operator has specified about a namespace.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct NamespaceRules {
-    /// Whether the planner chooses its members.
-    pub(crate) is_planned: bool,
-    /// Whether it must survive the loss of any region.
-    pub(crate) survives_region: bool,
-    /// The regions in which its members may be; `None` allows any.
-    pub(crate) allowed_regions: Option<Vec<String>>,
-    /// Its own preferred leaders, as regions or nodes.
-    pub(crate) lead: Vec<String>,
-    /// Whether its members are changing.
-    pub(crate) is_moving: bool,
-}
-
-impl ClusterMeasurements {
-    /// The views of each namespace's reachable members, each with its node.
-    pub(crate) fn namespaces(&self) -> BTreeMap<&str, Vec<(&NodeMeasurements, &NamespaceMeasurements)>> {
-        let mut namespaces = BTreeMap::<&str, Vec<_>>::new();
-        for node in &self.nodes {
-            for namespace in node.namespaces.iter().filter(|namespace| namespace.role != "removed") {
-                namespaces.entry(&namespace.name).or_default().push((node, namespace));
-            }
-        }
-        namespaces
+fn join_rules(survey: Survey, view: Option<&ClusterView>) -> ClusterMeasurements {
+    let mut measurements = ClusterMeasurements { nodes: survey.nodes, unreachable: survey.unreachable, ..Default::default() };
+    if let Some(view) = view {
+        let active_nodes = view.nodes.iter().filter(|node| node.state == NodeState::Active && node.has_joined);
+        let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
+        measurements.has_directory = view.has_directory;
+        measurements.active_nodes = active_nodes.map(|node| node.name.clone()).collect();
+        measurements.draining_nodes =
+            view.nodes.iter().filter(|node| node.state != NodeState::Active).map(|node| node.name.clone()).collect();
+        measurements.rules = namespaces.map(|namespace| (namespace.name.clone(), rules_of(view, namespace))).collect();
     }
-
-    fn new(survey: Survey, view: Option<&ClusterView>) -> Self {
-        let mut measurements = Self { nodes: survey.nodes, unreachable: survey.unreachable, ..Self::default() };
-        if let Some(view) = view {
-            let active_nodes = view.nodes.iter().filter(|node| node.state == NodeState::Active && node.has_joined);
-            let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
-            measurements.has_directory = view.has_directory;
-            measurements.active_nodes = active_nodes.map(|node| node.name.clone()).collect();
-            measurements.draining_nodes =
-                view.nodes.iter().filter(|node| node.state != NodeState::Active).map(|node| node.name.clone()).collect();
-            measurements.rules = namespaces.map(|namespace| (namespace.name.clone(), NamespaceRules::of(view, namespace))).collect();
-        }
-        measurements
-    }
+    measurements
 }
 
-/// What the first alarm among a namespace's members means, and the command that ends it.
-pub(crate) fn describe_alarm(views: &[(&NodeMeasurements, &NamespaceMeasurements)]) -> Option<(String, &'static str)> {
-    Some(match views.iter().find_map(|(_, view)| view.alarms.first())?.as_str() {
-        "NOSPACE" => {
-            ("has exceeded its quota and rejects writes; free space or raise the quota, and disarm NOSPACE".into(), "alarm disarm")
+fn rules_of(view: &ClusterView, namespace: &NamespaceView) -> NamespaceRules {
+    let allowed_regions = match &namespace.spec.regions {
+        RegionRule::Anywhere => None,
+        RegionRule::Regions(regions) => Some(regions.clone()),
+        RegionRule::Jurisdiction(jurisdiction) => {
+            let regions = view.regions.iter().filter(|region| region.jurisdictions.contains(&jurisdiction.to_lowercase()));
+            Some(regions.map(|region| region.name.clone()).collect())
         }
-        alarm => (format!("has the alarm {alarm}"), "alarm list"),
-    })
-}
-
-impl NamespaceRules {
-    fn of(view: &ClusterView, namespace: &NamespaceView) -> Self {
-        let allowed_regions = match &namespace.spec.regions {
-            RegionRule::Anywhere => None,
-            RegionRule::Regions(regions) => Some(regions.clone()),
-            RegionRule::Jurisdiction(jurisdiction) => {
-                let regions = view.regions.iter().filter(|region| region.jurisdictions.contains(&jurisdiction.to_lowercase()));
-                Some(regions.map(|region| region.name.clone()).collect())
-            }
-            _ => Some(Vec::new()),
-        };
-        Self {
-            is_planned: namespace.spec.placement != Placement::Pinned,
-            survives_region: matches!(namespace.spec.placement, Placement::Planned { survive: Survival::Region, .. }),
-            allowed_regions,
-            lead: namespace.spec.settings.lead.clone().unwrap_or_default(),
-            is_moving: namespace.state != NamespaceState::Ready || !namespace.target.is_empty(),
-        }
+        _ => Some(Vec::new()),
+    };
+    NamespaceRules {
+        is_planned: namespace.spec.placement != Placement::Pinned,
+        survives_region: matches!(namespace.spec.placement, Placement::Planned { survive: Survival::Region, .. }),
+        allowed_regions,
+        lead: namespace.spec.settings.lead.clone().unwrap_or_default(),
+        is_moving: namespace.state != NamespaceState::Ready || !namespace.target.is_empty(),
     }
 }
 
@@ -151,7 +94,7 @@ impl Measurer {
     async fn gather_in(&mut self, session: (Connection, DirectorySession), request: &MeasureRequest) -> CliResult<ClusterMeasurements> {
         // A failed survey does not wait for the listing, which retries until its timeout.
         let (survey, view) = tokio::try_join!(fetch_survey(&session.0, request.clone()), async { Ok(session.1.list().await) })?;
-        let measurements = ClusterMeasurements::new(survey, view.as_ref().ok());
+        let measurements = join_rules(survey, view.as_ref().ok());
         self.session = view.is_ok().then_some(session);
         Ok(measurements)
     }

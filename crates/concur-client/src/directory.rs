@@ -9,10 +9,13 @@ use concur_proto::concur::v1 as pb;
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, Backup, ClusterView, CopyState, DirectoryError, DirectoryRequest, ErasureReceipt,
-    ErasureView, History, HolderCause, NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule, RegionView, Stay,
-    Survival,
+    ErasureView, History, HolderCause, HoldingPeriod, NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate,
+    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule,
+    RegionView, Survival,
 };
+
+#[doc(hidden)]
+pub type Stay = HoldingPeriod;
 
 /// A client of the cluster's directory. If the primary namespace has auth enabled, the user must be its `root`.
 ///

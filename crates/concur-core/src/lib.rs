@@ -17,7 +17,10 @@ mod encoded_entries;
 mod footprint;
 mod frontier;
 mod ids;
+#[doc(hidden)]
+pub mod internal;
 mod link_delays;
+mod member_state;
 mod model_disk;
 mod protocol;
 mod quorum;
@@ -43,6 +46,7 @@ pub use footprint::*;
 pub use frontier::*;
 pub use ids::*;
 pub use link_delays::LinkDelays;
+pub use member_state::MemberState;
 pub use model_disk::*;
 pub use protocol::*;
 pub use quorum::*;

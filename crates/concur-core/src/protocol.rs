@@ -537,7 +537,7 @@ pub struct Traits {
 /// One replica's view of its protocol's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Inspection {
-    /// The replica's role: "leader", "follower", "candidate" or "replica".
+    /// The replica's role: "leader", "follower", "candidate", "coordinator" or "replica".
     pub role: &'static str,
     /// The highest ballot, term or round that the replica has seen.
     pub ballot: u64,
@@ -551,6 +551,18 @@ pub struct Inspection {
     pub retained_bytes: u64,
     /// Further human-readable details, as names and values.
     pub details: Vec<(&'static str, String)>,
+}
+
+impl Inspection {
+    /// Whether the replica acts as the leader.
+    pub fn is_leader(&self) -> bool {
+        self.role == "leader"
+    }
+
+    /// Whether the replica coordinates the rounds of a protocol without a leader.
+    pub fn is_coordinator(&self) -> bool {
+        self.role == "coordinator"
+    }
 }
 
 /// The records or the snapshot are inconsistent: this replica must not vote with them.

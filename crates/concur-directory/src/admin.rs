@@ -77,8 +77,8 @@ pub enum AdminRequest {
         /// Whether to free the name although some holders cannot be reached.
         force: bool,
     },
-    /// Founds the directory, if the cluster has none.
-    Found,
+    /// Bootstraps the directory, if the cluster has none.
+    Bootstrap,
     /// Reads a page of the audit log, from the entry with this index.
     ReadAudit(u64),
     /// Scrubs erased keys from the files of every node that may have them.
@@ -167,7 +167,7 @@ impl Directory {
     /// A [`DirectoryError`] that names the cause and the remedy.
     pub fn prepare(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         match request {
-            AdminRequest::List | AdminRequest::Found | AdminRequest::ReadAudit(_) => Ok(None),
+            AdminRequest::List | AdminRequest::Bootstrap | AdminRequest::ReadAudit(_) => Ok(None),
             AdminRequest::AddRegion { name, jurisdictions } => self.prepare_region(name, &jurisdictions),
             AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer).map(Some),
             AdminRequest::DrainNode(name) => {
@@ -600,7 +600,7 @@ wire_enum!(AdminRequest {
     6 => CreateNamespace { id, name, strategy, is_per_key, spec, members, kind },
     7 => UpdateNamespace { name, update },
     8 => RemoveNamespace { name, force },
-    9 => Found,
+    9 => Bootstrap,
     10 => ReadAudit(index),
     11 => Erase { id, name, epoch, key_count, revision },
 });

@@ -192,10 +192,10 @@ fn record_hosting<'a>(
         // no other order would follow.
         Some(HostingAction::Join(_)) if !is_registered => return None,
         // A removed namespace of the same name is erased first.
-        Some(HostingAction::Found(_) | HostingAction::Join(_)) if node.groups.values().any(|group| group.name == namespace.name) => {
+        Some(HostingAction::Bootstrap(_) | HostingAction::Join(_)) if node.groups.values().any(|group| group.name == namespace.name) => {
             return None;
         }
-        Some(HostingAction::Found(configuration) | HostingAction::Join(configuration)) => {
+        Some(HostingAction::Bootstrap(configuration) | HostingAction::Join(configuration)) => {
             let (name, has_joined) = (namespace.name.clone(), matches!(action, Some(HostingAction::Join(_))));
             let record = HostedRecord { name, is_per_key: namespace.is_per_key, configuration: (*configuration).clone(), has_joined };
             hosting.groups.entry(id).or_insert(record);
@@ -216,7 +216,7 @@ fn record_hosting<'a>(
 fn hosting_operations(id: GroupId, node: &LocalNode, action: &HostingAction<'_>) -> Vec<Operation> {
     let confirmation = |epoch| Operation::execute(Command::ConfirmErase { id, node: node.identity.name.clone(), epoch });
     match *action {
-        HostingAction::Found(_) | HostingAction::Join(_) => vec![Operation::Start(id)],
+        HostingAction::Bootstrap(_) | HostingAction::Join(_) => vec![Operation::Start(id)],
         HostingAction::Erase(epoch) => vec![Operation::Stop(id), Operation::Erase(id), confirmation(epoch)],
         HostingAction::ConfirmOnly(epoch) => vec![confirmation(epoch)],
         HostingAction::ReportOrphan(epoch) => {

@@ -12,7 +12,7 @@ mod recorder;
 
 #[cfg(feature = "audit-file")]
 pub use file::{AuditChain, AuditFileError};
-pub use history::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, RegionChange, Stay};
+pub use history::{Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionChange};
 pub use log::{AuditLog, AuditPage};
 
 use crate::RegionRule;

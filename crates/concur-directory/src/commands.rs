@@ -128,9 +128,9 @@ impl Directory {
     ///
     /// As for [`execute`](Self::execute).
     pub fn execute_as(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
-        let facts = self.facts(command.scope());
+        let before = self.audited_state(command.scope());
         self.change(command, author)?;
-        self.record_changes(facts, author);
+        self.record_changes(before, author);
         self.complete_erasures(author);
         self.version += 1;
         Ok(())
@@ -189,7 +189,7 @@ impl Directory {
             id.put(&mut bytes);
             namespace.spec.put(&mut bytes);
         }
-        crate::machine::hash_bytes(&bytes)
+        concur_core::internal::fnv1a(bytes)
     }
 
     /// Whether the directory has never listed a group, and its name is free.

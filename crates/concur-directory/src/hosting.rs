@@ -52,7 +52,7 @@ pub struct LocalCopy<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostingAction<'a> {
     /// Start as a voter of the first configuration.
-    Found(&'a Configuration),
+    Bootstrap(&'a Configuration),
     /// Start without state, and vote only once a configuration names this disk.
     Join(&'a Configuration),
     /// Record a tombstone, stop the replica, erase its data, and confirm the order of this epoch.
@@ -87,7 +87,7 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
         && holder == Holder::Founder
         && copy.tombstone.is_none()
     {
-        return Some(HostingAction::Found(first));
+        return Some(HostingAction::Bootstrap(first));
     }
     let configuration = &namespace.configuration;
     // A voter without data has lost its votes, and must be demoted first.

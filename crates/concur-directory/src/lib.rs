@@ -20,7 +20,7 @@
 //! - [`plan_step`] decides where namespaces should be.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
-//! - [`Erasure`] and [`Remnant`] tell a node when to scrub its files.
+//! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
 //! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
 //!
@@ -49,8 +49,8 @@ pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
 pub use audit::{AuditChain, AuditFileError};
 pub use audit::{
-    AuditEntry, AuditEvent, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause, NamespaceHistory, Origin,
-    RegionChange, Stay,
+    AuditEntry, AuditEvent, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause, HoldingPeriod,
+    NamespaceHistory, Origin, RegionChange,
 };
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
@@ -62,7 +62,7 @@ pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
-pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, Remnant};
+pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, UnscrubbedCopy};
 pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.

@@ -2,6 +2,7 @@
 
 use crate::{AuditLog, Author, Command, Directory, DirectoryError};
 use bytes::Bytes;
+use concur_core::internal::fnv1a;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
@@ -48,7 +49,7 @@ impl StateMachine for Directory {
     }
 
     fn digest(&self) -> u64 {
-        self.image().fold(0, |digest: u64, (_, value)| digest.rotate_left(1) ^ hash_bytes(&value))
+        self.image().fold(0, |digest: u64, (_, value)| digest.rotate_left(1) ^ fnv1a(&value[..]))
     }
 
     fn changes(&mut self) -> Vec<Change> {
@@ -85,9 +86,4 @@ impl Directory {
 /// The key of a block of the audit log. The blocks sort in order, and before the state.
 fn block_key(number: usize) -> Bytes {
     format!("audit/{number:016x}").into()
-}
-
-/// FNV-1a.
-pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -125,9 +125,14 @@ impl DirectoryRequest {
         Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })
     }
 
-    /// Founds the directory, if the cluster has none. This starts the audit log.
+    /// Bootstraps the directory, if the cluster has none. This starts the audit log.
+    pub fn bootstrap() -> Self {
+        Self::new(AdminRequest::Bootstrap)
+    }
+
+    #[doc(hidden)]
     pub fn found() -> Self {
-        Self::new(AdminRequest::Found)
+        Self::bootstrap()
     }
 
     /// Orders every node that may have a namespace's erased keys to scrub its files. `id` is random, and names the erasure in

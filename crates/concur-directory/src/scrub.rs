@@ -1,14 +1,14 @@
 //! The rules by which nodes *scrub*: rewrite their files, so that deleted data is no longer in them.
 //!
-//! A scrub copies a node's whole state, so it runs only when it is due. A deleted copy is a *remnant* until its node has scrubbed. That is
+//! A scrub copies a node's whole state, so it runs only when it is due. A deleted copy is *unscrubbed* until its node has scrubbed. That is
 //! due if the namespace has a rule or was removed, or if the node is leaving. An [`Erasure`] of keys makes every holder and every node with
-//! a remnant scrub. One scrub serves all orders that a node has, and an order stays until it is confirmed, so a crash only repeats it.
+//! such a copy scrub. One scrub serves all orders that a node has, and an order stays until it is confirmed, so a crash only repeats it.
 //!
 //! Each order carries the directory's version at which it was given, and a confirmation the version at which its scrub began. An order
 //! that is renewed during a scrub therefore stays.
 
 use crate::audit::{AuditEvent, Author, HolderCause};
-use crate::{Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, Remnant};
+use crate::{Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, UnscrubbedCopy};
 use concur_core::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(crate) const ERASURES_MAX: usize = 1024;
 impl Directory {
     /// Whether a node has an order to scrub, now or once its replicas have caught up.
     pub fn awaits_scrub(&self, name: &str) -> bool {
-        self.nodes.get(name).is_some_and(|node| self.has_due_remnant(node))
+        self.nodes.get(name).is_some_and(|node| self.has_copy_to_scrub(node))
             || self.erasures.values().any(|erasure| erasure.awaited.contains_key(name))
     }
 
@@ -33,7 +33,7 @@ impl Directory {
         };
         let ready = self.erasures.iter().filter(|(_, erasure)| erasure.awaited.contains_key(name) && is_ready(erasure));
         let erasures: Vec<u64> = ready.map(|(&id, _)| id).collect();
-        (!erasures.is_empty() || self.has_due_remnant(node)).then(|| {
+        (!erasures.is_empty() || self.has_copy_to_scrub(node)).then(|| {
             vec![Operation::Scrub, Operation::execute(Command::ConfirmScrub { node: name.clone(), version: self.version, erasures })]
         })
     }
@@ -44,16 +44,16 @@ impl Directory {
         self.erasures.values().any(|erasure| erasure.epoch == epoch && is_current(erasure))
     }
 
-    fn has_due_remnant(&self, node: &Node) -> bool {
+    fn has_copy_to_scrub(&self, node: &Node) -> bool {
         let is_unrestricted =
             |id| self.namespaces.get(id).is_some_and(|namespace| namespace.is_live() && namespace.spec.regions == RegionRule::Anywhere);
-        node.remnants.keys().any(|id| node.state == NodeState::Leaving || !is_unrestricted(id))
+        node.unscrubbed_copies.keys().any(|id| node.state == NodeState::Leaving || !is_unrestricted(id))
     }
 
     pub(crate) fn record_deletion(&mut self, id: GroupId, namespace: String, node_name: &str, author: &Author) {
         self.record(author, id, &namespace, AuditEvent::CopyDeleted { node: node_name.to_owned() });
         if let Some(node) = self.nodes.get_mut(node_name) {
-            node.remnants.insert(id, Remnant { namespace, version: self.version });
+            node.unscrubbed_copies.insert(id, UnscrubbedCopy { namespace, version: self.version });
         }
     }
 
@@ -69,7 +69,8 @@ impl Directory {
             return Ok(());
         }
         let namespace = self.namespaces.get(&group).ok_or(DirectoryError::Conflict)?;
-        let has_data = |(name, node): &(&String, &Node)| namespace.holders.contains_key(*name) || node.remnants.contains_key(&group);
+        let has_data =
+            |(name, node): &(&String, &Node)| namespace.holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&group);
         let (name, nodes): (_, Vec<String>) =
             (namespace.name.clone(), self.nodes.iter().filter(has_data).map(|(name, _)| name.clone()).collect());
         self.record(author, group, &name, event);
@@ -97,10 +98,10 @@ impl Directory {
     pub(crate) fn confirm_scrub(&mut self, name: &str, version: u64, erasures: &[u64], author: &Author) {
         let Some(node) = self.nodes.get_mut(name) else { return };
         node.scrub_error = None;
-        let (scrubbed, remaining) = std::mem::take(&mut node.remnants).into_iter().partition(|(_, remnant)| remnant.version < version);
-        node.remnants = remaining;
-        for (id, remnant) in scrubbed {
-            self.record(author, id, &remnant.namespace, AuditEvent::CopyScrubbed { node: name.to_owned() });
+        let (scrubbed, remaining) = std::mem::take(&mut node.unscrubbed_copies).into_iter().partition(|(_, copy)| copy.version < version);
+        node.unscrubbed_copies = remaining;
+        for (id, copy) in scrubbed {
+            self.record(author, id, &copy.namespace, AuditEvent::CopyScrubbed { node: name.to_owned() });
         }
         for &id in erasures {
             let is_covered = |erasure: &&mut Erasure| erasure.awaited.get(name).is_some_and(|ordered_at| *ordered_at < version);
@@ -129,7 +130,7 @@ impl Directory {
         let Some(node) = self.nodes.get_mut(name) else { return };
         node.scrub_error = None;
         let mut copies: BTreeMap<_, _> =
-            std::mem::take(&mut node.remnants).into_iter().map(|(id, remnant)| (id, remnant.namespace)).collect();
+            std::mem::take(&mut node.unscrubbed_copies).into_iter().map(|(id, copy)| (id, copy.namespace)).collect();
         let held = self.namespaces.iter().filter(|(_, namespace)| namespace.holders.contains_key(name));
         copies.extend(held.map(|(&id, namespace)| (id, namespace.name.clone())));
         for erasure in self.erasures.values_mut() {

@@ -53,7 +53,7 @@ pub struct Node {
     /// Whether an operator added it as a node. Otherwise it came as a member of a namespace, and leaves with its last one.
     pub is_explicit: bool,
     /// The copies that it has deleted since its last scrub.
-    pub remnants: BTreeMap<GroupId, Remnant>,
+    pub unscrubbed_copies: BTreeMap<GroupId, UnscrubbedCopy>,
     /// Why its scrub fails, until one succeeds.
     pub scrub_error: Option<String>,
 }
@@ -130,7 +130,7 @@ pub enum Holder {
 /// A copy that a node has deleted, and that its files may still contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Remnant {
+pub struct UnscrubbedCopy {
     /// The name of the namespace.
     pub namespace: String,
     /// The directory's version at the deletion.
@@ -275,7 +275,7 @@ impl Wire for Directory {
 }
 
 wire_struct!(Region { jurisdictions });
-wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit, remnants, scrub_error });
+wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit, unscrubbed_copies, scrub_error });
 wire_enum!(NodeState { 0 => Active, 1 => Draining, 2 => Leaving });
 wire_struct!(Namespace {
     name,
@@ -292,5 +292,5 @@ wire_struct!(Namespace {
 });
 wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });
-wire_struct!(Remnant { namespace, version });
+wire_struct!(UnscrubbedCopy { namespace, version });
 wire_struct!(Erasure { group, namespace, epoch, awaited });

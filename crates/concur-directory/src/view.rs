@@ -176,7 +176,7 @@ impl AdminReply {
                 let members = configuration.members.iter().filter(|member| namespace.is_live() && member.role.votes() == votes);
                 sorted(members.map(|member| &member.name))
             };
-            let has_data = |(name, node): &(&String, &Node)| holders.contains_key(*name) || node.remnants.contains_key(&id);
+            let has_data = |(name, node): &(&String, &Node)| holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&id);
             let outside = directory.nodes.iter().filter(has_data).map(|(name, _)| name);
             let outside = sorted(outside.filter(|name| !directory.allows_node(&namespace.spec.regions, name)));
             let has_former_holder_outside = outside.iter().any(|name| configuration.member_by_name(name).is_none());
@@ -222,7 +222,7 @@ impl AdminReply {
             is_reachable: !availability.unreachable.contains(name),
             is_directory_voter: directory_members.member_by_name(name).is_some_and(|member| member.role.votes()),
             namespaces: sorted(directory.namespaces_on(name).map(|namespace| &namespace.name)),
-            unscrubbed: node.remnants.keys().copied().collect(),
+            unscrubbed: node.unscrubbed_copies.keys().copied().collect(),
             scrub_error: node.scrub_error.clone(),
         });
         let erasures = directory.erasures.iter().map(|(&id, erasure)| ErasureView {

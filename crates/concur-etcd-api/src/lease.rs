@@ -1,13 +1,13 @@
 //! The Lease service.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use concur_kv::{Answer, Command, KvError, LeaseId, Query, Reply};
+use concur_node::random::random_id;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_server::Lease;
 use tokio_stream::Stream;
@@ -69,7 +69,7 @@ impl Etcd {
         let ttl_s = request.ttl.max(self.limits.lease_ttl_min_s);
         let mut attempt_count = 0;
         loop {
-            let id = LeaseId(if request.id == 0 { random_id() } else { request.id });
+            let id = LeaseId(if request.id == 0 { random_id().cast_signed() } else { request.id });
             attempt_count += 1;
             match self.execute(Command::LeaseGrant { id, ttl_s }, context).await {
                 Ok(Reply::LeaseGranted { revision, id, ttl_s }) => {
@@ -249,16 +249,6 @@ impl KeepAliveStream {
 
 fn is_error(status: &Status, error: KvError) -> bool {
     status.message() == error.text()
-}
-
-/// A random positive id.
-fn random_id() -> i64 {
-    loop {
-        let id = (RandomState::new().build_hasher().finish() >> 1) as i64;
-        if id != 0 {
-            return id;
-        }
-    }
 }
 
 pub(crate) fn now_ms() -> u64 {

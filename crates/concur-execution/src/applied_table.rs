@@ -450,7 +450,7 @@ impl AppliedTable {
                 value.put(&mut bytes);
             }
         }
-        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+        concur_core::internal::fnv1a(bytes)
     }
 }
 

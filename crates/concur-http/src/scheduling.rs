@@ -7,14 +7,14 @@
 //!
 //! The functions here refer to the connection of the current task. On any other task, they behave as for an idle, anonymous connection.
 
+mod counters;
 mod fair_queue;
-mod intake;
 mod read_throttle;
 mod scheduler;
 mod utilization;
 
+pub(crate) use counters::SliceRequests;
 pub(crate) use fair_queue::Class;
-pub(crate) use intake::SliceRequests;
 pub(crate) use read_throttle::RETRY_INTERVAL;
 pub(crate) use scheduler::{ClientConnection, Scheduler};
 

@@ -197,7 +197,8 @@ impl GroupTasks<Kv> for StoreTasks {
         let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
         status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name).collect();
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
-        status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(machine.auth().is_enabled()));
+        status.is_auth_enabled = machine.auth().is_enabled();
+        status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));
         status.warnings.extend(self.options.serving_state.port_error());
         // Applied changes may not have reached the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);

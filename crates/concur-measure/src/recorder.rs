@@ -98,9 +98,9 @@ impl Recorder {
     ) -> bool {
         let traffic = self.history.current(now);
         traffic.row(region).writes.record(latency);
-        traffic.signs.value_bytes += write.value_bytes as u64;
-        traffic.signs.large_values += u64::from(write.value_bytes >= LARGE_VALUE_BYTES);
-        traffic.signs.deletions += u64::from(write.is_deletion);
+        traffic.counters.value_bytes += write.value_bytes as u64;
+        traffic.counters.large_values += u64::from(write.value_bytes >= LARGE_VALUE_BYTES);
+        traffic.counters.deletions += u64::from(write.is_deletion);
         match &mut self.sampled_write {
             Some((key, local_writes)) => {
                 *local_writes += u64::from(**key == *write.key);
@@ -135,10 +135,10 @@ impl Recorder {
         let Some(WriteSample { writes, local_writes, latencies }) = sample else { return };
         // A local write is counted at its reply, slightly after it is applied, so a small excess proves nothing.
         let is_conflicting = writes.saturating_sub(local_writes).saturating_mul(4) > local_writes;
-        let signs = &mut self.history.current(now).signs;
-        signs.sampled_writes += 1;
-        signs.conflicting_writes += u64::from(is_conflicting);
-        signs.contended_writes += u64::from(is_conflicting || writes as f64 > 2.0 * latencies + 1.0);
+        let counters = &mut self.history.current(now).counters;
+        counters.sampled_writes += 1;
+        counters.conflicting_writes += u64::from(is_conflicting);
+        counters.contended_writes += u64::from(is_conflicting || writes as f64 > 2.0 * latencies + 1.0);
     }
 
     /// Counts a read. `fingerprint` identifies its result, and is called only for the sampled key.
@@ -152,11 +152,11 @@ impl Recorder {
         if read.level == Freshness::Strong {
             row.strong_read_total_us = row.strong_read_total_us.saturating_add(to_us(latency));
         }
-        traffic.signs.head_reads += u64::from(read.is_head_read);
+        traffic.counters.head_reads += u64::from(read.is_head_read);
         match &self.sampled_read {
             Some((key, first_fingerprint)) if **key == *read.key => {
-                traffic.signs.sampled_reads += 1;
-                traffic.signs.repeated_reads += u64::from(fingerprint() == *first_fingerprint);
+                traffic.counters.sampled_reads += 1;
+                traffic.counters.repeated_reads += u64::from(fingerprint() == *first_fingerprint);
                 self.sampled_read = None;
             }
             None if now >= self.last_read_sample_at + SAMPLE_INTERVAL && can_sample(read.key) => {
@@ -170,7 +170,7 @@ impl Recorder {
     fn expire_read_sample(&mut self, now: Duration) {
         if self.sampled_read.is_some() && now >= self.last_read_sample_at + SAMPLE_TIMEOUT {
             self.sampled_read = None;
-            self.history.current(now).signs.sampled_reads += 1;
+            self.history.current(now).counters.sampled_reads += 1;
         }
     }
 
@@ -203,7 +203,7 @@ fn can_sample(key: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Signs;
+    use crate::WorkloadCounters;
 
     const LATENCY: Duration = Duration::from_millis(10);
 
@@ -211,8 +211,8 @@ mod tests {
         Duration::from_micros(ms * 1_000 + 1)
     }
 
-    fn signs_of(recorder: &Recorder) -> Signs {
-        recorder.total(Window::ending_at(at(100_000), crate::WINDOW_MAX)).signs
+    fn counters_of(recorder: &Recorder) -> WorkloadCounters {
+        recorder.total(Window::ending_at(at(100_000), crate::WINDOW_MAX)).counters
     }
 
     #[test]
@@ -225,9 +225,9 @@ mod tests {
                 assert!(!recorder.record_write(at(100), b"", write(key), LATENCY, |_| true));
             }
             recorder.finish_write_sample(at(100), Some(WriteSample { writes, local_writes: recorder.local_writes(), latencies: 1.1 }));
-            let signs = signs_of(&recorder);
+            let counters = counters_of(&recorder);
             assert_eq!(
-                (signs.sampled_writes, (signs.conflicting_writes, signs.contended_writes)),
+                (counters.sampled_writes, (counters.conflicting_writes, counters.contended_writes)),
                 (1, expected),
                 "{local_writes}, {writes}"
             );
@@ -241,8 +241,8 @@ mod tests {
             recorder.record_read(at(100), b"", read("a"), LATENCY, || 7);
             recorder.record_read(at(100 + after_ms), b"", read(key), LATENCY, || fingerprint);
             recorder.compact(at(60_000));
-            assert_eq!(signs_of(&recorder).repeated_reads, expected, "{key} after {after_ms} ms");
-            assert!(signs_of(&recorder).sampled_reads > 0 && recorder.sampled_read.is_none());
+            assert_eq!(counters_of(&recorder).repeated_reads, expected, "{key} after {after_ms} ms");
+            assert!(counters_of(&recorder).sampled_reads > 0 && recorder.sampled_read.is_none());
         }
     }
 

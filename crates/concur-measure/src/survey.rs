@@ -2,7 +2,7 @@
 
 use crate::latencies::Latencies;
 use crate::traffic::Traffic;
-use concur_core::wire_struct;
+use concur_core::{MemberState, wire_struct};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -74,8 +74,9 @@ pub struct RoundTrip {
 pub struct NamespaceMeasurements {
     /// The namespace.
     pub name: String,
-    /// This member's role: `voter`, `observer`, `joining`, `sealed` (changing epochs) or `removed`.
-    pub role: String,
+    /// This member's role.
+    #[serde(serialize_with = "serialize_role")]
+    pub role: MemberState,
     /// The leader, or the acting leader of a leaderless strategy; empty if none is known.
     pub leader: String,
     /// The epoch.
@@ -111,12 +112,17 @@ pub struct MemberView {
     pub name: String,
     /// Its replica id, by which changes name it.
     pub id: u8,
-    /// Its role: `voter`, `observer` or `joining`.
-    pub role: String,
+    /// Its role in the configuration: a voter, an observer, or joining.
+    #[serde(serialize_with = "serialize_role")]
+    pub role: MemberState,
     /// The weight of its vote.
     pub weight: u64,
     /// Whether it is connected.
     pub is_connected: bool,
+}
+
+fn serialize_role<S: serde::Serializer>(role: &MemberState, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(role)
 }
 
 wire_struct!(Survey { nodes, unreachable });

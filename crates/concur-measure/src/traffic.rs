@@ -27,7 +27,8 @@ pub struct Traffic {
     /// The requests that timed out, or found no leader.
     pub failed: u64,
     /// What the requests show about the use of the store.
-    pub signs: Signs,
+    #[serde(rename = "signs")]
+    pub counters: WorkloadCounters,
 }
 
 /// The successful requests of one region's clients. Latencies are measured at the member, so they exclude the client's round trip to it.
@@ -48,7 +49,7 @@ pub struct RegionTraffic {
 
 /// Counts that reveal conflicts, and uses that do not suit a consensus store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Signs {
+pub struct WorkloadCounters {
     /// The total size of the written values.
     pub value_bytes: u64,
     /// The writes of at least [`LARGE_VALUE_BYTES`](crate::LARGE_VALUE_BYTES).
@@ -133,7 +134,7 @@ macro_rules! add_fields {
 impl Merge for Traffic {
     fn merge(&mut self, other: &Self) {
         other.regions.iter().for_each(|row| self.row(row.region.as_bytes()).merge(row));
-        self.signs.merge(&other.signs);
+        self.counters.merge(&other.counters);
         add_fields!(self, other: refused, failed);
     }
 }
@@ -147,16 +148,16 @@ impl Merge for RegionTraffic {
     }
 }
 
-impl Merge for Signs {
+impl Merge for WorkloadCounters {
     fn merge(&mut self, other: &Self) {
         add_fields!(self, other: value_bytes, large_values, deletions, head_reads);
         add_fields!(self, other: sampled_writes, conflicting_writes, contended_writes, sampled_reads, repeated_reads);
     }
 }
 
-wire_struct!(Traffic { regions, refused, failed, signs });
+wire_struct!(Traffic { regions, refused, failed, counters });
 wire_struct!(RegionTraffic { region, writes, reads, reads_by_level, strong_read_total_us });
-wire_struct!(Signs {
+wire_struct!(WorkloadCounters {
     value_bytes,
     large_values,
     deletions,

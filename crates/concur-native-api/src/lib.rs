@@ -412,7 +412,7 @@ fn group_to_proto(group: GroupStatus, unrestricted_namespaces: &BTreeSet<String>
         feature_level: group.configuration.level,
         removed: group.configuration.removed_members.iter().map(|(name, _)| name.clone()).collect(),
         configuration: configuration.to_bytes(),
-        role: group.seat.into(),
+        role: group.state.to_string(),
         change: group.change.unwrap_or_default(),
         lead_waits: group.lead_waits.unwrap_or_default(),
         passage_us: group.passage.map_or(0, |duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),

@@ -57,5 +57,5 @@ pub fn restored_cluster_id(fingerprint: u64) -> u64 {
 /// FNV-1a over the strings, each followed by a terminator. Never returns 0.
 pub(crate) fn hash_strings<'t>(texts: impl Iterator<Item = &'t str>) -> u64 {
     let bytes = texts.flat_map(|text| text.bytes().chain([0xff]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)).max(1)
+    concur_core::internal::fnv1a(bytes).max(1)
 }

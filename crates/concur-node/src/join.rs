@@ -2,7 +2,7 @@
 //!
 //! The node stores the response in its data directory before acting on it, and records that this incarnation began by joining. Such a disk
 //! never votes unless a configuration names it. After a restart the node requests only the namespaces that it has been added to since
-//! (`added_namespaces.rs`), and founds those that are new in its configuration (`new_namespaces.rs`).
+//! (`added_namespaces.rs`), and bootstraps those that are new in its configuration (`new_namespaces.rs`).
 
 pub mod added_namespaces;
 #[cfg(feature = "serve")]

@@ -7,7 +7,7 @@ use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
 use crate::kind::{GroupContext, Kinds, UnstartedGroup};
 use crate::metadata_files;
-use crate::random::random_run_id;
+use crate::random::random_id;
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, IDENTITY_LEVEL, KIND_LEVEL};
@@ -152,7 +152,7 @@ impl LaunchGroup for GroupLauncher {
         };
         let mut recovered_group = self.recover_group(membership.ok_or(GroupError::NotAMember(name))?, records)?;
         self.assign_cluster_id(&mut recovered_group);
-        Ok(self.prepare_launch(recovered_group, &hosted, BootCount(random_run_id()))?)
+        Ok(self.prepare_launch(recovered_group, &hosted, BootCount(random_id()))?)
     }
 }
 

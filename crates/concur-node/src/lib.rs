@@ -36,6 +36,8 @@ pub mod metrics;
 #[cfg(feature = "serve")]
 pub mod monitor;
 mod node;
+#[cfg(feature = "serve")]
+mod peer_queries;
 mod peers;
 #[cfg(feature = "serve")]
 mod protection_query;

@@ -65,7 +65,7 @@ pub(super) fn apply_hosted(
     Ok(has_directory)
 }
 
-/// Queries the other members for the groups that this node has been added to since its last start. A node that has joined also founds
+/// Queries the other members for the groups that this node has been added to since its last start. A node that has joined also bootstraps
 /// the groups that are new in its configuration, and records them in `hosted`.
 #[cfg(feature = "serve")]
 pub(super) fn discover_added(

@@ -146,7 +146,7 @@ fn write_cluster_description(dir: &mut DataDir, text: &str) -> Result<(), NodeEr
 
 fn checksum(text: &[u8]) -> String {
     // FNV-1a is sufficient to distinguish a corrupt file from a different description.
-    let hash = text.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    let hash = concur_core::internal::fnv1a(text);
     format!("{hash:016x}")
 }
 

@@ -210,8 +210,9 @@ impl Node {
                 let (peers, acceptor) =
                     Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, protocol, monitor.peer_metrics());
                 let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
-                let service = crate::protection_query::ProtectionResponder { directory: self.directory.clone(), peers: acceptor };
-                let service = crate::surveyor::SurveyResponder { surveyor: surveyor.clone(), inner: service };
+                let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
+                let queries = move |path: &str| surveyor.handle_query(path).or_else(|| directory.handle_protection_query(path));
+                let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;

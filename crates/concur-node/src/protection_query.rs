@@ -6,23 +6,18 @@
 
 use crate::directory::DirectoryHandle;
 use crate::group_table::GroupEntry;
-use crate::handle::{GroupStatus, Level, MemberState};
-use crate::peers::GrpcChannel;
-use concur_core::{GroupId, Wire, wire_struct};
+use crate::handle::{Level, MemberState};
+use crate::peer_queries::respond;
+use concur_core::{GroupId, wire_struct};
 use concur_directory::{Command, Directory, Lifecycle};
 use concur_http::ResponseFuture;
 use futures_util::future::{join_all, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use http::Response;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tonic::body::Body;
-use tower_service::Service;
 
+const QUERY: &str = "Protection";
 const PROTECTION_HEADER: &str = "concur-protected";
 /// How long a member tries to catch up before it responds from its applied state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -64,7 +59,7 @@ impl DirectoryHandle {
     /// Asks the members of the primary namespace whether the cluster is protected. Returns `None` if none responds within `timeout`.
     pub async fn query_protection(&self, timeout: Duration) -> Option<bool> {
         let query_member = async |address: &str| {
-            let (_channel, response) = self.call_peer(address, &self.protection_path()).await.ok_or(())?;
+            let response = self.query_peer::<()>(address, &self.query_path(QUERY), 0).await.ok_or(())?;
             response.headers().get(PROTECTION_HEADER).map(|value| value != "false").ok_or(())
         };
         let query = async {
@@ -162,27 +157,25 @@ impl DirectoryHandle {
         addresses.filter(|address| !address.is_empty() && **address != self.0.node.local_identity.peer_address).cloned().collect()
     }
 
-    /// The response's body can be read only while the channel exists.
-    pub(crate) async fn call_peer(&self, address: &str, path: &str) -> Option<(GrpcChannel, Response<Body>)> {
-        let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.ok()?;
-        let request = Request::post(path).header("content-type", "application/grpc").body(Body::empty()).ok()?;
-        let response = channel.call(request).await.ok()?;
-        Some((channel, response))
-    }
-
     async fn fetch_reports(&self, address: &str, level: Level) -> Option<Vec<ProtectionReport>> {
-        let (_channel, response) = self.call_peer(address, &self.survey_path(level)).await?;
-        let body = Limited::new(response.into_body(), SURVEY_REPLY_BYTES_MAX).collect().await.ok()?;
-        Vec::from_bytes(&body.to_bytes()).ok()
+        self.query_peer(address, &self.survey_path(level), SURVEY_REPLY_BYTES_MAX).await.map(Response::into_body)
     }
 
-    /// The path names the cluster, so that a node of another cluster at a reused address does not respond.
-    fn protection_path(&self) -> String {
-        format!("/concur.peer.v1.Protection/{:016x}", self.0.node.local_identity.link_cluster_id)
+    /// Responds to `path`, if it is that of a protection query.
+    pub(crate) fn handle_protection_query(&self, path: &str) -> Option<ResponseFuture> {
+        let directory = self.clone();
+        if let Some(level) = [Level::Strong, Level::Eventual].into_iter().find(|level| path == self.survey_path(*level)) {
+            return Some(respond(async move { Some(Response::new(directory.local_reports(level).await)) }));
+        }
+        let reply = async move {
+            let is_protected = directory.local_protection().await?;
+            Response::builder().header(PROTECTION_HEADER, is_protected.to_string()).body(()).ok()
+        };
+        (path == self.query_path(QUERY)).then(|| respond(reply))
     }
 
     fn survey_path(&self, level: Level) -> String {
-        format!("{}/{}", self.protection_path(), if level == Level::Strong { "current" } else { "applied" })
+        format!("{}/{}", self.query_path(QUERY), if level == Level::Strong { "current" } else { "applied" })
     }
 
     /// Whether the cluster is protected, if this node is a member of the primary namespace.
@@ -213,40 +206,5 @@ async fn report(group: &GroupEntry, level: Level) -> Option<ProtectionReport> {
 async fn applied_protection(group: &GroupEntry) -> Option<bool> {
     let status = group.any_handle().status().await.ok()?;
     let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
-    is_member.then(|| status.gauges.get(GroupStatus::AUTH_ENABLED_GAUGE) == Some(&1))
-}
-
-/// The service of the peer listener: responds to the queries, and passes all other requests on.
-#[derive(Clone)]
-pub(crate) struct ProtectionResponder<S> {
-    pub(crate) directory: DirectoryHandle,
-    pub(crate) peers: S,
-}
-
-impl<S: Service<Request<Incoming>, Future = ResponseFuture>> Service<Request<Incoming>> for ProtectionResponder<S> {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ResponseFuture;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        let (path, directory) = (request.uri().path(), self.directory.clone());
-        if let Some(level) = [Level::Strong, Level::Eventual].into_iter().find(|level| path == directory.survey_path(*level)) {
-            return Box::pin(async move { Ok(Response::new(Body::new(Full::new(directory.local_reports(level).await.to_bytes())))) });
-        }
-        if path != directory.protection_path() {
-            return self.peers.call(request);
-        }
-        Box::pin(async move {
-            let mut response = Response::new(Body::empty());
-            match directory.local_protection().await.map(|is_protected| if is_protected { "true" } else { "false" }) {
-                Some(value) => drop(response.headers_mut().insert(PROTECTION_HEADER, HeaderValue::from_static(value))),
-                None => *response.status_mut() = StatusCode::MISDIRECTED_REQUEST,
-            }
-            Ok(response)
-        })
-    }
+    is_member.then_some(status.is_auth_enabled)
 }

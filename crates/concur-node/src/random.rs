@@ -10,7 +10,7 @@ pub fn random() -> u64 {
     hasher.finish()
 }
 
-/// Returns a random id for one run of a node. It is part of every batch id, so its top bit is cleared to shorten the encoding.
-pub fn random_run_id() -> u64 {
+/// Returns a random id of 63 bits, which is positive as an `i64` too.
+pub fn random_id() -> u64 {
     (random() >> 1).max(1)
 }

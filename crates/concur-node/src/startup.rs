@@ -10,7 +10,7 @@ use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
 use crate::launcher::GroupLauncher;
 use crate::peers::{LocalIdentity, PeerTransport};
-use crate::random::{random, random_run_id};
+use crate::random::{random, random_id};
 use crate::{engine, memberships, metadata_files, region};
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
@@ -152,7 +152,7 @@ fn build_local_identity(config: &NodeConfig, cluster_identity: &ClusterIdentity,
         token: config.cluster_token.clone(),
         name: name.clone(),
         node_id: member_id(*link_cluster_id, name),
-        disk: DiskReport { incarnation, boot_count, nonce: random_run_id(), log_end: Some(log_end) },
+        disk: DiskReport { incarnation, boot_count, nonce: random_id(), log_end: Some(log_end) },
         client_urls: (!own_member.client.is_empty()).then(|| concur_tls::url(&own_member.client)).into_iter().collect(),
         peer_address: own_member.peer.clone(),
         region: own_member.region.clone(),

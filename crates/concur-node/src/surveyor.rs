@@ -7,25 +7,22 @@ use crate::directory::DirectoryHandle;
 use crate::handle::GroupStatus;
 use crate::ids::{directory_id, group_id, member_id};
 use crate::monitor::Monitor;
+use crate::peer_queries::respond;
 use crate::recorders::{ResourceRecorder, ThreadTimes, measurement_time};
-use concur_core::{GroupId, Wire};
+use concur_core::{GroupId, MemberState};
 use concur_http::ResponseFuture;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode, WINDOW_MAX, Window};
+use concur_peers::Role;
 use futures_util::future::{join, join_all};
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use http::Response;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle as RuntimeHandle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use tonic::body::Body;
-use tower_service::Service;
 
+const QUERY: &str = "Measurements";
 /// How long a node waits for another node's measurements, and for the status of its own groups.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,24 +124,21 @@ impl Surveyor {
 
     async fn fetch(&self, address: &str, selection: Selection) -> Option<NodeMeasurements> {
         let namespace = selection.namespace.map_or("all".into(), |id| id.0.to_string());
-        let path = format!("{}{}/{namespace}", self.path_prefix(), selection.window.as_millis());
-        let (_channel, response) = self.directory.call_peer(address, &path).await?;
-        let body = Limited::new(response.into_body(), REPLY_BYTES_MAX).collect().await.ok()?.to_bytes();
-        <(u8, NodeMeasurements)>::from_bytes(&body).ok().filter(|(format, _)| *format == SURVEY_FORMAT).map(|(_, node)| node)
+        let path = format!("{}/{}/{namespace}", self.directory.query_path(QUERY), selection.window.as_millis());
+        let (format, node) = self.directory.query_peer::<(u8, NodeMeasurements)>(address, &path, REPLY_BYTES_MAX).await?.into_body();
+        (format == SURVEY_FORMAT).then_some(node)
     }
 
-    /// The path names the cluster, so that a node of another cluster at a reused address does not respond.
-    fn path_prefix(&self) -> String {
-        format!("{PATH_PREFIX}{:016x}/", self.directory.0.node.local_identity.link_cluster_id)
-    }
-
-    async fn respond(&self, path: &str) -> Option<Body> {
-        let (window_ms, namespace) = path.strip_prefix(&self.path_prefix())?.split_once('/')?;
+    /// Responds to `path`, if it is that of a query for this node's measurements.
+    pub(crate) fn handle_query(&self, path: &str) -> Option<ResponseFuture> {
+        let (window_ms, namespace) = path.strip_prefix(&self.directory.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
         let window = Duration::from_millis(window_ms.parse().ok()?).min(WINDOW_MAX);
-        let _permit = self.permits.acquire().await.ok()?;
-        let snapshot = self.directory.0.control.snapshot().await.ok()?;
-        let node = self.measure(&snapshot, Selection { window, namespace: namespace.parse().ok().map(GroupId) }).await?;
-        Some(Body::new(Full::new((SURVEY_FORMAT, node).to_bytes())))
+        let (surveyor, selection) = (self.clone(), Selection { window, namespace: namespace.parse().ok().map(GroupId) });
+        Some(respond(async move {
+            let _permit = surveyor.permits.acquire().await.ok()?;
+            let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
+            Some(Response::new((SURVEY_FORMAT, surveyor.measure(&snapshot, selection).await?)))
+        }))
     }
 
     /// This node's measurements; `None` if one of its threads does not respond.
@@ -185,8 +179,6 @@ impl Surveyor {
     }
 }
 
-const PATH_PREFIX: &str = "/concur.peer.v1.Measurements/";
-
 /// This node's region in the configurations of its groups. A node that joined has none in its own.
 fn own_region<'a>(snapshot: &'a NodeSnapshot, name: &str) -> Option<&'a str> {
     let groups = snapshot.groups.get(&directory_id()).into_iter().chain(snapshot.groups.values());
@@ -198,14 +190,18 @@ fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, select
     let members = status.members.iter().map(|status| MemberView {
         name: status.member.name.clone(),
         id: status.member.id.0,
-        role: status.member.role.name().into(),
+        role: match status.member.role {
+            Role::Voter => MemberState::Voter,
+            Role::Observer => MemberState::Observer,
+            Role::Promised { .. } => MemberState::Joining,
+        },
         weight: status.member.weight,
         is_connected: status.heard,
     });
     let leader = status.members.iter().find(|member| member.node == status.leader);
     NamespaceMeasurements {
         name: status.namespace.clone(),
-        role: status.seat.into(),
+        role: status.state,
         leader: leader.map(|leader| leader.member.name.clone()).unwrap_or_default(),
         epoch: status.epoch,
         strategy: status.strategy.into(),
@@ -219,36 +215,5 @@ fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, select
         window_ms: window.length().as_millis() as u64,
         traffic: group.entry.requests().lock().total(window),
         alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
-    }
-}
-
-/// The service of the peer listener: responds to surveys, and passes all other requests on.
-#[derive(Clone)]
-pub(crate) struct SurveyResponder<S> {
-    pub(crate) surveyor: Surveyor,
-    pub(crate) inner: S,
-}
-
-impl<S: Service<Request<Incoming>, Future = ResponseFuture>> Service<Request<Incoming>> for SurveyResponder<S> {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ResponseFuture;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        if !request.uri().path().starts_with(PATH_PREFIX) {
-            return self.inner.call(request);
-        }
-        let (surveyor, path) = (self.surveyor.clone(), request.uri().path().to_owned());
-        Box::pin(async move {
-            let body = surveyor.respond(&path).await;
-            let status = if body.is_some() { StatusCode::OK } else { StatusCode::MISDIRECTED_REQUEST };
-            let mut response = Response::new(body.unwrap_or_else(Body::empty));
-            *response.status_mut() = status;
-            Ok(response)
-        })
     }
 }

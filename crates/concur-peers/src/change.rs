@@ -87,7 +87,7 @@ pub enum Change {
         /// The voter.
         id: ReplicaId,
     },
-    /// Founds the cluster's directory, with up to five of this group's voters. It happens once.
+    /// Bootstraps the cluster's directory, with up to five of this group's voters. It happens once.
     FoundDirectory,
     /// Records the regions in which new members must be. Existing members outside them stay until they are replaced or removed.
     AllowRegions {

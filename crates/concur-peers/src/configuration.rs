@@ -249,7 +249,7 @@ impl Configuration {
             return 0;
         }
         let bytes = name.bytes().chain(self.epoch.0.to_le_bytes()).chain(self.cluster_id.to_le_bytes());
-        bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)).max(1)
+        concur_core::internal::fnv1a(bytes).max(1)
     }
 
     /// The first configuration of the directory, if this group has founded it.

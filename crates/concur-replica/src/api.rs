@@ -12,6 +12,8 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use concur_core::MemberState;
+
 /// The default for [`Settings::pending_commands_max`].
 pub const PENDING_COMMANDS_MAX: usize = 16_384;
 
@@ -674,45 +676,6 @@ pub struct LoadStatus {
     pub rejected_by_deadline: u64,
     /// The total number of commands rejected because the queue was full.
     pub rejected_by_capacity: u64,
-}
-
-/// A replica's state as a member of its group.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum MemberState {
-    /// It has no state yet, awaits its promotion, or has a disk that may not vote.
-    #[default]
-    Joining,
-    /// It votes.
-    Voter,
-    /// It follows another member and does not vote.
-    Observer,
-    /// It has left one epoch and has not started the next.
-    ChangingEpoch,
-    /// It is not in the configuration.
-    Removed,
-    /// Its release does not support the group's feature level.
-    Outdated,
-}
-
-impl MemberState {
-    /// The state's name in status output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Joining => "joining",
-            Self::Voter => "voter",
-            Self::Observer => "observer",
-            Self::ChangingEpoch => "sealed",
-            Self::Removed => "removed",
-            Self::Outdated => "outdated",
-        }
-    }
-}
-
-impl std::fmt::Display for MemberState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 /// This replica's knowledge of another member.

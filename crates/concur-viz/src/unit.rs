@@ -66,7 +66,7 @@ impl Unit {
             magnitude if magnitude < 9.95 => 1,
             _ => 0,
         };
-        let number = format_thousands(scaled, decimals.min(9));
+        let number = format_decimal(scaled, decimals.min(9));
         match self {
             Unit::Of(name) if number == "1" && suffix.is_empty() => format!("1 {}", singular(name)).trim_end().into(),
             _ => self.append_suffix(number, suffix),
@@ -80,7 +80,7 @@ impl Unit {
         }
         let (divisor, suffix) = self.select_prefix(value);
         let decimals = (-(step / divisor).log10() + 0.999).floor().clamp(0.0, 9.0) as usize;
-        let text = format_thousands(value / divisor, decimals);
+        let text = format_decimal(value / divisor, decimals);
         if matches!(self, Unit::Of(_)) { text + suffix } else { self.append_suffix(text, suffix) }
     }
 
@@ -125,17 +125,11 @@ fn singular(plural: &str) -> String {
 }
 
 /// Formats a number with thousands separators and at most `decimals` decimal places.
-fn format_thousands(value: f64, decimals: usize) -> String {
+fn format_decimal(value: f64, decimals: usize) -> String {
     let text = format!("{:.decimals$}", value.abs());
     let (integer_digits, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let fraction = fraction.trim_end_matches('0');
-    let mut out = String::new();
-    for (index, digit) in integer_digits.chars().enumerate() {
-        if index > 0 && (integer_digits.len() - index).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
+    let mut out = concur_core::internal::format_thousands(integer_digits);
     if !fraction.is_empty() {
         out = out + "." + fraction;
     }

@@ -5,7 +5,6 @@ use concur_directory::AdminRequest;
 use concur_kv_service::StoreHandle;
 use concur_node::DirectoryHandle;
 use concur_node::handle::Refused;
-use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
 pub use concur_directory::{
@@ -32,7 +31,7 @@ pub use concur_node::AdminError;
 pub struct Directory(DirectoryHandle);
 
 impl<M> RunningMember<M> {
-    /// Returns the cluster's directory. The first request that changes something founds it, which needs
+    /// Returns the cluster's directory. The first request that changes something bootstraps it, which needs
     /// [`PeerManagement::Dynamic`](crate::PeerManagement::Dynamic).
     pub fn directory(&self) -> Directory {
         Directory(self.directory_handle())
@@ -47,7 +46,7 @@ impl Directory {
     ///
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
-        let (request, is_dry_run) = request.into_parts(RandomState::new().hash_one(std::time::SystemTime::now()).max(1));
+        let (request, is_dry_run) = request.into_parts(concur_node::random::random_id());
         let mut initial_commands = Vec::new();
         if matches!(request, AdminRequest::CreateNamespace { .. }) {
             let not_a_member = || DirectoryError::NotReady("only a member of the primary namespace can create a namespace".into());

@@ -7,7 +7,6 @@ use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Oversized, P
 use concur_kv_service::StoreHandle;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_node::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, TokenRequest};
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -331,8 +330,7 @@ impl WatchStream {
 fn encode_command(command: &Command) -> Bytes {
     let Command::LeaseGrant { id: LeaseId(0), ttl_s } = *command else { return command.to_bytes() };
     // A collision between random 63-bit IDs is negligible.
-    let id = RandomState::new().hash_one(ttl_s) >> 1;
-    Command::LeaseGrant { id: LeaseId(i64::try_from(id.max(1)).unwrap_or(1)), ttl_s }.to_bytes()
+    Command::LeaseGrant { id: LeaseId(concur_node::random::random_id().cast_signed()), ttl_s }.to_bytes()
 }
 
 fn decode_reply(body: &Bytes) -> Result<Reply, KvError> {

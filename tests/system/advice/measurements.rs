@@ -45,18 +45,18 @@ async fn survey_counts_both_apis_by_region_and_finds_conflicts_without_keys() {
         let (survey, bytes) = measure(&cluster, 0).await.map_err(|status| status.to_string())?;
         let (shared, own) = (traffic_of(&survey, "default"), traffic_of(&survey, "own-keys"));
         let has_round_trips = survey.nodes.iter().all(|node| node.round_trips.len() == 2 && !node.thread_busy_percent.is_empty());
-        let has_samples = shared.signs.conflicting_writes >= 3 && own.signs.sampled_writes >= 5 && own.signs.repeated_reads >= 1;
+        let has_samples = shared.counters.conflicting_writes >= 3 && own.counters.sampled_writes >= 5 && own.counters.repeated_reads >= 1;
         if has_round_trips && has_samples && shared.regions.len() == 2 {
             Ok((survey, bytes, shared, own))
         } else {
-            Err(format!("{:?}, {:?}", shared.signs, own.signs))
+            Err(format!("{:?}, {:?}", shared.counters, own.counters))
         }
     };
     let (survey, bytes, shared, own) = cluster.retry(round).await;
     assert!(!bytes.windows(6).any(|window| window == b"secret"));
-    assert_eq!((own.signs.conflicting_writes, own.signs.contended_writes), (0, 0));
+    assert_eq!((own.counters.conflicting_writes, own.counters.contended_writes), (0, 0));
     assert_eq!(shared.regions.iter().map(|row| row.region.as_str()).collect::<Vec<_>>(), ["tokyo", ""]);
-    assert_eq!(shared.signs.value_bytes, shared.request_count() * "secret-value".len() as u64);
+    assert_eq!(shared.counters.value_bytes, shared.request_count() * "secret-value".len() as u64);
     assert_eq!(own.regions[0].reads_by_level, [0, 0, 0, 0, 0, own.regions[0].reads.count]);
     assert!(survey.nodes[0].round_trips["n2"].min_us >= 30_000 && own.regions[0].writes.mean_ms() >= 10.0);
     assert!(survey.nodes.iter().zip(REGIONS).all(|(node, region)| node.region == region && node.syncs.count > 0));

@@ -1,5 +1,6 @@
 //! The report of `concur bench flood`, and its tables.
 
+use concur_core::internal::format_thousands;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -7,7 +8,6 @@ use serde::Serialize;
 
 use super::lease_holders::LeaseOutcome;
 use super::schedule::FloodPhase;
-use crate::number_format::format_thousands;
 use crate::report_format::{THREE_NODES, format_micros, format_setup};
 use crate::{Latency, MachineInfo, ResourceLimit, SystemInfo};
 

@@ -208,7 +208,7 @@ fn compare(
         advice.notes.push("only other leaders were compared; select it with --namespace for more".into());
     }
     // The second run has another seed, and as many more conflicts as the samples leave plausible.
-    let conflicts = profile.signs.conflicting_writes;
+    let conflicts = profile.counters.conflicting_writes;
     let shares = [conflicts, conflicts + 1 + conflicts.isqrt()].map(|conflicts| profile.hot_key_share(conflicts));
     let simulate = |setup: &Setup| {
         let (first, second) = (model.simulated_ms(setup, shares[0], 1)?, model.simulated_ms(setup, shares[1], 2)?);
@@ -229,7 +229,7 @@ fn compare(
 
     let mut setups: Vec<_> = model.other_leaders().into_iter().map(|setup| (ChangeKind::Leader, setup)).collect();
     if is_searched {
-        let has_samples = profile.signs.sampled_writes >= SAMPLES_MIN;
+        let has_samples = profile.counters.sampled_writes >= SAMPLES_MIN;
         advice.notes.extend((!has_samples).then(|| "too few writes were sampled for conflicts to propose a leaderless strategy".into()));
         setups.extend(model.other_quorums().map(|setup| (ChangeKind::Quorums, setup)));
         let strategies = model.other_strategies().into_iter().filter(|setup| setup.leader.is_some() || has_samples);

@@ -89,13 +89,13 @@ fn new_leader(step: &Step) -> Option<&String> {
 }
 
 /// The wait for submitted changes. Its limits are shared by all namespaces.
-pub(super) struct Settling {
+pub(super) struct ChangeWaiter {
     deadline: Instant,
     /// The unreachable nodes, each with the time at which it was first missed.
     absences: BTreeMap<String, Instant>,
 }
 
-impl Settling {
+impl ChangeWaiter {
     pub(super) fn new(now: Instant) -> Self {
         Self { deadline: now + SETTLE_TIMEOUT, absences: BTreeMap::new() }
     }

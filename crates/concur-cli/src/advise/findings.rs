@@ -39,21 +39,22 @@ pub(super) fn saturation(node: &NodeMeasurements) -> Option<Finding> {
 pub(super) fn unsuitable_uses(views: &Views<'_>) -> Vec<Finding> {
     let mut traffic = Traffic::default();
     views.iter().for_each(|(_, view)| traffic.merge(&view.traffic));
-    let (signs, writes) = (&traffic.signs, traffic.regions.iter().map(|row| row.writes.count).sum::<u64>());
+    let (counters, writes) = (&traffic.counters, traffic.regions.iter().map(|row| row.writes.count).sum::<u64>());
     let percent = |part: u64, total: u64| part.saturating_mul(100) / total.max(1);
-    let (contended, repeated) = (percent(signs.contended_writes, signs.sampled_writes), percent(signs.repeated_reads, signs.sampled_reads));
+    let (contended, repeated) =
+        (percent(counters.contended_writes, counters.sampled_writes), percent(counters.repeated_reads, counters.sampled_reads));
     let findings = [
-        (signs.sampled_writes >= 10 && contended >= 25).then(|| {
+        (counters.sampled_writes >= 10 && contended >= 25).then(|| {
             ("hot-key", format!("{contended}% of the sampled writes go to a key that other clients write at the same time; give each writer its own key"))
         }),
-        (signs.deletions >= 20 && percent(signs.deletions, writes) >= 25 && signs.head_reads >= signs.deletions / 2).then(|| {
+        (counters.deletions >= 20 && percent(counters.deletions, writes) >= 25 && counters.head_reads >= counters.deletions / 2).then(|| {
             ("queue", "clients read the first key of a range and delete it, as in a queue; each item costs two decisions, so use a message broker".into())
         }),
-        (signs.large_values >= 5 && percent(signs.large_values, writes) >= 1).then(|| {
+        (counters.large_values >= 5 && percent(counters.large_values, writes) >= 1).then(|| {
             let size_kib = LARGE_VALUE_BYTES >> 10;
-            ("large-values", format!("{} values had {size_kib} KiB or more, and delay other writes; store them elsewhere, and keep a reference", signs.large_values))
+            ("large-values", format!("{} values had {size_kib} KiB or more, and delay other writes; store them elsewhere, and keep a reference", counters.large_values))
         }),
-        (signs.repeated_reads >= 10 && repeated >= 50).then(|| {
+        (counters.repeated_reads >= 10 && repeated >= 50).then(|| {
             ("polling", format!("{repeated}% of the sampled reads were repeated within seconds with the same result; use a watch or a cache"))
         }),
     ];

@@ -4,7 +4,8 @@ use super::steps::Setup;
 use super::topology::Topology;
 use crate::measurements::{NamespaceRules, describe_alarm};
 use concur::{Execution, Scenario, Workload};
-use concur_measure::{Merge, NamespaceMeasurements, NodeMeasurements, Signs};
+use concur_core::MemberState;
+use concur_measure::{Merge, NamespaceMeasurements, NodeMeasurements, WorkloadCounters};
 use std::time::Duration;
 
 /// The views of a namespace's reachable members.
@@ -16,7 +17,7 @@ pub(super) struct Profile {
     /// One voter's view.
     pub(super) view: NamespaceMeasurements,
     pub(super) demands: Vec<Demand>,
-    pub(super) signs: Signs,
+    pub(super) counters: WorkloadCounters,
     pub(super) write_count: u64,
     /// The mean sync of the members' logs.
     pub(super) sync_ms: f64,
@@ -60,9 +61,12 @@ impl Demand {
 impl Profile {
     /// Fails, with the reason, unless the namespace is healthy and at rest.
     pub(super) fn of(topology: &Topology, views: &Views<'_>, rules: Option<&NamespaceRules>) -> Result<Self, String> {
-        let (node, view) =
-            views.iter().filter(|(_, view)| view.role == "voter").max_by_key(|(_, view)| view.epoch).ok_or("no voter has responded")?;
-        let voters: Vec<_> = view.members.iter().filter(|member| member.role == "voter").collect();
+        let (node, view) = views
+            .iter()
+            .filter(|(_, view)| view.role == MemberState::Voter)
+            .max_by_key(|(_, view)| view.epoch)
+            .ok_or("no voter has responded")?;
+        let voters: Vec<_> = view.members.iter().filter(|member| member.role == MemberState::Voter).collect();
         let strategy = crate::strategies::find(&view.strategy).ok_or_else(|| format!("this program does not know {}", view.strategy))?;
         for voter in &voters {
             let own_view = views.iter().find(|(node, _)| node.name == voter.name).filter(|_| voter.is_connected);
@@ -75,7 +79,7 @@ impl Profile {
         if let Some((alarm, _)) = describe_alarm(views) {
             return Err(format!("it {alarm}"));
         }
-        if rules.is_some_and(|rules| rules.is_moving) || view.members.iter().any(|member| member.role == "joining") {
+        if rules.is_some_and(|rules| rules.is_moving) || view.members.iter().any(|member| member.role == MemberState::Joining) {
             return Err("its members are changing".into());
         }
         if voters.len() > 9 || voters.iter().any(|voter| voter.weight != voters[0].weight) {
@@ -85,9 +89,9 @@ impl Profile {
         if sites.iter().any(|a| sites.iter().any(|b| !topology.is_measured(*a, *b))) {
             return Err("a round trip between its members has not been measured yet".into());
         }
-        let (mut signs, mut syncs) = (Signs::default(), concur_measure::Latencies::default());
+        let (mut counters, mut syncs) = (WorkloadCounters::default(), concur_measure::Latencies::default());
         for (node, view) in views {
-            signs.merge(&view.traffic.signs);
+            counters.merge(&view.traffic.counters);
             syncs.merge(&node.syncs);
         }
         let mut names: Vec<String> = voters.iter().map(|voter| voter.name.clone()).collect();
@@ -102,7 +106,7 @@ impl Profile {
             },
             view: (*view).clone(),
             demands: views.iter().flat_map(|(node, view)| demands_at(topology, node, view)).collect(),
-            signs,
+            counters,
             write_count: views.iter().flat_map(|(_, view)| &view.traffic.regions).map(|row| row.writes.count).sum(),
             sync_ms: syncs.mean_ms(),
             heartbeat: Duration::from_millis(node.heartbeat_ms.max(1)),
@@ -123,7 +127,7 @@ impl Profile {
 
     /// The share of operations on one hot key at which the sampled writes would conflict as often as `conflicting_writes` of them.
     pub(super) fn hot_key_share(&self, conflicting_writes: u64) -> f64 {
-        let observed = conflicting_writes as f64 / self.signs.sampled_writes.max(1) as f64;
+        let observed = conflicting_writes as f64 / self.counters.sampled_writes.max(1) as f64;
         let rate_elsewhere = |own: &Demand| {
             self.demands.iter().filter(|other| other.member != own.member).map(|other| other.rate * (1.0 - other.read_share)).sum::<f64>()
         };
@@ -140,14 +144,14 @@ impl Profile {
         // Sites at which a request is nearly always in flight behave like a closed loop.
         let is_closed_loop = self.means(|_, demand| f64::from(waiting_at(demand.site) >= 0.8))[1] >= 0.9;
         let weight = |demand: &Demand| if is_closed_loop { waiting(demand) } else { demand.rate };
-        let (mut scenario, value_bytes) = (topology.scenario(), (self.signs.value_bytes / self.write_count.max(1)).max(1) as usize);
+        let (mut scenario, value_bytes) = (topology.scenario(), (self.counters.value_bytes / self.write_count.max(1)).max(1) as usize);
         let total: f64 = self.demands.iter().map(weight).sum();
         scenario.clients = self.demands.iter().map(|demand| (topology.sites[demand.site].clone(), weight(demand))).collect();
         scenario.workload = Workload {
             clients: if is_closed_loop { total.round().max(1.0) as usize } else { Workload::default().clients },
             rate: (!is_closed_loop).then_some(total),
             reads: self.means(|_, demand| demand.read_share)[0],
-            conflicts: self.hot_key_share(self.signs.conflicting_writes),
+            conflicts: self.hot_key_share(self.counters.conflicting_writes),
             value_bytes,
             ..Workload::default()
         };

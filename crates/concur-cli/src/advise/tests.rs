@@ -1,11 +1,12 @@
 //! The advisor on synthetic measurements.
 
 use super::alternatives::ChangeKind;
-use super::apply::Settling;
+use super::apply::ChangeWaiter;
 use super::steps::{Setup, Step};
 use super::{NamespaceAdvice, Scope, Verdict, advice_text, advise, advise_autopilot};
 use crate::measurements::{ClusterMeasurements, NamespaceRules};
-use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, Signs, Traffic};
+use concur_core::MemberState;
+use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, Traffic, WorkloadCounters};
 use std::time::{Duration, Instant};
 
 /// The regions lie on a line. A round trip in ms is the difference between two positions.
@@ -18,10 +19,10 @@ type Edit = fn(&mut ClusterMeasurements);
 fn cluster(regions: &[&str], voter_count: usize, leader: &str) -> ClusterMeasurements {
     let name = |index: usize| format!("n{index}");
     let position = |index: usize| POSITIONS.iter().find(|(region, _)| *region == regions[index]).unwrap().1;
-    let member = |index: usize| MemberView { name: name(index), id: index as u8, role: "voter".into(), weight: 1, is_connected: true };
+    let member = |index: usize| MemberView { name: name(index), id: index as u8, role: MemberState::Voter, weight: 1, is_connected: true };
     let view = NamespaceMeasurements {
         name: "orders".into(),
-        role: "voter".into(),
+        role: MemberState::Voter,
         leader: leader.into(),
         strategy: "raft".into(),
         members: (0..voter_count).map(member).collect(),
@@ -167,7 +168,7 @@ fn unexplained_latency_is_no_gain_of_another_strategy() {
         let mut measurements = cluster(&["virginia", "ireland", "tokyo"], 3, "n2");
         // One client is always waiting, whatever the latency.
         add_writes(&mut measurements, 0, WINDOW_MS / (300 + overhead_ms), 300 + overhead_ms);
-        traffic(&mut measurements).signs.sampled_writes = 100;
+        traffic(&mut measurements).counters.sampled_writes = 100;
         let mut advice = advice_for(&measurements);
         assert_eq!(recommended(&advice), Some((ChangeKind::Leader, 220.0)));
         advice.alternatives.sort_by(|a, b| a.description.cmp(&b.description));
@@ -242,8 +243,8 @@ fn commands_never_read_names_as_flags() {
 #[test]
 fn apply_stops_waiting_if_one_of_its_voters_stays_unreachable() {
     let (started_at, setup) = (Instant::now(), Setup { voters: vec!["n0".into(), "n1".into()], ..Setup::default() });
-    let mut settling = Settling::new(started_at);
-    let mut reason = |seconds, node: &str| settling.reason_to_stop(started_at + Duration::from_secs(seconds), vec![node.into()], &setup);
+    let mut waiter = ChangeWaiter::new(started_at);
+    let mut reason = |seconds, node: &str| waiter.reason_to_stop(started_at + Duration::from_secs(seconds), vec![node.into()], &setup);
     for (seconds, node) in [(0, "n1"), (10, "other"), (100, "other"), (101, "n1"), (115, "n1")] {
         assert_eq!(reason(seconds, node), None, "after {seconds} s");
     }
@@ -276,24 +277,24 @@ fn saturated_spare_is_given_no_namespace() {
 
 #[test]
 fn unsuitable_uses_are_named_from_their_thresholds_on() {
-    let none = Signs::default;
+    let none = WorkloadCounters::default;
     // Of 600 writes.
     let cases = [
-        (Signs { sampled_writes: 16, contended_writes: 4, ..none() }, Some("hot-key")),
-        (Signs { sampled_writes: 16, contended_writes: 3, ..none() }, None),
-        (Signs { deletions: 150, head_reads: 150, ..none() }, Some("queue")),
-        (Signs { deletions: 149, head_reads: 150, ..none() }, None),
-        (Signs { deletions: 300, ..none() }, None),
-        (Signs { large_values: 6, ..none() }, Some("large-values")),
-        (Signs { large_values: 5, ..none() }, None),
-        (Signs { sampled_reads: 40, repeated_reads: 20, ..none() }, Some("polling")),
-        (Signs { sampled_reads: 40, repeated_reads: 19, ..none() }, None),
-        (Signs { sampled_reads: 3, repeated_reads: 3, ..none() }, None),
+        (WorkloadCounters { sampled_writes: 16, contended_writes: 4, ..none() }, Some("hot-key")),
+        (WorkloadCounters { sampled_writes: 16, contended_writes: 3, ..none() }, None),
+        (WorkloadCounters { deletions: 150, head_reads: 150, ..none() }, Some("queue")),
+        (WorkloadCounters { deletions: 149, head_reads: 150, ..none() }, None),
+        (WorkloadCounters { deletions: 300, ..none() }, None),
+        (WorkloadCounters { large_values: 6, ..none() }, Some("large-values")),
+        (WorkloadCounters { large_values: 5, ..none() }, None),
+        (WorkloadCounters { sampled_reads: 40, repeated_reads: 20, ..none() }, Some("polling")),
+        (WorkloadCounters { sampled_reads: 40, repeated_reads: 19, ..none() }, None),
+        (WorkloadCounters { sampled_reads: 3, repeated_reads: 3, ..none() }, None),
     ];
-    for (signs, kind) in cases {
+    for (counters, kind) in cases {
         let mut measurements = cluster_with_spare("paris");
-        traffic(&mut measurements).signs = signs.clone();
-        assert_eq!(finding_kinds(&advice_for(&measurements)), kind.as_slice(), "{signs:?}");
+        traffic(&mut measurements).counters = counters.clone();
+        assert_eq!(finding_kinds(&advice_for(&measurements)), kind.as_slice(), "{counters:?}");
     }
 }
 

@@ -4,6 +4,7 @@ use super::html::command_line;
 use crate::directory::evidence::{count, join, rule_text};
 use crate::measurements::{ClusterMeasurements, describe_alarm};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
+use concur_core::MemberState;
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -159,7 +160,8 @@ impl<'a> Namespace<'a> {
             let is_leaderless = crate::serve::parse_strategy(Some(&view.strategy)).is_ok_and(|strategy| !strategy.0.traits.has_leader);
             namespace.strategy = &view.strategy;
             namespace.leader = if has_leader(view) && !is_leaderless { &view.leader } else { "" };
-            namespace.voters = view.members.iter().filter(|member| member.role == "voter").map(|member| member.name.as_str()).collect();
+            namespace.voters =
+                view.members.iter().filter(|member| member.role == MemberState::Voter).map(|member| member.name.as_str()).collect();
         }
         for (node, view) in views {
             namespace.refused_per_s += per_second(view.traffic.refused, view.window_ms);

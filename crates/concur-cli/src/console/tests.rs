@@ -8,6 +8,7 @@ use super::{advice, parse_loopback, server, views};
 use crate::advise::{Advice, Scope, advise};
 use crate::measurements::ClusterMeasurements;
 use concur_client::directory::AuditEntry;
+use concur_core::MemberState;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, UnreachableNode};
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -35,11 +36,11 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
     let (mut nodes, mut listing): (Vec<_>, _) = ((0..64).map(node).collect(), Listing::default());
     let strategy = crate::serve::parse_strategy(None).unwrap().0.traits.name;
     for i in 0..1000 {
-        let member = |i| MemberView { name: name(i), role: "voter".into(), is_connected: true, ..MemberView::default() };
+        let member = |i| MemberView { name: name(i), role: MemberState::Voter, is_connected: true, ..MemberView::default() };
         let mut view = NamespaceMeasurements { name: format!("tenant-{i:03}{suffix}"), window_ms: 10_000, ..Default::default() };
         (view.strategy, view.leader, view.members) =
             (if i == 63 { format!("custom{suffix}") } else { strategy.into() }, name(i), (i..i + 3).map(member).collect());
-        (view.role, view.alarms) = ("voter".into(), (i == 500).then(|| "NOSPACE".into()).into_iter().collect());
+        (view.role, view.alarms) = (MemberState::Voter, (i == 500).then(|| "NOSPACE".into()).into_iter().collect());
         (i..i + 2).for_each(|holder| nodes[holder % 64].namespaces.push(view.clone()));
         // The clients use the last voter, but the first leads.
         let latency = Duration::from_micros(round_trip_us(i + 2, i) + round_trip_us(i, i + 1));

@@ -47,7 +47,7 @@ pub struct NamespaceHistory {
     /// Its rules, oldest first, each with the time from which it applied. There is at least one.
     pub rules: Vec<(u64, RegionRule)>,
     /// Its copies, oldest first.
-    pub stays: Vec<Stay>,
+    pub stays: Vec<HoldingPeriod>,
     /// Its backups, oldest first.
     pub backups: Vec<Backup>,
     /// Its erasures, oldest first.
@@ -59,7 +59,7 @@ pub struct NamespaceHistory {
 /// The time for which one disk of one node had a copy of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Stay {
+pub struct HoldingPeriod {
     /// The node.
     pub node: String,
     /// The node's region, or empty.
@@ -144,8 +144,8 @@ impl History {
     }
 
     /// The copies that may still exist outside a namespace's present rule.
-    pub fn stays_outside<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a Stay> {
-        namespace.stays.iter().filter(|stay| stay.state != CopyState::Scrubbed && !self.allows(namespace.rule(), &stay.region))
+    pub fn stays_outside<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a HoldingPeriod> {
+        namespace.stays.iter().filter(|period| period.state != CopyState::Scrubbed && !self.allows(namespace.rule(), &period.region))
     }
 
     fn apply(&mut self, AuditEntry { time_ms, operator, namespace: name, namespace_id, event }: AuditEntry) {
@@ -196,11 +196,18 @@ impl NamespaceHistory {
             }
             AuditEvent::HolderAdded { node, region, cause } => {
                 let breaks_rule = is_outside && cause == HolderCause::Placed;
-                self.stays.push(Stay { node, region, added_ms: time_ms, state: CopyState::Member, changed_ms: time_ms, breaks_rule });
+                self.stays.push(HoldingPeriod {
+                    node,
+                    region,
+                    added_ms: time_ms,
+                    state: CopyState::Member,
+                    changed_ms: time_ms,
+                    breaks_rule,
+                });
             }
             AuditEvent::HolderLocated { node, region } => {
-                let current_stays = self.stays.iter_mut().filter(|stay| stay.node == node && stay.state <= CopyState::Deleted);
-                current_stays.for_each(|stay| stay.region.clone_from(&region));
+                let current_periods = self.stays.iter_mut().filter(|period| period.node == node && period.state <= CopyState::Deleted);
+                current_periods.for_each(|period| period.region.clone_from(&region));
             }
             AuditEvent::HolderLeft { node } => self.advance(&node, CopyState::Member..=CopyState::Member, CopyState::Left, time_ms),
             AuditEvent::CopyDeleted { node } => self.advance(&node, CopyState::Member..=CopyState::Left, CopyState::Deleted, time_ms),
@@ -217,7 +224,7 @@ impl NamespaceHistory {
                 self.backups.push(Backup { time_ms, breaks_rule: is_outside && !region.is_empty(), region, operator });
             }
             AuditEvent::KeysErased { erasure: id, key_count, revision } => {
-                let lost = self.stays.iter().filter(|stay| stay.state == CopyState::Lost).map(|stay| stay.node.clone()).collect();
+                let lost = self.stays.iter().filter(|period| period.state == CopyState::Lost).map(|period| period.node.clone()).collect();
                 let earlier_backup_count = self.backups.len();
                 self.erasures.push(ErasureReceipt {
                     id,
@@ -243,8 +250,8 @@ impl NamespaceHistory {
     }
 
     fn advance(&mut self, node: &str, from: std::ops::RangeInclusive<CopyState>, to: CopyState, time_ms: u64) {
-        for stay in self.stays.iter_mut().filter(|stay| stay.node == node && from.contains(&stay.state)) {
-            (stay.state, stay.changed_ms) = (to, time_ms);
+        for period in self.stays.iter_mut().filter(|period| period.node == node && from.contains(&period.state)) {
+            (period.state, period.changed_ms) = (to, time_ms);
         }
     }
 

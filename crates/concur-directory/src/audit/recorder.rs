@@ -7,16 +7,16 @@ use concur_core::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
 /// The audited part of the directory, before a command.
-pub(crate) struct Facts {
+pub(crate) struct AuditedState {
     /// The only namespace that the command can change, if there is one.
     scope: Option<GroupId>,
     regions: BTreeMap<String, Region>,
     node_regions: BTreeMap<String, String>,
-    namespaces: BTreeMap<GroupId, NamespaceFacts>,
+    namespaces: BTreeMap<GroupId, AuditedNamespace>,
 }
 
 #[derive(Default)]
-struct NamespaceFacts {
+struct AuditedNamespace {
     rule: RegionRule,
     is_removed: bool,
     epoch: Epoch,
@@ -25,37 +25,37 @@ struct NamespaceFacts {
 }
 
 impl Directory {
-    pub(crate) fn facts(&self, scope: Option<GroupId>) -> Facts {
-        let facts = |namespace: &Namespace| NamespaceFacts {
+    pub(crate) fn audited_state(&self, scope: Option<GroupId>) -> AuditedState {
+        let audited = |namespace: &Namespace| AuditedNamespace {
             rule: namespace.spec.regions.clone(),
             is_removed: !namespace.is_live(),
             epoch: namespace.configuration.epoch,
             history: namespace.configuration.history,
             holders: namespace.holders.clone(),
         };
-        let namespaces = self.ids_in(scope).into_iter().map(|id| (id, facts(&self.namespaces[&id]))).collect();
+        let namespaces = self.ids_in(scope).into_iter().map(|id| (id, audited(&self.namespaces[&id]))).collect();
         let node_regions = self.nodes.iter().map(|(name, node)| (name.clone(), node.region.clone())).collect();
-        Facts { scope, regions: self.regions.clone(), node_regions, namespaces }
+        AuditedState { scope, regions: self.regions.clone(), node_regions, namespaces }
     }
 
     /// Records how the directory differs from `before`.
-    pub(crate) fn record_changes(&mut self, mut before: Facts, author: &Author) {
+    pub(crate) fn record_changes(&mut self, mut before: AuditedState, author: &Author) {
         for (name, region) in self.regions.iter().filter(|(name, region)| before.regions.get(*name) != Some(region)) {
             let event = AuditEvent::RegionSet { region: name.clone(), jurisdictions: region.jurisdictions.iter().cloned().collect() };
             self.audit.push(new_entry(author, GroupId(0), "", event));
         }
         for (name, node) in self.nodes.iter().filter(|(name, node)| before.node_regions.get(*name).is_some_and(|old| *old != node.region)) {
             let has_data =
-                |(id, namespace): &(&GroupId, &Namespace)| namespace.holders.contains_key(name) || node.remnants.contains_key(id);
+                |(id, namespace): &(&GroupId, &Namespace)| namespace.holders.contains_key(name) || node.unscrubbed_copies.contains_key(id);
             for (&id, namespace) in self.namespaces.iter().filter(has_data).filter(|(id, _)| before.namespaces.contains_key(id)) {
                 let event = AuditEvent::HolderLocated { node: name.clone(), region: node.region.clone() };
                 self.audit.push(new_entry(author, id, &namespace.name, event));
             }
         }
         for id in self.ids_in(before.scope) {
-            let (namespace, facts) = (&self.namespaces[&id], before.namespaces.remove(&id));
-            let (name, reported_epoch) = (namespace.name.clone(), facts.as_ref().map_or(Epoch(0), |facts| facts.epoch));
-            for event in self.namespace_events(namespace, facts) {
+            let (namespace, audited) = (&self.namespaces[&id], before.namespaces.remove(&id));
+            let (name, reported_epoch) = (namespace.name.clone(), audited.as_ref().map_or(Epoch(0), |audited| audited.epoch));
+            for event in self.namespace_events(namespace, audited) {
                 self.record(author, id, &name, event.clone());
                 if let AuditEvent::HolderAdded { node, .. } = event {
                     self.extend_erasures(id, &node, reported_epoch, author);
@@ -80,7 +80,7 @@ impl Directory {
         }
     }
 
-    fn namespace_events(&self, namespace: &Namespace, before: Option<NamespaceFacts>) -> Vec<AuditEvent> {
+    fn namespace_events(&self, namespace: &Namespace, before: Option<AuditedNamespace>) -> Vec<AuditEvent> {
         let (mut events, history) = (Vec::new(), namespace.configuration.history);
         let is_adopted = before.is_none() && namespace.first_configuration.is_none();
         match &before {

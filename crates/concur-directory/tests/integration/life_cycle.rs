@@ -47,11 +47,11 @@ fn forced_removal_frees_the_name_and_keeps_the_erase_order() {
 }
 
 #[test]
-fn only_the_named_disk_founds_and_only_once() {
+fn only_the_named_disk_bootstraps_and_only_once() {
     let mut model = Model::with_nodes(&["a"; 4]);
     model.create("orders", |_| {}).unwrap();
     let orders = model.namespace("orders");
-    assert!(matches!(hosting_action(orders, "n0", 1, LocalCopy::default()), Some(HostingAction::Found(_))));
+    assert!(matches!(hosting_action(orders, "n0", 1, LocalCopy::default()), Some(HostingAction::Bootstrap(_))));
     assert_eq!(hosting_action(orders, "n0", 2, LocalCopy::default()), None);
     assert_eq!(hosting_action(orders, "n0", 1, LocalCopy { configuration: None, tombstone: Some(Epoch(3)) }), None);
     assert_eq!(hosting_action(orders, "n3", 1, LocalCopy::default()), None);

@@ -8,6 +8,7 @@ use super::{ALARM, AUTH, AUTH_ROLES, AUTH_USERS, FINISHED_COMPACTION, KEY, LEASE
 use bytes::Bytes;
 use concur_bolt::{BoltError, Reader, Trailer};
 use concur_core::Corrupt;
+use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
 use concur_kv::{
     Access, Alarm, AlarmKind, AuthRevision, KeyValue, LEASE_TTL_MAX_S, LeaseId, Permission, PortableAuth, PortableEntry, PortableLease,
     PortableSummary, PortableVersion, QUOTA_BYTES, Revision, Role,
@@ -357,15 +358,15 @@ fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary
     summary.keys = summary.key_histories.values().filter(|history| history.is_live).count() as u64;
     let (mut version_count, mut hash) = (0, summary.hash);
     for number in [summary.revision, summary.compacted] {
-        hash = hash_bytes(hash, &number.to_le_bytes());
+        hash = hash_field(hash, &number.to_le_bytes());
     }
     for entry in &summary.auth {
         let (key, value) = PortableEntry::Auth(entry.clone()).to_entry()?;
-        hash = hash_bytes(hash_bytes(hash, &key), &value);
+        hash = hash_field(hash_field(hash, &key), &value);
     }
     for (id, lease) in &summary.leases_by_id {
         for number in [id.0, lease.ttl_s, lease.remaining_s] {
-            hash = hash_bytes(hash, &number.to_le_bytes());
+            hash = hash_field(hash, &number.to_le_bytes());
         }
     }
     let mut previous = Revision(summary.compacted).max(Revision::EMPTY);
@@ -373,9 +374,9 @@ fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary
         let Some(PortableVersion { kv, sub, deleted }) = summary.filter_version(version?) else { continue };
         version_count += 1;
         for number in [kv.mod_revision.0, kv.create_revision.0, kv.version, kv.lease.0, sub as i64, i64::from(deleted)] {
-            hash = hash_bytes(hash, &number.to_le_bytes());
+            hash = hash_field(hash, &number.to_le_bytes());
         }
-        hash = hash_bytes(hash_bytes(hash, &kv.key), &kv.value);
+        hash = hash_field(hash_field(hash, &kv.key), &kv.value);
         if kv.mod_revision > previous {
             if kv.mod_revision > previous.next() {
                 return Err(corruption_error(format!("revision {} is missing", previous.next())));
@@ -432,12 +433,4 @@ fn read_version(key: &[u8], value: Bytes) -> Result<PortableVersion, FileError> 
 
 fn corruption_error(reason: impl Into<String>) -> FileError {
     FileError::Damaged { what: reason.into() }
-}
-
-const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-
-/// FNV-1a over the length and then the bytes.
-fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
-    let length = (bytes.len() as u64).to_le_bytes();
-    length.iter().chain(bytes).fold(hash, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -3,8 +3,8 @@
 //! Each task asks the queue before it is polled, and is charged afterwards. While tasks wait, one more task counts the turns: it yields,
 //! so that Tokio polls the sockets and runs the other ready tasks, and then wakes the next tasks in the queue.
 
+use super::counters::ConnectionCounters;
 use super::fair_queue::{Account, Class, FairQueue, Ticket};
-use super::intake::Intake;
 use super::read_throttle::ReadThrottle;
 use super::utilization::Utilization;
 use std::cell::Cell;
@@ -42,7 +42,7 @@ pub(crate) struct ClientConnection {
     pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
-    intake: Mutex<Intake>,
+    counters: Mutex<ConnectionCounters>,
 }
 
 /// The connection and the class of a scheduled task.
@@ -60,7 +60,7 @@ impl ClientConnection {
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Self { id, origin: std::sync::OnceLock::new(), scheduler, account: Mutex::default(), intake: Mutex::default() })
+        Arc::new(Self { id, origin: std::sync::OnceLock::new(), scheduler, account: Mutex::default(), counters: Mutex::default() })
     }
 
     /// The connection of the current task.
@@ -74,8 +74,8 @@ impl ClientConnection {
         CURRENT_TASK.scope(context, ScheduledFuture { future: Box::pin(future), connection: self, ticket: None })
     }
 
-    pub(super) fn intake(&self) -> MutexGuard<'_, Intake> {
-        lock(&self.intake)
+    pub(super) fn counters(&self) -> MutexGuard<'_, ConnectionCounters> {
+        lock(&self.counters)
     }
 
     /// Calls `f` with the thread's read throttle, and then wakes the connection that may read next.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
+use concur_core::internal::prefix_end;
 
 use super::hub::WatcherKey;
 
@@ -27,7 +28,7 @@ impl WatchedRange {
             [] => Some(Self::Key(key)),
             [0] => Some(Self::From(key)),
             end if key >= end => None,
-            end if prefix_end(&key).as_deref() == Some(end) => Some(Self::Prefix(key)),
+            end if prefix_end(&key) == end => Some(Self::Prefix(key)),
             _ => Some(Self::Range { start: key, end: range_end }),
         }
     }
@@ -47,14 +48,6 @@ impl WatchedRange {
             Self::From(start) => start <= key,
         }
     }
-}
-
-/// The first key after every key with this prefix, if there is one.
-fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last_index = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
-    let mut end = prefix[..=last_index].to_vec();
-    end[last_index] += 1;
-    Some(end)
 }
 
 #[derive(Debug, Default)]
@@ -160,8 +153,6 @@ mod tests {
         assert_eq!(WatchedRange::new(bytes(""), bytes("\0")), Some(WatchedRange::From(bytes("\0"))));
         assert_eq!(WatchedRange::new(bytes("b"), bytes("a")), None);
         assert_eq!(WatchedRange::new(bytes("b"), bytes("b")), None);
-        assert_eq!(prefix_end(b"a\xff"), Some(b"b".to_vec()));
-        assert_eq!(prefix_end(b"\xff\xff"), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `DirectoryHandle` carries out operators' requests. The first request that changes something founds the directory.
+//! `DirectoryHandle` carries out operators' requests. The first request that changes something bootstraps the directory.
 
 use super::agent::{own_node, unreachable_nodes};
 use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, directory_id};

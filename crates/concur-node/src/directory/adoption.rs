@@ -1,7 +1,7 @@
 //! Adoption gives the directory the placements of the namespaces that existed before it.
 //!
 //! They come from the `jurisdiction` in the configuration, and from the file `placements`, which the restore of a backup writes. While that
-//! file exists, the leader of the primary namespace founds the directory without an operator's request. The directory adopts each
+//! file exists, the leader of the primary namespace bootstraps the directory without an operator's request. The directory adopts each
 //! namespace's placement once, so a restart cannot undo an operator's change.
 
 use super::{AdminError, DirectoryContext, DirectoryHandle};
@@ -99,14 +99,14 @@ impl DirectoryHandle {
         if pending.namespaces.is_empty() {
             return;
         }
-        let founds_directory = path.exists() && context.node.config.dynamic_membership;
+        let bootstraps_directory = path.exists() && context.node.config.dynamic_membership;
         loop {
             let copy = local_copy.borrow_and_update().clone();
             let needs_retry = match copy {
                 Some(directory) if !pending.namespaces.keys().any(|id| is_awaited(&directory, *id)) => break,
                 Some(directory) => pending.adopt(context, &directory).await.is_err(),
-                None if founds_directory => {
-                    propose_founding(context).await;
+                None if bootstraps_directory => {
+                    propose_bootstrap(context).await;
                     true
                 }
                 None => false,
@@ -123,7 +123,7 @@ impl DirectoryHandle {
 }
 
 /// Proposes the directory if this node leads the primary namespace. The group refuses until all its voters have started.
-async fn propose_founding(context: &DirectoryContext) {
+async fn propose_bootstrap(context: &DirectoryContext) {
     let Ok(snapshot) = context.control.snapshot().await else { return };
     if let Some(primary) = snapshot.groups.get(&context.node.config.primary_group).filter(|primary| primary.is_leader) {
         let _ = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await;

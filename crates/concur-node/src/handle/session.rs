@@ -1,7 +1,7 @@
 //! Client sessions, whose commands are applied at most once however often they are retried.
 
 use super::{Answer, ConfirmedResult, Handle, Refused, SessionPosition};
-use crate::random::random;
+use crate::random::random_id;
 use bytes::Bytes;
 use concur_core::{SessionId, StateMachine};
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Session {
     ///
     /// Fails in the same cases as [`Handle::open_session`].
     pub async fn open<M: StateMachine>(handle: &Handle<M>, timeout: Duration) -> Result<Self, Refused> {
-        let id = SessionId(random().max(1));
+        let id = SessionId(random_id());
         handle.open_session(id, timeout).await?;
         Ok(Self { id, sequence_number: 0, last_command: Bytes::new() })
     }

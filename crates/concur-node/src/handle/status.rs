@@ -131,6 +131,9 @@ pub struct GroupStatus {
     /// Whether the volume is `thrifty`.
     #[serde(skip)]
     pub is_thrifty: bool,
+    /// Whether the state machine requires credentials.
+    #[serde(skip)]
+    pub is_auth_enabled: bool,
     /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.

@@ -1,8 +1,8 @@
 //! Namespaces that are added to the configuration of a node that has joined its cluster.
 //!
-//! The node founds such a namespace together with its other voters, as an initial member does. It must not found a namespace that is older
-//! than its disk, because a lost disk may have voted there. So it records the configured namespaces at its first start, and founds only
-//! later ones.
+//! The node bootstraps such a namespace together with its other voters, as an initial member does. It must not bootstrap a namespace that
+//! is older than its disk, because a lost disk may have voted there. So it records the configured namespaces at its first start, and
+//! bootstraps only later ones.
 //!
 //! Its file may list other members than theirs. Founding from it would create a second group, and the members of the first would reject
 //! this node in every namespace. So the file must match the running group or, before there is one, list the cluster's initial members.
@@ -21,7 +21,7 @@ const FILE_NAME: &str = "initial-namespaces";
 /// Returns the groups that were configured at the first start, and records them if this is that start.
 pub(crate) fn initial_groups(config: &NodeConfig) -> Result<Vec<GroupId>, NodeError> {
     let path = config.data_dir.join(FILE_NAME);
-    // Replacing a damaged record is safe: the node then founds none of the namespaces that are configured now.
+    // Replacing a damaged record is safe: the node then bootstraps none of the namespaces that are configured now.
     if let Some(ids) = read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::from_bytes(&Bytes::from(bytes)).ok()) {
         return Ok(ids);
     }
@@ -30,7 +30,7 @@ pub(crate) fn initial_groups(config: &NodeConfig) -> Result<Vec<GroupId>, NodeEr
     Ok(ids)
 }
 
-/// The record with which this disk founds `group`, unless the configuration or another member denies it a vote there. `sibling` is the
+/// The record with which this disk bootstraps `group`, unless the configuration or another member denies it a vote there. `sibling` is the
 /// configuration of another group on this node.
 pub(crate) fn founding_record(
     config: &NodeConfig,

@@ -5,8 +5,8 @@
 //! be committed. Writes that other members acknowledged and this node never received are lost. If those members returned, they would
 //! continue a separate history.
 //!
-//! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. The next request to the directory founds a
-//! new one, which adopts the recovered namespaces.
+//! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. The next request to the directory
+//! bootstraps a new one, which adopts the recovered namespaces.
 //!
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
@@ -19,7 +19,7 @@ use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive,
 };
-use concur_node::random::random_run_id;
+use concur_node::random::random_id;
 use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id};
 use concur_peers::{Configuration, Role};
 use concur_replica::{
@@ -405,7 +405,7 @@ impl Survivor<'_> {
             bundle_commands_min: None,
             queue_delay_target: None,
             detects_slow_members: false,
-            ..Settings::new(Arc::new(config), strategy, BootCount(random_run_id()))
+            ..Settings::new(Arc::new(config), strategy, BootCount(random_id()))
         }
     }
 

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::options::NodeOptions;
 use bytes::Bytes;
+use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
 use concur_core::{Corrupt, Epoch, GroupId, Ordering, ReplicaSet};
 use concur_kv::{Revision, RevisionBump};
 use concur_node::ids::{member_id, restored_cluster_id};
@@ -223,7 +224,7 @@ impl NamespaceBackup {
 
     /// Verifies and summarises the file. If it is absent, summarises the outline instead, and also returns why the file cannot be read.
     fn inspect(&self, options: FileOptions) -> Result<(Summary, Option<OfflineError>), OfflineError> {
-        let expected_hash = |is_bumped| if is_bumped { hash_bytes(self.hash, &options.raise.to_le_bytes()) } else { self.hash };
+        let expected_hash = |is_bumped| if is_bumped { hash_field(self.hash, &options.raise.to_le_bytes()) } else { self.hash };
         match (inspect_file(&self.file, options), self.outline.clone()) {
             (Ok(SnapshotInfo::Concur(summary)), _) if summary.hash == expected_hash(summary.is_bumped) => Ok((summary, None)),
             (Ok(_), _) => {
@@ -268,7 +269,7 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
     if options.raise > 0 && summary.configuration.kind != concur_tree::KIND && summary.order == ordering_name(concur_kv::Ordering::Total) {
         summary.revision =
             bumped_revision(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
-        (summary.hash, summary.is_bumped) = (hash_bytes(summary.hash, &options.raise.to_le_bytes()), true);
+        (summary.hash, summary.is_bumped) = (hash_field(summary.hash, &options.raise.to_le_bytes()), true);
     }
     Ok(SnapshotInfo::Concur(summary))
 }
@@ -289,13 +290,13 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
     let mut reader = SnapshotReader::new(&mut stream)?;
     let header = reader.header().clone();
-    let (mut entry_count, mut bytes, mut hash, mut replica_entries) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new());
+    let (mut entry_count, mut bytes, mut hash, mut replica_entries) = (0, 0, FNV_OFFSET_BASIS, Vec::new());
     let mut summaries = ["store", concur_tree::KIND].map(|kind| (kind, Ok(None)));
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         entry_count += 1;
         bytes += (key.len() + value.len()) as u64;
-        hash = hash_bytes(hash_bytes(hash, &key), &value);
+        hash = hash_field(hash_field(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
             // The entry that names the kind may come later.
             for (kind, summary) in &mut summaries {
@@ -468,7 +469,7 @@ struct InspectedFile<'a> {
 impl InspectedFile<'_> {
     /// Differs between members whose files or rules differ.
     fn fingerprint(&self) -> u64 {
-        self.allowed_regions.iter().flatten().fold(self.info.fingerprint(), |hash, region| hash_bytes(hash, region.as_bytes()))
+        self.allowed_regions.iter().flatten().fold(self.info.fingerprint(), |hash, region| hash_field(hash, region.as_bytes()))
     }
 }
 
@@ -512,7 +513,7 @@ fn restore_files(
     }
     let fingerprint = files.iter().fold(config.link_cluster_id(), |id, file| id.rotate_left(7) ^ file.fingerprint());
     // Members that were restored with different minimum epochs belong to different clusters, and so reject each other.
-    let fingerprint = if file_options.epoch_min > 0 { hash_bytes(fingerprint, &file_options.epoch_min.to_le_bytes()) } else { fingerprint };
+    let fingerprint = if file_options.epoch_min > 0 { hash_field(fingerprint, &file_options.epoch_min.to_le_bytes()) } else { fingerprint };
     let staging = Staging::begin(&config.data_dir)?;
     let cluster = restored_cluster_id(fingerprint);
     let restored_namespaces = build_directory(config, staging.path(), cluster, &files, Epoch(file_options.epoch_min))?;
@@ -634,10 +635,4 @@ fn kind_name(kind: &str) -> &str {
 
 fn damaged_error(what: &'static str) -> SnapshotError {
     SnapshotError::Damaged { chunk: 0, what }
-}
-
-/// FNV-1a, with the length in front.
-fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
-    let length = (bytes.len() as u64).to_le_bytes();
-    length.iter().chain(bytes).fold(hash, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -1,4 +1,4 @@
-//! Writes a tree as a snapshot file, from which a restore founds a namespace.
+//! Writes a tree as a snapshot file, from which a restore bootstraps a namespace.
 
 use super::{OfflineError, group_id};
 use concur_core::StateMachine;

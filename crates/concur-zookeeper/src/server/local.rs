@@ -3,7 +3,7 @@
 use super::connection::Connection;
 use super::context::{Context, Proposal};
 use super::pipeline::Entry;
-use super::translation::{self, Action, Form};
+use super::translation::{self, Action, ResponseContext};
 use super::watches::Modes;
 use crate::codec::{EventKind, ReconfigRequest, Response, SetWatches, WatchEvent, code, opcode, xid};
 use crate::{CloseReason, Effect, ReconfigError, Reconfiguration};
@@ -33,9 +33,11 @@ impl Connection {
                 if let Some(path) = translation::watched_path(&read, watch) {
                     self.watch_read(opcode, path, &outcome, context)?;
                 }
-                translation::to_response(opcode, Form::Plain, outcome)
+                translation::to_response(opcode, ResponseContext::Plain, outcome)
             }
-            Action::MultiRead(read, form) => translation::to_response(opcode, form, self.read(&read, context.tree, &mut read_cost)),
+            Action::MultiRead(read, response_context) => {
+                translation::to_response(opcode, response_context, self.read(&read, context.tree, &mut read_cost))
+            }
             Action::Ping => {
                 xid = xid::PING;
                 Ok(Response::Empty)
@@ -50,7 +52,7 @@ impl Connection {
             Action::WhoAmI => Ok(Response::Identities(self.auth.user_names())),
             Action::Reconfigured { .. } => {
                 self.last_zxid = context.tree.zxid();
-                translation::to_response(opcode, Form::Plain, read_config(context.tree))
+                translation::to_response(opcode, ResponseContext::Plain, read_config(context.tree))
             }
             Action::Fail(code) => Err(code),
             Action::Unimplemented => {

@@ -11,7 +11,7 @@
 use super::auth::CREDENTIAL_BYTES_MAX;
 use super::connection::Connection;
 use super::context::Context;
-use super::translation::{self, Action, Form};
+use super::translation::{self, Action, ResponseContext};
 use crate::codec::{ReplyHeader, Request, Response, code, opcode};
 use crate::{CloseReason, Effect, ProposalId};
 use bytes::Bytes;
@@ -107,7 +107,7 @@ impl Connection {
         proposed_at: Time,
         context: &mut Context,
     ) -> Result<(), CloseReason> {
-        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, form, watched_path }, received_at, .. }) =
+        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, response_context, watched_path }, received_at, .. }) =
             self.pipeline.pop()
         else {
             return Err(CloseReason::Refused);
@@ -136,7 +136,7 @@ impl Connection {
             return Err(CloseReason::SessionClosed);
         }
         self.confirm_renewal(proposed_at, context);
-        self.reply(xid, zxid, translation::to_response(opcode, form, reply.outcome), context)?;
+        self.reply(xid, zxid, translation::to_response(opcode, response_context, reply.outcome), context)?;
         self.advance(context)
     }
 
@@ -196,17 +196,17 @@ impl Connection {
             && let Some(entry) = pipeline.entries.get_mut(index)
         {
             index += 1;
-            let (operation, form, watched_path) = match std::mem::replace(&mut entry.action, Action::Ping) {
-                Action::Write(operation, form) => {
+            let (operation, response_context, watched_path) = match std::mem::replace(&mut entry.action, Action::Ping) {
+                Action::Write(operation, response_context) => {
                     pipeline.unproposed_write_count -= 1;
                     match context.tree.check_limits(&operation, self.auth.identities(), Some(session.id)) {
-                        Ok(()) => (operation, form, None),
-                        Err(error) => (translation::failing_operation(&operation, error), form, None),
+                        Ok(()) => (operation, response_context, None),
+                        Err(error) => (translation::failing_operation(&operation, error), response_context, None),
                     }
                 }
                 Action::Read { read, watch } => {
                     let watched_path = translation::watched_path(&read, watch).map(str::to_owned);
-                    (Operation::Read(read), Form::Plain, watched_path)
+                    (Operation::Read(read), ResponseContext::Plain, watched_path)
                 }
                 action => {
                     // A request at the front is waiting for the gate or the journal, and no reply would trigger it in time.
@@ -221,7 +221,7 @@ impl Connection {
             pipeline.has_proposed_close = operation == Operation::CloseSession;
             let (number, identities) = (pipeline.next_command_number, self.auth.identities().to_vec());
             let command = Command::InSession { session: session.id, generation: session.generation, number, identities, operation };
-            entry.action = Action::Proposed { id: context.propose(self.id, &command), form, watched_path };
+            entry.action = Action::Proposed { id: context.propose(self.id, &command), response_context, watched_path };
             pipeline.next_command_number += 1;
             pipeline.ordered_count = index;
         }

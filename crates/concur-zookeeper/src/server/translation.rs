@@ -8,7 +8,7 @@ use concur_tree::{NodeKind, Operation, Outcome, Read, TreeError, Write};
 /// The work that remains for a request.
 pub(super) enum Action {
     /// An operation that always goes through the log.
-    Write(Operation, Form),
+    Write(Operation, ResponseContext),
     Read {
         read: Read,
         watch: bool,
@@ -16,7 +16,7 @@ pub(super) enum Action {
     /// A command whose reply is awaited.
     Proposed {
         id: ProposalId,
-        form: Form,
+        response_context: ResponseContext,
         watched_path: Option<String>,
     },
     Ping,
@@ -35,7 +35,7 @@ pub(super) enum Action {
     WhoAmI,
     Fail(i32),
     /// It is never logged: a short request can name a huge reply, which every member would have to build.
-    MultiRead(Read, Form),
+    MultiRead(Read, ResponseContext),
     SetWatches(Box<SetWatches>),
     Auth {
         scheme: String,
@@ -53,7 +53,7 @@ pub(super) enum Action {
 }
 
 /// The part of a logged request that its response needs.
-pub(super) enum Form {
+pub(super) enum ResponseContext {
     Plain,
     Sync(String),
     /// The type of each result.
@@ -86,7 +86,7 @@ pub(super) fn to_action(request: Request, config: &ServerConfig) -> Action {
             Action::Read { read: Read::GetEphemerals { prefix }, watch: false }
         }
         Request::MultiRead(requests) => match requests.into_iter().map(to_multi_read).collect::<Option<(Vec<_>, Vec<_>)>>() {
-            Some((opcodes, reads)) => Action::MultiRead(Read::Multi(reads), Form::Multi(opcodes)),
+            Some((opcodes, reads)) => Action::MultiRead(Read::Multi(reads), ResponseContext::Multi(opcodes)),
             None => malformed_action(opcode::MULTI_READ),
         },
         Request::Create(create) | Request::Create2(create) => write_action(to_create(create, None)),
@@ -96,11 +96,11 @@ pub(super) fn to_action(request: Request, config: &ServerConfig) -> Action {
         Request::SetData { path, data, version } => write_action(Write::SetData { path, data, version }),
         Request::SetAcl { path, acl, version } => write_action(Write::SetAcl { path, acl, version }),
         Request::Multi(requests) => match requests.into_iter().map(to_multi_write).collect::<Option<(Vec<_>, Vec<_>)>>() {
-            Some((opcodes, writes)) => Action::Write(Operation::Multi(writes), Form::Multi(opcodes)),
+            Some((opcodes, writes)) => Action::Write(Operation::Multi(writes), ResponseContext::Multi(opcodes)),
             None => malformed_action(opcode::MULTI),
         },
-        Request::Sync { path } => Action::Write(Operation::Sync, Form::Sync(path)),
-        Request::CloseSession => Action::Write(Operation::CloseSession, Form::Plain),
+        Request::Sync { path } => Action::Write(Operation::Sync, ResponseContext::Sync(path)),
+        Request::CloseSession => Action::Write(Operation::CloseSession, ResponseContext::Plain),
         Request::Reconfig(request) if config.is_reconfig_enabled => Action::Reconfig(Box::new(request)),
         Request::Reconfig(_) => failed_write_action(code::RECONFIG_DISABLED),
         Request::Ping => Action::Ping,
@@ -130,11 +130,11 @@ pub(super) fn failing_operation(rejected: &Operation, error: TreeError) -> Opera
 }
 
 fn write_action(write: Write) -> Action {
-    Action::Write(Operation::Write(write), Form::Plain)
+    Action::Write(Operation::Write(write), ResponseContext::Plain)
 }
 
 fn failed_write_action(code: i32) -> Action {
-    Action::Write(Operation::Write(Write::Invalid(TreeError::BadArguments)), Form::Error(code))
+    Action::Write(Operation::Write(Write::Invalid(TreeError::BadArguments)), ResponseContext::Error(code))
 }
 
 /// Containers and TTL nodes need their own operations, which pass `kind`. The flags alone make only ephemeral and sequential nodes.
@@ -208,15 +208,15 @@ pub(super) fn watched_path(read: &Read, watch: bool) -> Option<&str> {
 }
 
 /// The body of the reply, or its error code.
-pub(super) fn to_response(opcode: i32, form: Form, outcome: Outcome) -> Result<Response, i32> {
-    Ok(match (form, outcome) {
-        (Form::Error(code), _) => return Err(code),
+pub(super) fn to_response(opcode: i32, response_context: ResponseContext, outcome: Outcome) -> Result<Response, i32> {
+    Ok(match (response_context, outcome) {
+        (ResponseContext::Error(code), _) => return Err(code),
         (_, Outcome::Failed(error)) => return Err(error.code()),
-        (Form::Sync(path), _) => Response::Path(path),
-        (Form::Multi(opcodes), Outcome::Multi(outcomes)) => {
+        (ResponseContext::Sync(path), _) => Response::Path(path),
+        (ResponseContext::Multi(opcodes), Outcome::Multi(outcomes)) => {
             Response::Multi(opcodes.into_iter().zip(outcomes).map(to_multi_result).collect())
         }
-        (Form::Multi(opcodes), Outcome::MultiFailed { index, error }) => {
+        (ResponseContext::Multi(opcodes), Outcome::MultiFailed { index, error }) => {
             let code_at = |position: usize| match position.cmp(&(index as usize)) {
                 std::cmp::Ordering::Less => code::OK,
                 std::cmp::Ordering::Equal => error.code(),
@@ -238,5 +238,6 @@ pub(super) fn to_response(opcode: i32, form: Form, outcome: Outcome) -> Result<R
 }
 
 fn to_multi_result((opcode, outcome): (i32, Outcome)) -> MultiResult {
-    to_response(opcode, Form::Plain, outcome).map_or_else(MultiResult::Error, |response| MultiResult::Success { opcode, response })
+    to_response(opcode, ResponseContext::Plain, outcome)
+        .map_or_else(MultiResult::Error, |response| MultiResult::Success { opcode, response })
 }

@@ -127,6 +127,7 @@ impl<'a> Walker<'a> {
     fn add_item(&mut self, parent: &str, name: &str, item: Item<'a>, ancestors: &mut Vec<ItemId<'a>>) -> Result<()> {
         let path = format!("{parent}::{name}");
         match item.inner() {
+            ("module", _) if path == "concur_core::internal" => {}
             ("module", _) => {
                 self.add_fact(&path, "mod");
                 self.walk_module(&path, item, ancestors)?;

@@ -6,6 +6,7 @@
 use super::fragments::limit_unsent_bytes;
 use super::liveness::{PING_TIMEOUT, ReadProgress};
 use crate::peers::peer_info::lock;
+use concur_core::internal::root_cause;
 use concur_tls::Dialer;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};
@@ -96,14 +97,6 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ScopedExecutor {
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
-}
-
-/// The message of an error's innermost source. The outer messages of transport errors are generic.
-fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 /// Describes why a call failed, whether the peer, a proxy or the connection caused it.

@@ -17,7 +17,7 @@ const PAUSES_PER_REQUEST: u32 = 16;
 const REJECTION_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(super) struct Intake {
+pub(super) struct ConnectionCounters {
     /// How long the requests that are read now have waited in the connection.
     backlog_age: Duration,
     slice: SliceRequests,
@@ -38,36 +38,36 @@ pub(crate) struct SliceRequests {
 impl ClientConnection {
     /// Returns how many bytes the connection may read now. If that is zero, `waker` is woken when it may ask again.
     pub(crate) fn start_slice(&self, backlog_age: Duration, attained_service: u64, waker: &Waker) -> usize {
-        let (mut intake, rank) = (self.intake(), (attained_service, self.id));
+        let (mut counters, rank) = (self.counters(), (attained_service, self.id));
         let slice_bytes = self.with_read_throttle(|throttle| {
-            intake.rank.into_iter().for_each(|previous| throttle.remove(previous));
+            counters.rank.into_iter().for_each(|previous| throttle.remove(previous));
             throttle.slice_bytes(rank, || waker.clone(), Instant::now)
         });
-        (intake.backlog_age, intake.rank) = (backlog_age, (slice_bytes == 0).then_some(rank));
+        (counters.backlog_age, counters.rank) = (backlog_age, (slice_bytes == 0).then_some(rank));
         slice_bytes
     }
 
     pub(crate) fn finish_slice(&self) -> SliceRequests {
-        let mut intake = self.intake();
-        intake.last_rejection_at.take_if(|at| at.elapsed() >= REJECTION_INTERVAL_MIN);
-        SliceRequests { was_rejected_recently: intake.last_rejection_at.is_some(), ..std::mem::take(&mut intake.slice) }
+        let mut counters = self.counters();
+        counters.last_rejection_at.take_if(|at| at.elapsed() >= REJECTION_INTERVAL_MIN);
+        SliceRequests { was_rejected_recently: counters.last_rejection_at.is_some(), ..std::mem::take(&mut counters.slice) }
     }
 
     /// Leaves the queue of the read throttle.
     pub(crate) fn stop_reading(&self) {
-        if let Some(rank) = self.intake().rank.take() {
+        if let Some(rank) = self.counters().rank.take() {
             self.with_read_throttle(|throttle| throttle.remove(rank));
         }
     }
 
     /// Records a request, and returns whether it is overdue.
     pub(super) fn record_request(&self, timeout: Duration) -> bool {
-        let (mut intake, overdue_age) = (self.intake(), overdue_age(timeout));
-        intake.slice.count += 1;
-        intake.slice.overdue_age = intake.slice.overdue_age.max(overdue_age);
-        let is_overdue = intake.backlog_age >= overdue_age;
+        let (mut counters, overdue_age) = (self.counters(), overdue_age(timeout));
+        counters.slice.count += 1;
+        counters.slice.overdue_age = counters.slice.overdue_age.max(overdue_age);
+        let is_overdue = counters.backlog_age >= overdue_age;
         // A backlog behind a pause of the thread is no reason to read less.
-        let backlog_age = Some(intake.backlog_age).filter(|age| !age.is_zero() && self.is_thread_busy()).unwrap_or_default();
+        let backlog_age = Some(counters.backlog_age).filter(|age| !age.is_zero() && self.is_thread_busy()).unwrap_or_default();
         self.with_read_throttle(|throttle| {
             if is_overdue {
                 throttle.record_rejection(Instant::now());
@@ -98,7 +98,7 @@ impl ClientConnection {
     /// Records a rejection, and returns whether there was another one recently.
     pub(super) fn record_rejection(&self, now: Instant) -> bool {
         self.with_read_throttle(|throttle| throttle.record_queue_rejection(now));
-        self.intake().last_rejection_at.replace(now).is_some_and(|previous| now < previous + REJECTION_INTERVAL_MIN)
+        self.counters().last_rejection_at.replace(now).is_some_and(|previous| now < previous + REJECTION_INTERVAL_MIN)
     }
 }
 

@@ -1,0 +1,71 @@
+//! Small functions that Concur's crates share. They are not part of the public API.
+
+use std::borrow::Borrow;
+use std::error::Error;
+use std::fmt::Display;
+
+/// The FNV-1a hash of no bytes.
+pub const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+
+/// The 64-bit FNV-1a hash. Stored ids and checksums derive from it, so it cannot change.
+pub fn fnv1a(bytes: impl IntoIterator<Item: Borrow<u8>>) -> u64 {
+    bytes.into_iter().fold(FNV_OFFSET_BASIS, |hash, byte| hash_byte(hash, byte.borrow()))
+}
+
+/// Continues an FNV-1a hash with a field's length and then its bytes.
+pub fn hash_field(hash: u64, field: &[u8]) -> u64 {
+    (field.len() as u64).to_le_bytes().iter().chain(field).fold(hash, hash_byte)
+}
+
+#[inline]
+fn hash_byte(hash: u64, byte: &u8) -> u64 {
+    (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+}
+
+/// The exclusive end of the range of keys with a prefix. As in etcd, a single zero byte ends an unbounded range.
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    match prefix.iter().rposition(|&byte| byte != u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![0],
+    }
+}
+
+/// An unsigned integer with thousands separators.
+pub fn format_thousands(integer: impl Display) -> String {
+    let digits = integer.to_string();
+    digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
+}
+
+/// A count with its noun: "1 replica", "3 replicas".
+pub fn pluralise(count: usize, singular: &str) -> String {
+    format!("{count} {singular}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The message of an error's innermost source. The outer messages of transport errors are generic.
+pub fn root_cause(error: &dyn Error) -> String {
+    match error.source() {
+        Some(source) => root_cause(source),
+        None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hashes_are_stable() {
+        assert_eq!(fnv1a(b"foobar"), 0x8594_4171_f739_67e8);
+        assert_eq!(hash_field(FNV_OFFSET_BASIS, b"ab"), fnv1a(b"\x02\0\0\0\0\0\0\0ab"));
+    }
+
+    #[test]
+    fn prefix_end_increments_the_last_byte_below_0xff() {
+        assert_eq!([prefix_end(b"a"), prefix_end(b"a\xff"), prefix_end(b"\xff"), prefix_end(b"")], [b"b", b"b", b"\0", b"\0"]);
+    }
+
+    #[test]
+    fn thousands_are_separated() {
+        assert_eq!([0, 999, 1_000, 1_234_567].map(format_thousands), ["0", "999", "1,000", "1,234,567"]);
+    }
+}
