@@ -2,14 +2,11 @@
 //! converge.
 
 use crate::checkers::ledger::Violation;
-use crate::nodes::CHECKPOINT_STEP_BYTES;
 use crate::world::World;
 use crate::world::events::Event;
-use crate::world::local_group::ReplicaDriver;
 use crate::world::node::LOW_TRAFFIC_CHECKPOINT_FACTOR;
 use concur_peers::Role;
 use concur_replica::MemberState;
-use concur_store::log::BLOCK_BYTES;
 use std::time::Duration;
 
 /// The election timeouts within which clients must make progress and replicas must converge, once all faults are healed.
@@ -137,16 +134,15 @@ impl World<'_> {
         text
     }
 
-    /// Checks that no log grows far beyond the configured retention.
+    /// Checks that a log's size does not depend on the length of the run: it holds at most two checkpoint intervals, eight partly used
+    /// segments, and six times each group's largest checkpoint (three copies, doubled by framing).
     fn check_log_sizes(&self) -> Result<(), Violation> {
         let tuning = &self.schedule.tuning;
         for (index, process) in self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.process.as_ref()?))) {
-            // Allow for the growth until the next checkpoint, two checkpoints at once, and partly used segments. A group with little
-            // traffic that shares the log retains more than a single group does.
-            let interval_count = if self.groups.len() > 1 { LOW_TRAFFIC_CHECKPOINT_FACTOR } else { 1 };
-            let allowance_bytes: u64 =
-                process.running_drivers().map(|(_, driver)| checkpoint_allowance_bytes(driver, tuning.checkpoint_bytes)).sum();
-            let limit_bytes = (interval_count + 1) * tuning.checkpoint_bytes + allowance_bytes + 8 * tuning.segment_bytes;
+            // A quiet group that shares the log is checkpointed less often.
+            let interval_count = 1 + if self.groups.len() > 1 { LOW_TRAFFIC_CHECKPOINT_FACTOR } else { 1 };
+            let checkpoint_bytes: u64 = process.running_drivers().map(|(_, driver)| driver.checkpoint_bytes_max).sum();
+            let limit_bytes = interval_count * tuning.checkpoint_bytes + 8 * tuning.segment_bytes + 6 * checkpoint_bytes;
             if process.log.bytes_in_use() > limit_bytes {
                 let used_bytes = process.log.bytes_in_use();
                 return Err(Violation::new(
@@ -189,15 +185,4 @@ impl World<'_> {
         let delay_max = self.schedule.network.one_way.iter().flatten().max().copied().unwrap_or_default();
         self.schedule.tuning.election * LIVENESS_ELECTIONS_MAX + delay_max * 20
     }
-}
-
-/// The log space that a replica's checkpoints may use. A checkpoint that exceeds the checkpoint interval triggers the next one immediately,
-/// before its predecessor is released. Its remaining steps are written after that next one begins, so they can trigger a third.
-fn checkpoint_allowance_bytes(driver: &ReplicaDriver, checkpoint_bytes: u64) -> u64 {
-    // Each step is a separate frame, whose header makes it spill into one more block.
-    let logged_bytes = |bytes: u64| (bytes / CHECKPOINT_STEP_BYTES as u64 + 1) * (CHECKPOINT_STEP_BYTES + BLOCK_BYTES) as u64;
-    let current_bytes: u64 = driver.replica.checkpoint().iter().map(|record| record.len() as u64 + 64).sum();
-    let [earlier, last, next] = driver.checkpoint_sizes;
-    let earlier = if earlier.max(last) > checkpoint_bytes { logged_bytes(earlier) } else { 0 };
-    earlier + logged_bytes(last.max(current_bytes)) + logged_bytes(next.max(current_bytes))
 }

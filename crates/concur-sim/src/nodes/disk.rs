@@ -303,8 +303,7 @@ impl Process {
         (driver.checkpoint_position, driver.logged_bytes) = (self.log.written_position().0, 0);
         let records = driver.replica.checkpoint();
         let bytes = records.iter().map(|record| record.len() as u64 + 64).sum();
-        let [_, last, next] = driver.checkpoint_sizes;
-        driver.checkpoint_sizes = [last, next, bytes];
+        driver.checkpoint_bytes_max = driver.checkpoint_bytes_max.max(bytes);
         self.log.checkpoint(group_id(group), records);
     }
 

@@ -79,9 +79,8 @@ pub(crate) struct ReplicaDriver {
     /// Where its last checkpoint begins in the log, and how much it logged since.
     pub(crate) checkpoint_position: u64,
     pub(crate) logged_bytes: u64,
-    /// The sizes of the last three checkpoints. The state may have shrunk since they were taken, and the second-to-last is released only
-    /// when the next write is durable.
-    pub(crate) checkpoint_sizes: [u64; 3],
+    /// The size of its largest checkpoint, or of the records from which it started.
+    pub(crate) checkpoint_bytes_max: u64,
     /// The unread entries of each open view.
     pub(crate) views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
     /// The chunks of an incoming snapshot received so far.
@@ -115,7 +114,7 @@ impl ReplicaDriver {
             last_syncing: Ticket(0),
             checkpoint_position,
             logged_bytes: records_bytes,
-            checkpoint_sizes: [records_bytes; 3],
+            checkpoint_bytes_max: records_bytes,
             views: BTreeMap::new(),
             snapshot_chunks: SnapshotCollector::default(),
             engine_state,

@@ -14,14 +14,6 @@ fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
     sweep(&config, |_| {})
 }
 
-/// In this run, the remaining steps of a large checkpoint are written after a small one begins, and trigger a third.
-#[test]
-fn log_bound_counts_a_large_checkpoint_before_a_small_one() {
-    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("mencius").unwrap()) };
-    let verdict = run(&Schedule::generate(&options, 192)).verdict;
-    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
-}
-
 #[test]
 fn same_seed_gives_same_trace() {
     for &strategy in concur_decision::registry() {
