@@ -1,34 +1,19 @@
 //! `concur advise`: runs the lab on a cluster's measurements, says what would lower its latency, and carries that out on request.
 
-mod advisor;
-mod alternatives;
 mod apply;
-mod autopilot;
-mod findings;
-mod model;
-mod profile;
-mod report;
-mod steps;
-#[cfg(test)]
-mod tests;
-mod topology;
-
-pub(crate) use advisor::{Advice, NamespaceAdvice, Scope, Verdict, advise};
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::measurements::{ClusterMeasurements, Measurer};
 use crate::output::{OutputArgs, Table};
-use advisor::before_and_after_ms;
-use autopilot::{Autopilot, Decision, Observation};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use concur_lab::advice::{Advice, Autopilot, Decision, Finding, NamespaceAdvice, Scope, Step, Verdict, advise};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use steps::{Step, preferring};
 
 /// Say what would lower a running cluster's latency, from its own measurements
 #[derive(Debug, Args)]
@@ -123,7 +108,7 @@ impl AdviseArgs {
             tokio::time::sleep(self.verify_time).await;
             match measurer.gather(self.verify_time, self.namespace.as_deref()).await {
                 Ok(measurements) => {
-                    let states = advise(&measurements, Scope { searched_namespaces_max: 0 }).namespaces;
+                    let states = advise(&measurements, Scope::LEADERS).namespaces;
                     after.extend(states.into_iter().map(|state| (state.namespace.clone(), state)));
                 }
                 // The changes are made, so they are still printed.
@@ -133,7 +118,7 @@ impl AdviseArgs {
         let mut outcomes = Vec::new();
         for (namespace, alternative) in applied {
             let (name, predicted_gain_ms) = (&namespace.namespace, alternative.gain_ms);
-            let measured = after.get(name).and_then(|after| before_and_after_ms(&namespace.regions, &after.regions));
+            let measured = after.get(name).and_then(|after| namespace.before_and_after_ms(after));
             let outcome = match (measured, after.get(name)) {
                 (Some((before_ms, after_ms)), _) => format!("measured {after_ms:.0} ms, a gain of {:.0} ms", before_ms - after_ms),
                 (None, Some(after)) if after.present.is_some() => "too few requests to measure the result".into(),
@@ -155,32 +140,24 @@ impl AdviseArgs {
         if let Some(file) = &self.report {
             let subject = advice.namespaces.iter().find(|namespace| namespace.verdict == Verdict::Change).or(advice.namespaces.first());
             let subject = subject.ok_or_else(|| Failure::new(ExitStatus::Failure, "no namespace to report on has responded"))?;
-            let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change).map_or(&[][..], |it| &it.regions);
-            std::fs::write(file, report::render(&measurements, subject, after)).map_err(|error| write_failure(file, &error))?;
+            let after = after.get(&subject.namespace).filter(|_| subject.verdict == Verdict::Change);
+            std::fs::write(file, subject.report(&measurements, after).html()).map_err(|error| write_failure(file, &error))?;
         }
         result
     }
 
     async fn run_watch(&self, measurer: &mut Measurer) -> CliResult {
-        let (started_at, mut autopilots, mut measurements) =
-            (Instant::now(), BTreeMap::<String, Autopilot>::new(), self.gather(measurer).await?);
+        let (started_at, mut autopilot, mut measurements) =
+            (Instant::now(), Autopilot::new(self.leader_interval), self.gather(measurer).await?);
         loop {
-            let advice = if self.apply { advise_autopilot(&measurements) } else { advise(&measurements, Scope::default()) };
+            let (advice, mut decisions) = match self.apply {
+                true => autopilot.observe(started_at.elapsed(), &measurements),
+                false => (advise(&measurements, Scope::default()), BTreeMap::new()),
+            };
             let mut actions = Vec::new();
-            for namespace in advice.namespaces.iter().filter(|_| self.apply) {
-                let mut autopilot = autopilots.remove(&namespace.namespace).unwrap_or_default();
-                if let Some(decision) = autopilot.observe(started_at.elapsed(), self.leader_interval, observation_of(namespace)) {
-                    actions.push(format!(
-                        "{}: {}",
-                        namespace.namespace,
-                        self.carry_out(measurer, &measurements, namespace, decision).await
-                    ));
-                }
-                autopilots.insert(namespace.namespace.clone(), autopilot);
-            }
-            if measurements.unreachable.is_empty() {
-                let namespaces = measurements.namespaces();
-                autopilots.retain(|name, _| namespaces.contains_key(name.as_str()));
+            for namespace in &advice.namespaces {
+                let Some(decision) = decisions.remove(&namespace.namespace) else { continue };
+                actions.push(format!("{}: {}", namespace.namespace, self.carry_out(measurer, &measurements, namespace, decision).await));
             }
             let mut value = json!(advice);
             value["actions"] = json!(actions);
@@ -193,8 +170,7 @@ impl AdviseArgs {
                     Ok(measurements) => break measurements,
                     Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
                 }
-                // A gap ends an agreement between windows.
-                autopilots.values_mut().for_each(|autopilot| drop(autopilot.observe(started_at.elapsed(), self.leader_interval, None)));
+                autopilot.skip_window();
             };
         }
     }
@@ -217,7 +193,7 @@ impl AdviseArgs {
         let Some(rules) = basis.rules.get(&advice.namespace) else {
             return format!("cannot move the leader to {leader}: its rules are unknown");
         };
-        match apply::perform(&self.connect_args, measurer, basis, advice, &[Step::PreferLeaders(preferring(&leader, &rules.lead))]).await {
+        match apply::perform(&self.connect_args, measurer, basis, advice, &[Step::prefer_leader(&leader, &rules.lead)]).await {
             Ok(()) => action,
             Err(failure) => format!("cannot move the leader to {leader}: {}", failure.into_message()),
         }
@@ -228,24 +204,8 @@ fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
     Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display()))
 }
 
-/// Advice on leaders only, with a note wherever the autopilot will not follow it.
-fn advise_autopilot(measurements: &ClusterMeasurements) -> Advice {
-    let mut advice = advise(measurements, Scope { searched_namespaces_max: 0 });
-    for namespace in advice.namespaces.iter_mut().filter(|namespace| namespace.is_leader_chosen && namespace.verdict == Verdict::Change) {
-        namespace.notes.push("the autopilot leaves this to you, because an operator chose the leader".into());
-    }
-    advice
-}
-
-/// An operator's choice of a leader overrides `lead`, so the autopilot leaves such a namespace alone.
-fn observation_of(advice: &NamespaceAdvice) -> Option<Observation<'_>> {
-    let leader = advice.present.as_ref()?.leader.as_deref().filter(|_| !advice.is_leader_chosen)?;
-    let advised_leader = advice.recommendation().and_then(|alternative| alternative.setup.leader.as_deref());
-    Some(Observation { epoch: advice.epoch, leader, advised_leader, regions: &advice.regions })
-}
-
 fn advice_text(advice: &Advice, is_wide: bool) -> String {
-    let finding_text = |finding: &findings::Finding, indent: &str| {
+    let finding_text = |finding: &Finding, indent: &str| {
         format!(
             "{indent}{}\n{}",
             finding.text,
@@ -277,4 +237,17 @@ fn advice_text(advice: &Advice, is_wide: bool) -> String {
         text.extend(namespace.notes.iter().map(|note| format!("  note: {note}\n")));
     }
     text + &quiet_count.map(|count| format!("{count} namespaces have too few requests\n")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_than_three_idle_namespaces_share_a_line() {
+        let (mut advice, mut idle) = (advise(&ClusterMeasurements::default(), Scope::LEADERS), NamespaceAdvice::default());
+        idle.verdict = Verdict::TooFewRequests;
+        advice.namespaces = vec![idle; 4];
+        assert_eq!(advice_text(&advice, false), "4 namespaces have too few requests\n");
+    }
 }

@@ -146,7 +146,8 @@ fn replica_counts(recommendation: &Recommendation) -> Vec<(&str, usize)> {
     regions.into_iter().map(|region| (region, recommendation.regions.iter().filter(|other| *other == region).count())).collect()
 }
 
-fn command(subcommand: &str, argument: &str, flags: &str) -> String {
+/// A `concur` command. An argument that begins with a dash goes last, so that it is not read as a flag.
+pub(crate) fn command(subcommand: &str, argument: &str, flags: &str) -> String {
     match argument.starts_with('-') {
         true => format!("concur {subcommand}{flags} -- {}", quote(argument)),
         false => format!("concur {subcommand} {}{flags}", quote(argument)),
@@ -154,7 +155,7 @@ fn command(subcommand: &str, argument: &str, flags: &str) -> String {
 }
 
 /// A flag and its value, with a space in front.
-fn flag(name: &str, value: &str) -> String {
+pub(crate) fn flag(name: &str, value: &str) -> String {
     format!(" --{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(value))
 }
 

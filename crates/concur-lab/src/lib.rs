@@ -25,8 +25,11 @@
 //!
 //! A namespace keeps the execution, the volume and the quorums that the scenario states, and its candidates are ranked with them.
 //!
+//! For a cluster that already runs, [`advice`] starts from its measurements instead of a scenario.
+//!
 //! Out of scope: rendering ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
 
+pub mod advice;
 mod aliases;
 mod candidate;
 mod candidate_result;

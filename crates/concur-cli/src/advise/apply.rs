@@ -1,13 +1,12 @@
 //! Carries out advice, if it is still valid.
 
-use super::advisor::{NamespaceAdvice, Scope, advise};
-use super::steps::{Setup, Step};
 use crate::connection::{ConnectArgs, client};
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::measurements::{ClusterMeasurements, Measurer};
 use concur_client::directory::{DirectoryRequest, NamespaceUpdate};
 use concur_core::{ReplicaId, Wire};
+use concur_lab::advice::{NamespaceAdvice, Scope, Setup, Step, advise};
 use concur_peers::{Change, ChangeError, Outcome};
 use concur_proto::concur::v1::ChangeRequest;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -22,13 +21,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Measures one namespace, without searching for advice.
-pub(super) async fn inspect(
-    measurer: &mut Measurer,
-    namespace: &str,
-    window: Duration,
-) -> CliResult<(ClusterMeasurements, NamespaceAdvice)> {
+async fn inspect(measurer: &mut Measurer, namespace: &str, window: Duration) -> CliResult<(ClusterMeasurements, NamespaceAdvice)> {
     let measurements = measurer.gather(window, Some(namespace)).await?;
-    let state = advise(&measurements, Scope { searched_namespaces_max: 0 }).namespaces.pop();
+    let state = advise(&measurements, Scope::LEADERS).namespaces.pop();
     Ok((measurements, state.ok_or_else(|| Failure::new(ExitStatus::Unreachable, format!("no member of {namespace} has responded")))?))
 }
 
@@ -70,6 +65,7 @@ pub(super) async fn perform(
                 update.settings.lead = Some(names.clone());
                 None
             }
+            _ => return Err(Failure::new(ExitStatus::Failure, format!("--apply cannot run `{}`", step.command(name)))),
         };
         let result = match change {
             Some(change) => change_in_epoch(connect_args, name, epoch, &change).await.map(|next_epoch| epoch = next_epoch),
@@ -117,7 +113,7 @@ impl ChangeWaiter {
         }
     }
 
-    pub(super) fn reason_to_stop(&mut self, now: Instant, unreachable: Vec<String>, setup: &Setup) -> Option<String> {
+    fn reason_to_stop(&mut self, now: Instant, unreachable: Vec<String>, setup: &Setup) -> Option<String> {
         let with_time = |name: String| {
             let missed_at = self.absences.get(&name).copied().unwrap_or(now);
             (name, missed_at)
@@ -160,4 +156,21 @@ async fn change_in_epoch(connect_args: &ConnectArgs, namespace: &str, epoch: u64
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(last_failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn apply_stops_waiting_if_one_of_its_voters_stays_unreachable() {
+        let (started_at, setup) = (Instant::now(), Setup { voters: vec!["n0".into(), "n1".into()], ..Setup::default() });
+        let mut waiter = ChangeWaiter::new(started_at);
+        let mut reason = |seconds, node: &str| waiter.reason_to_stop(started_at + Duration::from_secs(seconds), vec![node.into()], &setup);
+        for (seconds, node) in [(0, "n1"), (10, "other"), (100, "other"), (101, "n1"), (115, "n1")] {
+            assert_eq!(reason(seconds, node), None, "after {seconds} s");
+        }
+        assert!(reason(116, "n1").unwrap().contains("n1"));
+        assert!(reason(600, "other").unwrap().contains("ten minutes"));
+    }
 }

@@ -2,8 +2,8 @@
 
 use super::html::{Html, Selection, command, element, prose, table, text};
 use super::sources::Reading;
-use crate::advise::{Advice, NamespaceAdvice, Verdict};
 use crate::directory::evidence::count;
+use concur_lab::advice::{Advice, NamespaceAdvice, Verdict};
 
 const PAGE_ROWS: usize = 25;
 

@@ -2,11 +2,11 @@
 
 use super::overview::{Listing, WINDOW};
 use super::residency::AuditSummary;
-use crate::advise::{Advice, Scope, advise};
 use crate::connection::ConnectArgs;
 use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::measurements::{ClusterMeasurements, Measurer};
+use concur_lab::advice::{Advice, Scope, advise};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

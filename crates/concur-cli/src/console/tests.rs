@@ -5,10 +5,10 @@ use super::overview::{ListedNamespace, Listing, Overview};
 use super::residency::{self, AuditSummary};
 use super::sources::{Reading, Source};
 use super::{advice, parse_loopback, server, views};
-use crate::advise::{Advice, Scope, advise};
 use crate::measurements::ClusterMeasurements;
 use concur_client::directory::AuditEntry;
 use concur_core::MemberState;
+use concur_lab::advice::{Advice, Scope, advise};
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, UnreachableNode};
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -84,7 +84,7 @@ fn large_audit_log(suffix: &str) -> Reading<AuditSummary> {
 }
 
 fn large_advice(measurements: &ClusterMeasurements, suffix: &str) -> Reading<Advice> {
-    reading(advise(measurements, Scope { searched_namespaces_max: 0 }), suffix)
+    reading(advise(measurements, Scope::LEADERS), suffix)
 }
 
 fn reading<T>(value: T, error: &str) -> Reading<T> {

@@ -1,5 +1,6 @@
 //! Integration tests of the lab.
 
+mod advice;
 mod closed_forms;
 mod combinations;
 mod failures;

@@ -1,25 +1,32 @@
 //! A namespace's [`Setup`], and the [`Step`]s from one setup to another.
 
+use crate::commands::{command, flag};
 use serde::Serialize;
 
 /// The parts of a namespace's configuration that advice may change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Setup {
-    pub(crate) strategy: String,
+pub struct Setup {
+    /// The name of the strategy.
+    pub strategy: String,
     /// Sorted by name.
-    pub(crate) voters: Vec<String>,
+    pub voters: Vec<String>,
     /// `None` if the strategy is leaderless.
-    pub(crate) leader: Option<String>,
+    pub leader: Option<String>,
     /// The sizes of the prepare, accept and fast quorums, unless they are the strategy's own.
-    pub(crate) quorum_sizes: Option<(u64, u64, u64)>,
-    pub(crate) quorums_by_region: bool,
+    pub quorum_sizes: Option<(u64, u64, u64)>,
+    /// Whether the quorums are by region.
+    pub quorums_by_region: bool,
 }
 
 /// One change, which one command performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
+#[non_exhaustive]
+pub enum Step {
+    /// Switches to a strategy.
     Switch(String),
+    /// Sets the sizes of the prepare, accept and fast quorums; `None` selects majorities.
     Quorums(Option<(u64, u64, u64)>),
+    /// Pins the voters to these nodes.
     Members(Vec<String>),
     /// Sets `lead`. The present leader hands over after a hold-down period.
     PreferLeaders(Vec<String>),
@@ -42,7 +49,7 @@ impl Setup {
         if let Some(leader) = &next.leader {
             // Any other change ends an operator's choice.
             let needs_transfer = lead.is_none() || (is_leader_chosen && steps.is_empty());
-            steps.extend(lead.map(|lead| Step::PreferLeaders(preferring(leader, lead))));
+            steps.extend(lead.map(|lead| Step::prefer_leader(leader, lead)));
             steps.extend(needs_transfer.then(|| Step::MoveLeader(leader.clone())));
         }
         steps
@@ -63,39 +70,25 @@ impl Setup {
     }
 }
 
-/// A list of preferred leaders that begins with `leader`. The earlier preferences remain as fallbacks.
-pub(super) fn preferring(leader: &str, lead: &[String]) -> Vec<String> {
-    std::iter::once(leader).chain(lead.iter().map(String::as_str).filter(|name| *name != leader)).take(64).map(String::from).collect()
-}
-
 impl Step {
-    pub(super) fn command(&self, namespace: &str) -> String {
+    /// Puts `leader` first in a namespace's `lead`. The earlier preferences remain as fallbacks.
+    pub fn prefer_leader(leader: &str, lead: &[String]) -> Self {
+        let fallbacks = lead.iter().filter(|name| *name != leader).cloned();
+        Self::PreferLeaders(std::iter::once(leader.into()).chain(fallbacks).take(64).collect())
+    }
+
+    /// The `concur` command that performs the step, quoted for a POSIX shell.
+    pub fn command(&self, namespace: &str) -> String {
         let in_namespace = flag("namespace", namespace);
         match self {
-            Self::Switch(strategy) => command_with_operand("strategy switch", strategy, &in_namespace),
-            Self::Quorums(None) => format!("concur quorums set --by majority {in_namespace}"),
+            Self::Switch(strategy) => command("strategy switch", strategy, &in_namespace),
+            Self::Quorums(None) => format!("concur quorums set --by majority{in_namespace}"),
             Self::Quorums(Some((prepare, accept, fast))) => {
-                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast} {in_namespace}")
+                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast}{in_namespace}")
             }
-            Self::Members(names) => command_with_operand("namespace set", namespace, &flag("members", &names.join(","))),
-            Self::PreferLeaders(names) => command_with_operand("namespace set", namespace, &flag("lead", &names.join(","))),
-            Self::MoveLeader(name) => command_with_operand("member move-leader", name, &in_namespace),
+            Self::Members(names) => command("namespace set", namespace, &flag("members", &names.join(","))),
+            Self::PreferLeaders(names) => command("namespace set", namespace, &flag("lead", &names.join(","))),
+            Self::MoveLeader(name) => command("member move-leader", name, &in_namespace),
         }
     }
-}
-
-/// A `concur` command. An operand that begins with a dash goes last, so that it is not read as a flag.
-pub(super) fn command_with_operand(words: &str, operand: &str, flags: &str) -> String {
-    let quoted = quote(operand);
-    if operand.starts_with('-') { format!("concur {words} {flags} -- {quoted}") } else { format!("concur {words} {quoted} {flags}") }
-}
-
-fn flag(name: &str, value: &str) -> String {
-    format!("--{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(value))
-}
-
-/// Quotes a word for a POSIX shell.
-fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

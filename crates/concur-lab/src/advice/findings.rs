@@ -7,13 +7,16 @@ use serde::Serialize;
 /// A thread that is busy for this share of the time is saturated.
 const SATURATED_PERCENT: u64 = 85;
 
-/// An observation that `--apply` never acts on.
+/// An observation that only an operator or a developer can act on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
+#[non_exhaustive]
+pub struct Finding {
     /// `saturation`, `hot-key`, `queue`, `large-values`, `polling` or `read-level`.
-    pub(crate) kind: &'static str,
-    pub(crate) text: String,
-    pub(crate) command: Option<String>,
+    pub kind: &'static str,
+    /// The observation and its remedy.
+    pub text: String,
+    /// The `concur` command for the remedy.
+    pub command: Option<String>,
 }
 
 pub(super) fn saturation(node: &NodeMeasurements) -> Option<Finding> {

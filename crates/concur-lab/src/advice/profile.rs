@@ -2,10 +2,9 @@
 
 use super::steps::Setup;
 use super::topology::Topology;
-use crate::measurements::{NamespaceRules, describe_alarm};
 use concur::{Execution, Scenario, Workload};
 use concur_core::MemberState;
-use concur_measure::{Merge, NamespaceMeasurements, NodeMeasurements, WorkloadCounters};
+use concur_measure::{Merge, NamespaceMeasurements, NamespaceRules, NodeMeasurements, WorkloadCounters, describe_alarm};
 use std::time::Duration;
 
 /// The views of a namespace's reachable members.
@@ -46,6 +45,13 @@ pub(super) struct Demand {
     pub(super) strong_read_ms: f64,
 }
 
+/// A mean under two weightings. Clients that wait for each reply send fewer requests from afar, so `by_requests` underrates them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Means {
+    pub(super) by_requests: f64,
+    pub(super) by_clients: f64,
+}
+
 impl Demand {
     /// The mean latency that the clients see.
     pub(super) fn measured_ms(&self) -> f64 {
@@ -67,7 +73,7 @@ impl Profile {
             .max_by_key(|(_, view)| view.epoch)
             .ok_or("no voter has responded")?;
         let voters: Vec<_> = view.members.iter().filter(|member| member.role == MemberState::Voter).collect();
-        let strategy = crate::strategies::find(&view.strategy).ok_or_else(|| format!("this program does not know {}", view.strategy))?;
+        let strategy = concur::find(&view.strategy).ok_or_else(|| format!("this program does not know {}", view.strategy))?;
         for voter in &voters {
             let own_view = views.iter().find(|(node, _)| node.name == voter.name).filter(|_| voter.is_connected);
             let (_, own_view) = own_view.ok_or_else(|| format!("the voter {} is absent", voter.name))?;
@@ -117,12 +123,17 @@ impl Profile {
         self.demands.iter().map(|demand| demand.count).sum()
     }
 
-    /// The mean of a value of each demand, weighted by requests and by waiting clients.
-    pub(super) fn means(&self, value: impl Fn(usize, &Demand) -> f64) -> [f64; 2] {
-        [|demand: &Demand| demand.rate, Demand::waiting_clients].map(|weight: fn(&Demand) -> f64| {
+    /// The mean of a value of each demand.
+    pub(super) fn means(&self, value: impl Fn(usize, &Demand) -> f64) -> Means {
+        let mean = |weight: fn(&Demand) -> f64| {
             let sum: f64 = self.demands.iter().enumerate().map(|(index, demand)| weight(demand) * value(index, demand)).sum();
             sum / self.demands.iter().map(weight).sum::<f64>().max(f64::MIN_POSITIVE)
-        })
+        };
+        Means { by_requests: mean(|demand| demand.rate), by_clients: mean(Demand::waiting_clients) }
+    }
+
+    pub(super) fn measured_ms(&self) -> Means {
+        self.means(|_, demand| demand.measured_ms())
     }
 
     /// The share of operations on one hot key at which the sampled writes would conflict as often as `conflicting_writes` of them.
@@ -133,7 +144,7 @@ impl Profile {
         };
         let concurrent: Vec<f64> = self.demands.iter().map(|demand| rate_elsewhere(demand) * demand.service_ms / 1e3).collect();
         // A write conflicts if it uses the hot key, and a write to that key arrives through another member within its latency.
-        let expected = |share: f64| self.means(|index, _| share * (1.0 - (-share * concurrent[index]).exp()))[0];
+        let expected = |share: f64| self.means(|index, _| share * (1.0 - (-share * concurrent[index]).exp())).by_requests;
         (0..100).map(|percent| f64::from(percent) / 100.0).find(|share| expected(*share) >= observed).unwrap_or(1.0)
     }
 
@@ -142,7 +153,7 @@ impl Profile {
         let waiting = |demand: &Demand| demand.rate * demand.service_ms / 1e3;
         let waiting_at = |site: usize| self.demands.iter().filter(|demand| demand.site == site).map(waiting).sum::<f64>();
         // Sites at which a request is nearly always in flight behave like a closed loop.
-        let is_closed_loop = self.means(|_, demand| f64::from(waiting_at(demand.site) >= 0.8))[1] >= 0.9;
+        let is_closed_loop = self.means(|_, demand| f64::from(waiting_at(demand.site) >= 0.8)).by_clients >= 0.9;
         let weight = |demand: &Demand| if is_closed_loop { waiting(demand) } else { demand.rate };
         let (mut scenario, value_bytes) = (topology.scenario(), (self.counters.value_bytes / self.write_count.max(1)).max(1) as usize);
         let total: f64 = self.demands.iter().map(weight).sum();
@@ -150,7 +161,7 @@ impl Profile {
         scenario.workload = Workload {
             clients: if is_closed_loop { total.round().max(1.0) as usize } else { Workload::default().clients },
             rate: (!is_closed_loop).then_some(total),
-            reads: self.means(|_, demand| demand.read_share)[0],
+            reads: self.means(|_, demand| demand.read_share).by_requests,
             conflicts: self.hot_key_share(self.counters.conflicting_writes),
             value_bytes,
             ..Workload::default()

@@ -3,9 +3,9 @@
 use super::profile::{Demand, Profile};
 use super::steps::Setup;
 use super::topology::Topology;
+use crate::{Candidate, Conditions, SearchSpace, build_load};
 use concur::{Order, Quorums};
 use concur_core::{Phase, ReplicaId, ReplicaSet};
-use concur_lab::{Candidate, Conditions, SearchSpace, build_load};
 
 /// Clients within this distance of the nearest member count as using it.
 const NEAREST_MARGIN_MS: f64 = 2.0;
@@ -31,7 +31,7 @@ impl<'a> Model<'a> {
         replicas.sort_unstable();
         let leader = setup.leader.as_ref().and_then(place).and_then(|leader| replicas.iter().position(|place| *place == leader));
         let order = if self.profile.view.is_per_key { Order::PerKey } else { Order::Total };
-        let candidate = Candidate { strategy: crate::strategies::find(&setup.strategy)?.into(), replicas, leader, quorums: None, order };
+        let candidate = Candidate { strategy: concur::find(&setup.strategy)?.into(), replicas, leader, quorums: None, order };
         Some(candidate.with_quorum_rule(match setup.quorum_sizes {
             _ if setup.quorums_by_region => Quorums::ByRegion,
             Some((prepare, accept, fast)) => Quorums::Counts { prepare: prepare as usize, accept: accept as usize, fast: fast as usize },

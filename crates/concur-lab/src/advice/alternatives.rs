@@ -3,17 +3,22 @@
 use super::findings::saturation;
 use super::model::Model;
 use super::steps::Setup;
-use crate::measurements::{ClusterMeasurements, NamespaceRules};
 use concur::System;
+use concur_measure::{ClusterMeasurements, NamespaceRules};
 use serde::Serialize;
 
 /// What an alternative changes, from the least disruptive to the most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum ChangeKind {
+#[non_exhaustive]
+pub enum ChangeKind {
+    /// Another voter leads.
     Leader,
+    /// The quorums get other sizes.
     Quorums,
+    /// Another protocol decides.
     Strategy,
+    /// Other nodes vote.
     Placement,
 }
 
@@ -105,7 +110,7 @@ impl Model<'_> {
 
     /// The closed-form latency, averaged over both weightings.
     fn score(&self, setup: &Setup) -> f64 {
-        self.closed_form_ms(setup)
-            .map_or(f64::INFINITY, |latencies| self.profile.means(|index, _| latencies[index]).iter().sum::<f64>() / 2.0)
+        let means = self.closed_form_ms(setup).map(|latencies| self.profile.means(|index, _| latencies[index]));
+        means.map_or(f64::INFINITY, |means| (means.by_requests + means.by_clients) / 2.0)
     }
 }

@@ -1,13 +1,9 @@
 //! The advisor on synthetic measurements.
 
-use super::alternatives::ChangeKind;
-use super::apply::ChangeWaiter;
-use super::steps::{Setup, Step};
-use super::{NamespaceAdvice, Scope, Verdict, advice_text, advise, advise_autopilot};
-use crate::measurements::{ClusterMeasurements, NamespaceRules};
 use concur_core::MemberState;
-use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, Traffic, WorkloadCounters};
-use std::time::{Duration, Instant};
+use concur_lab::advice::{Autopilot, ChangeKind, ClusterMeasurements, Decision, NamespaceAdvice, Scope, Step, Verdict, advise};
+use concur_measure::{MemberView, NamespaceMeasurements, NamespaceRules, NodeMeasurements, RoundTrip, Traffic, WorkloadCounters};
+use std::time::Duration;
 
 /// The regions lie on a line. A round trip in ms is the difference between two positions.
 const POSITIONS: [(&str, u64); 6] = [("tokyo", 0), ("virginia", 150), ("ohio", 160), ("montreal", 210), ("ireland", 230), ("paris", 250)];
@@ -227,29 +223,24 @@ fn namespace_over_its_quota_gets_that_reason_instead_of_advice() {
 }
 
 #[test]
-fn autopilot_says_that_it_leaves_a_leader_chosen_by_an_operator() {
-    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n2", 300);
-    assert_eq!(advise_autopilot(&measurements).namespaces[0].notes, [""; 0]);
+fn autopilot_moves_a_leader_after_two_consecutive_windows_unless_an_operator_chose_it() {
+    let (mut measurements, now) = (busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n2", 300), Duration::ZERO);
+    let mut autopilot = Autopilot::new(Duration::ZERO);
+    assert_eq!(autopilot.observe(now, &measurements).0.namespaces[0].notes, [""; 0]);
+    autopilot.skip_window();
+    assert!(autopilot.observe(now, &measurements).1.is_empty());
+    assert_eq!(autopilot.observe(now, &measurements).1["orders"], Decision::Move { to: "n0".into() });
     measurements.nodes.iter_mut().for_each(|node| node.namespaces[0].is_leader_chosen = true);
-    assert!(advise_autopilot(&measurements).namespaces[0].notes[0].contains("an operator chose the leader"));
+    for _ in 0..2 {
+        let (advice, decisions) = autopilot.observe(now, &measurements);
+        assert!(decisions.is_empty() && advice.namespaces[0].notes[0].contains("an operator chose the leader"));
+    }
 }
 
 #[test]
 fn commands_never_read_names_as_flags() {
     assert_eq!(Step::PreferLeaders(vec!["-n".into()]).command("-a"), "concur namespace set --lead=-n -- -a");
     assert_eq!(Step::MoveLeader("n1".into()).command("-a"), "concur member move-leader n1 --namespace=-a");
-}
-
-#[test]
-fn apply_stops_waiting_if_one_of_its_voters_stays_unreachable() {
-    let (started_at, setup) = (Instant::now(), Setup { voters: vec!["n0".into(), "n1".into()], ..Setup::default() });
-    let mut waiter = ChangeWaiter::new(started_at);
-    let mut reason = |seconds, node: &str| waiter.reason_to_stop(started_at + Duration::from_secs(seconds), vec![node.into()], &setup);
-    for (seconds, node) in [(0, "n1"), (10, "other"), (100, "other"), (101, "n1"), (115, "n1")] {
-        assert_eq!(reason(seconds, node), None, "after {seconds} s");
-    }
-    assert!(reason(116, "n1").unwrap().contains("n1"));
-    assert!(reason(600, "other").unwrap().contains("ten minutes"));
 }
 
 #[test]
@@ -328,5 +319,4 @@ fn each_of_a_thousand_namespaces_gets_advice_and_the_busiest_get_the_full_search
     let expected = [vec![Some((ChangeKind::Placement, 290.0)); 8], vec![Some((ChangeKind::Leader, 220.0)); 892], vec![None; 100]];
     assert_eq!(advice.namespaces.iter().map(recommended).collect::<Vec<_>>(), expected.concat());
     assert_eq!(advice.namespaces[0].namespace, "s999");
-    assert!(advice_text(&advice, false).ends_with("\n100 namespaces have too few requests\n"));
 }
