@@ -211,12 +211,12 @@ async fn server_without_a_leader_turns_clients_away_until_it_has_one() {
     first.wait_for_answer("srvr", "not currently serving").await;
     let mut second = Server::start(2, &config, free_address());
     let client = Client::connect(&first.client_address, None).await;
-    let (session, log_bytes) = (client.session.clone(), first.process.log().len());
+    let (session, log_bytes) = (client.connection.session.clone(), first.process.log().len());
     second.process.signal(Signal::STOP);
     client.assert_closed().await;
     assert!(!first.process.log()[log_bytes..].contains("the client was silent"));
     second.process.signal(Signal::CONT);
-    assert_eq!(Client::connect(&first.client_address, Some(&session)).await.session.session, session.session);
+    assert_eq!(Client::connect(&first.client_address, Some(&session)).await.connection.session.session, session.session);
 }
 
 #[tokio::test]
@@ -234,7 +234,7 @@ async fn closed_connections_are_logged_with_their_reasons() {
         server.process.wait_for_log(reason);
     }
     let first = Client::connect(&server.client_address, None).await;
-    drop(Client::connect(&server.client_address, Some(&first.session)).await);
+    drop(Client::connect(&server.client_address, Some(&first.connection.session)).await);
     server.process.wait_for_log("the session has moved");
     server.process.wait_for_log("disconnected without closing its session");
     for prefix in [b"\x16\x03\x01\x02", b"gtmk"] {

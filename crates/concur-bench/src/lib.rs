@@ -36,6 +36,7 @@ mod scale;
 mod sync_trace;
 mod workload;
 mod zookeeper_client;
+mod zookeeper_connection;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -59,6 +60,7 @@ pub use resource_usage::ServerUsage;
 pub use scale::{ScaleReport, ScaleStep, SystemScaling};
 pub use sync_trace::SyncCount;
 pub use workload::Workload;
+pub use zookeeper_connection::ZooKeeperConnection;
 
 /// The default number of shared connections per endpoint.
 const CONNECTIONS_PER_ENDPOINT: usize = 3;

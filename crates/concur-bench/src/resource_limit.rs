@@ -4,6 +4,7 @@
 //! time. A limit lowers the capacity instead, and chooses the resource that runs out. The kernel enforces it, so it applies to any server.
 
 mod cgroup;
+mod namespace;
 mod network;
 
 use std::fmt;

@@ -5,37 +5,33 @@
 //!
 //! TLS, authentication, watches and retries are not supported. Every failed call is counted.
 
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use concur_tree::{Acl, TreeError};
-use concur_zookeeper::codec::{
-    ConnectRequest, ConnectResponse, Create, Framer, Input, MultiResult, ReplyHeader, Request, Response, code, create_mode, opcode, xid,
-};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use concur_zookeeper::codec::{ConnectRequest, Create, MultiResult, Request, Response, code, create_mode, opcode};
 
-use crate::grpc_client::{CallError, Endpoint, RESPONSE_BYTES_MAX};
+use crate::grpc_client::{CallError, Endpoint};
 use crate::workload::{Operation, OperationKind};
+use crate::zookeeper_connection::ZooKeeperConnection;
 
 /// The session timeout that a client asks for.
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 const PASSWORD_BYTES: usize = 16;
-/// The free space that a read is offered at least.
-const READ_BYTES_MIN: usize = 1024;
 const ANY_VERSION: i32 = -1;
 
 /// A client with its own session.
 pub(crate) struct ZooKeeperClient {
     endpoint: Endpoint,
     timeout: Duration,
-    session: Option<Session>,
+    connection: Option<ZooKeeperConnection>,
 }
 
 impl ZooKeeperClient {
     pub(crate) fn new(endpoint: Endpoint, timeout: Duration) -> ZooKeeperClient {
-        ZooKeeperClient { endpoint, timeout, session: None }
+        ZooKeeperClient { endpoint, timeout, connection: None }
     }
 
     /// Opens a session, and waits until its server has applied all earlier writes.
@@ -85,8 +81,9 @@ impl ZooKeeperClient {
     /// Awaits `future`, and meanwhile keeps the session alive.
     pub(crate) async fn ping_until<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
-        while let Some(session) = &self.session {
-            match tokio::time::timeout(session.ping_interval, &mut future).await {
+        while let Some(connection) = &self.connection {
+            let ping_interval = Duration::from_millis(connection.session.timeout_ms.unsigned_abs().into()) / 3;
+            match tokio::time::timeout(ping_interval, &mut future).await {
                 Ok(output) => return output,
                 // After a failure, the next operation opens a new session.
                 Err(_) => drop(self.call(&Request::Ping).await),
@@ -104,7 +101,7 @@ impl ZooKeeperClient {
 
     async fn call_multi(&mut self, requests: impl Iterator<Item = Request>) -> Result<(), CallError> {
         let reply = self.call(&Request::Multi(requests.collect())).await?;
-        let Ok((_, Response::Multi(results))) = Response::decode(&reply, opcode::MULTI) else { return Err(CallError::MalformedResponse) };
+        let Response::Multi(results) = reply else { return Err(CallError::MalformedResponse) };
         results.iter().try_for_each(|result| match *result {
             MultiResult::Error(error) if error != code::OK => Err(CallError::ZooKeeperCode(error)),
             _ => Ok(()),
@@ -112,20 +109,38 @@ impl ZooKeeperClient {
     }
 
     /// Sends one request and returns its reply.
-    async fn call(&mut self, request: &Request) -> Result<Bytes, CallError> {
+    async fn call(&mut self, request: &Request) -> Result<Response, CallError> {
         let exchange = async {
-            let session = match self.session.take() {
-                Some(session) => session,
-                None => Session::open(&self.endpoint).await?,
+            let connection = match self.connection.take() {
+                Some(connection) => connection,
+                None => open_session(&self.endpoint).await?,
             };
-            self.session.insert(session).exchange(request).await
+            self.connection.insert(connection).call(request).await.map_err(|error| match error.kind() {
+                ErrorKind::InvalidData => CallError::MalformedResponse,
+                _ => CallError::ConnectionBroken,
+            })
         };
         let result = tokio::time::timeout(self.timeout, exchange).await.unwrap_or(Err(CallError::Timeout));
-        if !matches!(result, Ok(_) | Err(CallError::ZooKeeperCode(_))) {
-            self.session = None;
-        }
-        result
+        let (header, response) = result.inspect_err(|_| self.close())?;
+        if header.error == code::OK { Ok(response) } else { Err(CallError::ZooKeeperCode(header.error)) }
     }
+
+    fn close(&mut self) {
+        self.connection.take().into_iter().for_each(ZooKeeperConnection::close);
+    }
+}
+
+impl Drop for ZooKeeperClient {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+async fn open_session(endpoint: &Endpoint) -> Result<ZooKeeperConnection, CallError> {
+    let password = Bytes::from_static(&[0; PASSWORD_BYTES]);
+    let handshake = ConnectRequest { timeout_ms: SESSION_TIMEOUT_MS, password, read_only: Some(false), ..ConnectRequest::default() };
+    let connection = ZooKeeperConnection::open(endpoint.connect().await?, &handshake).await;
+    connection.ok().filter(|connection| connection.session.timeout_ms > 0).ok_or(CallError::ConnectFailed)
 }
 
 /// Returns the path of a key's node.
@@ -145,80 +160,12 @@ fn rejection(error: TreeError) -> CallError {
     CallError::ZooKeeperCode(error.code())
 }
 
-struct Session {
-    socket: TcpStream,
-    framer: Framer,
-    received: BytesMut,
-    last_xid: i32,
-    ping_interval: Duration,
-    /// False during the handshake and while a frame is partly written.
-    accepts_request: bool,
-}
-
-impl Session {
-    async fn open(endpoint: &Endpoint) -> Result<Session, CallError> {
-        let mut session = Session {
-            socket: endpoint.connect().await?,
-            framer: Framer::new(RESPONSE_BYTES_MAX),
-            received: BytesMut::new(),
-            last_xid: 0,
-            ping_interval: Duration::ZERO,
-            accepts_request: false,
-        };
-        let password = Bytes::from_static(&[0; PASSWORD_BYTES]);
-        let request = ConnectRequest { timeout_ms: SESSION_TIMEOUT_MS, password, read_only: Some(false), ..ConnectRequest::default() };
-        session.socket.write_all(&request.encode()).await.map_err(|_| CallError::ConnectFailed)?;
-        let frame = session.read_frame().await.map_err(|_| CallError::ConnectFailed)?;
-        let response = ConnectResponse::decode(&frame).ok().filter(|response| response.timeout_ms > 0).ok_or(CallError::ConnectFailed)?;
-        session.ping_interval = Duration::from_millis(response.timeout_ms.unsigned_abs().into()) / 3;
-        Ok(session)
-    }
-
-    async fn exchange(&mut self, request: &Request) -> Result<Bytes, CallError> {
-        let xid = if matches!(request, Request::Ping) { xid::PING } else { self.next_xid() };
-        self.accepts_request = false;
-        self.socket.write_all(&request.encode(xid)).await.map_err(|_| CallError::ConnectionBroken)?;
-        self.accepts_request = true;
-        let reply = self.read_frame().await?;
-        let header = ReplyHeader::decode(&reply).ok().filter(|header| header.xid == xid).ok_or(CallError::MalformedResponse)?;
-        if header.error == code::OK { Ok(reply) } else { Err(CallError::ZooKeeperCode(header.error)) }
-    }
-
-    /// Negative ids are reserved.
-    fn next_xid(&mut self) -> i32 {
-        self.last_xid = self.last_xid.checked_add(1).unwrap_or(1);
-        self.last_xid
-    }
-
-    async fn read_frame(&mut self) -> Result<Bytes, CallError> {
-        loop {
-            match self.framer.next(&mut self.received) {
-                Ok(Some(Input::Frame(frame))) => return Ok(frame),
-                Ok(None) => self.received.reserve(READ_BYTES_MIN),
-                Ok(Some(Input::FourLetterWord(_))) | Err(_) => return Err(CallError::MalformedResponse),
-            }
-            if !matches!(self.socket.read_buf(&mut self.received).await, Ok(1..)) {
-                return Err(CallError::ConnectionBroken);
-            }
-        }
-    }
-}
-
-impl Drop for Session {
-    /// If the request is lost, the session expires.
-    fn drop(&mut self) {
-        if self.accepts_request {
-            let request = Request::CloseSession.encode(self.next_xid());
-            drop(self.socket.try_write(&request));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::parse;
     use concur_tree::Stat;
+    use concur_zookeeper::codec::{ConnectResponse, ReplyHeader};
     use std::collections::BTreeMap;
     use std::io::{Read, Write};
     use std::sync::{Arc, Mutex};
@@ -260,6 +207,7 @@ mod tests {
                 }
                 Ok(Response::Multi(results))
             }
+            Request::Sync { path } => Ok(Response::Path(path.clone())),
             _ => Ok(Response::Empty),
         }
     }

@@ -6,8 +6,9 @@
 use crate::candidate::Candidate;
 use crate::closed_forms::{ClientRouting, QuorumShape, ReplicaRtts};
 use crate::search_space::{DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, describe_quorums, score};
-use crate::text::{format_latency, infeasible_error, join_list, pluralise, to_ms};
+use crate::text::{format_latency, infeasible_error, join_list, to_ms};
 use concur::{Execution, Quorums, ValidationError};
+use concur_core::internal::pluralise;
 
 /// The most placements that a search evaluates.
 pub(crate) const PLACEMENTS_MAX: f64 = 400_000.0;
@@ -122,9 +123,9 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
     if goal > tolerable_losses {
         let problem = format!(
             "{subject} survives the loss of any {}; with {} and {}, the best reachable is {tolerable_losses}",
-            pluralise(goal, "regions"),
-            pluralise(space.regions.len(), "regions"),
-            pluralise(replicas, "replicas")
+            pluralise(goal, "region"),
+            pluralise(space.regions.len(), "region"),
+            pluralise(replicas, "replica")
         );
         let needed_count = goal.saturating_mul(2).saturating_add(1);
         return infeasible_error(
@@ -135,9 +136,9 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
     }
     let losses = join_list(space.losses.iter().map(|lost_regions| space.places.join_names(lost_regions, "and")), "or");
     let problem = match losses.as_str() {
-        "" if goal > 0 => format!("{subject} survives the loss of any {}", pluralise(goal, "regions")),
+        "" if goal > 0 => format!("{subject} survives the loss of any {}", pluralise(goal, "region")),
         "" => format!("{subject} has 1 to {MEMBERS_MAX} replicas and an allowed strategy"),
-        losses => format!("{subject} with at most {} keeps a quorum after the loss of {losses}", pluralise(replicas, "replicas")),
+        losses => format!("{subject} with at most {} keeps a quorum after the loss of {losses}", pluralise(replicas, "replica")),
     };
     infeasible_error("candidates", problem, "allow more regions or replicas under `[candidates]`")
 }

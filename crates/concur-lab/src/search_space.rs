@@ -3,11 +3,12 @@
 use crate::candidate::Candidate;
 use crate::fault::Fault;
 use crate::region_table::RegionTable;
-use crate::text::{infeasible_error, join_list, limit_error, pluralise, to_ms};
+use crate::text::{infeasible_error, join_list, limit_error, to_ms};
 use crate::volume_choice::VolumeChoice;
 use concur::{
     Api, DecisionMaking, Execution, FailureScenario, Fanout, Goals, Network, Order, Quorums, Scenario, Timeouts, ValidationError, Workload,
 };
+use concur_core::internal::pluralise;
 use concur_core::{Ordering, Phase, nearest_quorum_rtt};
 use std::time::Duration;
 
@@ -207,7 +208,7 @@ impl<'s> SearchSpace<'s> {
 impl Candidate {
     /// Its number of replicas, its leader and its quorums, in a few words.
     pub fn describe(&self, space: &SearchSpace<'_>) -> String {
-        pluralise(self.replicas.len(), "replicas") + &self.describe_leader_and_quorums(space)
+        pluralise(self.replicas.len(), "replica") + &self.describe_leader_and_quorums(space)
     }
 
     fn describe_leader_and_quorums(&self, space: &SearchSpace<'_>) -> String {

@@ -40,11 +40,6 @@ pub(crate) fn capitalise(text: &str) -> String {
     text.char_indices().map(|(index, character)| if index == 0 { character.to_ascii_uppercase() } else { character }).collect()
 }
 
-/// A count with its noun: "1 replica", "3 replicas".
-pub(crate) fn pluralise(count: usize, plural: &str) -> String {
-    Unit::Of(plural.into()).text(count as f64)
-}
-
 pub(crate) fn error_finding(code: &'static str, field: &str, problem: String, reason: &str, fix: String) -> Finding {
     Finding { code, severity: Severity::Error, field: field.into(), place: None, what: problem, why: reason.into(), fix }
 }

@@ -6,9 +6,10 @@ use crate::curve::{Axis, Crossover};
 use crate::placements::rank_candidates;
 use crate::result::{LatencySummary, Recommendation, SearchResult};
 use crate::search_space::SearchSpace;
-use crate::text::{capitalise, format_approximate, format_latency, format_percent, join_list, pluralise};
+use crate::text::{capitalise, format_approximate, format_latency, format_percent, join_list};
 use crate::volume_choice::VolumeChoice;
 use concur::{Execution, Fanout, Member, Order, Quorums, RoundTripSource};
+use concur_core::internal::pluralise;
 
 /// The most regions that a sentence lists as estimated.
 const ESTIMATES_LISTED_MAX: usize = 4;
@@ -83,7 +84,7 @@ impl Comparison<'_> {
         let candidate = &self.best().ranked.candidate;
         let tolerance_phrase = match candidate.quorum_system().tolerated_failures() {
             0 => "tolerates no failed replica".into(),
-            count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replicas")),
+            count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
             count if self.space.goals.regions_lost > 1 => {
                 format!("survives the loss of any {} regions, or of any {count} replicas", self.space.goals.regions_lost)
             }
@@ -251,10 +252,8 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
     let with_majorities = candidate.clone().with_quorum_rule(Quorums::Majority);
     let [tolerated, by_majorities] = [candidate, &with_majorities].map(|candidate| candidate.quorum_system().tolerated_failures());
     if tolerated < by_majorities {
-        sentences.push(format!(
-            "These quorums tolerate {}; majorities would tolerate {by_majorities}.",
-            pluralise(tolerated, "failed replicas")
-        ));
+        sentences
+            .push(format!("These quorums tolerate {}; majorities would tolerate {by_majorities}.", pluralise(tolerated, "failed replica")));
     }
     sentences
 }

@@ -38,21 +38,21 @@ async fn created_tree_keeps_its_sessions_through_a_crash_a_switch_and_a_move() {
     watcher.call(Request::Exists { path: "/lock".into(), watch: true }).await;
     owner.create("/lock", "mine", EPHEMERAL).await;
     assert_eq!(watcher.get("/lock").await, Ok("mine".into()));
-    assert_eq!(watcher.events.iter().map(|event| event.kind).collect::<Vec<_>>(), [EventKind::Created]);
+    assert_eq!(watcher.connection.events.iter().map(|event| event.kind).collect::<Vec<_>>(), [EventKind::Created]);
 
     fleet.cluster.kill(2);
     fleet.cluster.start(2);
-    let mut owner = Client::connect(&addresses[2], Some(&owner.session)).await;
+    let mut owner = Client::connect(&addresses[2], Some(&owner.connection.session)).await;
     fleet.retry("strategy switch epaxos --namespace app");
     assert_eq!(owner.get("/lock").await, Ok("mine".into()));
 
     fleet.retry("namespace move app --jurisdiction eu --replicas 2");
     assert_eq!(fleet.voters("app"), ["n0", "n1"]);
     wait_until!(fleet.cluster, TcpStream::connect(&addresses[2]).is_err());
-    let session = owner.session.clone();
+    let session = owner.connection.session.clone();
     owner.assert_closed().await;
     let mut owner = Client::connect(&addresses[1], Some(&session)).await;
-    assert_eq!((owner.session.session, owner.get("/lock").await), (session.session, Ok("mine".into())));
+    assert_eq!((owner.connection.session.session, owner.get("/lock").await), (session.session, Ok("mine".into())));
     fleet.command("namespace set app --members n0,n2").assert_fails_with(3, &["outside the allowed regions"]);
 
     fleet.run("namespace remove app");
@@ -104,7 +104,11 @@ async fn restore_and_recovery_raise_the_zxid_and_expire_sessions() {
         }
         assert!(fleet.run(&command).contains("zxid 0x"));
         fleet.cluster.start(0);
-        assert_eq!(Client::connect(&address, Some(&client.session)).await.session.timeout_ms, 0, "the session has expired");
+        assert_eq!(
+            Client::connect(&address, Some(&client.connection.session)).await.connection.session.timeout_ms,
+            0,
+            "the session has expired"
+        );
         client = Client::connect(&address, None).await;
         let zxid = client.create(path, "3", PERSISTENT).await;
         assert!(zxid >> 32 > last_zxid >> 32, "{zxid:#x} follows {last_zxid:#x}");

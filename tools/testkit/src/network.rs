@@ -1,18 +1,22 @@
 //! A network of hosts that can be partitioned. Each host is a network namespace, and a bridge connects the hosts and the clients. Needs
-//! root and iproute2.
+//! root, iproute2 and util-linux.
 //!
 //! A blackhole route blocks one direction between two hosts, so clients still reach a partitioned host.
 
-use crate::{CommandExt, text};
+#[path = "../../../crates/concur-bench/src/resource_limit/namespace.rs"]
+mod namespace;
+
+use crate::CommandExt;
+use namespace::{Namespace, run};
 use std::collections::BTreeSet;
 use std::process::Command;
 
 /// A bridge and its hosts. They are deleted on drop.
 #[derive(Debug)]
 pub struct Network {
-    /// The number in the addresses, interface names and namespace names. Creating the bridge reserves it.
+    /// The number in the addresses and interface names. Creating the bridge reserves it.
     number: u8,
-    host_count: usize,
+    hosts: Vec<Namespace>,
     blocked_links: BTreeSet<(usize, usize)>,
 }
 
@@ -21,17 +25,11 @@ impl Network {
     pub fn new(host_count: usize) -> Self {
         let number = (0..=u8::MAX).find(|&number| create_bridge(number));
         let number = number.expect("all 256 network numbers are in use; delete the `concurN` bridges left by killed test runs");
-        let (network, bridge) = (Self { number, host_count, blocked_links: BTreeSet::new() }, bridge_name(number));
-        ip(&["addr", "add", &format!("{}/24", network.address(253)), "dev", &bridge]).assert_success();
-        ip(&["link", "set", &bridge, "up"]).assert_success();
+        let (mut network, bridge) = (Self { number, hosts: Vec::new(), blocked_links: BTreeSet::new() }, bridge_name(number));
+        run(&format!("ip address add {}/24 dev {bridge}", network.address(253))).unwrap();
         for host in 0..host_count {
-            let (namespace, veth) = (network.namespace(host), network.veth(host));
-            ip(&["netns", "add", &namespace]).assert_success();
-            ip(&["link", "add", &veth, "type", "veth", "peer", "name", "eth0", "netns", &namespace]).assert_success();
-            ip(&["link", "set", &veth, "master", &bridge, "up"]).assert_success();
-            ip(&["-n", &namespace, "addr", "add", &format!("{}/24", network.address(host)), "dev", "eth0"]).assert_success();
-            ip(&["-n", &namespace, "link", "set", "eth0", "up"]).assert_success();
-            ip(&["-n", &namespace, "link", "set", "lo", "up"]).assert_success();
+            network.hosts.push(Namespace::create().unwrap());
+            network.hosts[host].attach("eth0", &network.address(host), &bridge, &network.veth(host)).unwrap();
         }
         network
     }
@@ -44,54 +42,42 @@ impl Network {
     /// Drops every packet that `from` sends to `to`.
     pub fn block_link(&mut self, from: usize, to: usize) {
         if self.blocked_links.insert((from, to)) {
-            ip(&["-n", &self.namespace(from), "route", "add", "blackhole", &self.address(to)]).assert_success();
+            self.hosts[from].run(&format!("ip route add blackhole {}", self.address(to))).unwrap();
         }
     }
 
     /// Unblocks all links.
     pub fn heal(&mut self) {
         for (from, to) in std::mem::take(&mut self.blocked_links) {
-            ip(&["-n", &self.namespace(from), "route", "del", "blackhole", &self.address(to)]).assert_success();
+            self.hosts[from].run(&format!("ip route del blackhole {}", self.address(to))).unwrap();
         }
     }
 
     pub(crate) fn command_on_host(&self, host: usize, command: &Command) -> Command {
-        command.with_wrapper(&["ip", "netns", "exec", &self.namespace(host)])
+        command.with_wrapper(&self.hosts[host].launcher().iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     fn veth(&self, host: usize) -> String {
         format!("cv{}-{host}", self.number)
     }
-
-    fn namespace(&self, host: usize) -> String {
-        format!("concur-{}-{host}", self.number)
-    }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for host in 0..self.host_count {
+        for host in 0..self.hosts.len() {
             // A namespace lives as long as its last process, so its interface is deleted explicitly.
-            let _ = ip(&["link", "del", &self.veth(host)]).output();
-            let _ = ip(&["netns", "del", &self.namespace(host)]).output();
+            let _ = run(&format!("ip link del {}", self.veth(host)));
         }
-        let _ = ip(&["link", "del", &bridge_name(self.number)]).output();
+        let _ = run(&format!("ip link del {}", bridge_name(self.number)));
     }
 }
 
 /// Creates a network's bridge. Returns false if another test run already owns it.
 fn create_bridge(number: u8) -> bool {
-    let output = ip(&["link", "add", &bridge_name(number), "type", "bridge"]).output().expect("iproute2 is installed");
-    assert!(output.status.success() || text(&output.stderr).contains("File exists"), "ip link add: {}", text(&output.stderr));
-    output.status.success()
+    let result = run(&format!("ip link add name {} up type bridge", bridge_name(number)));
+    result.inspect_err(|error| assert!(error.contains("File exists"), "{error}")).is_ok()
 }
 
 fn bridge_name(number: u8) -> String {
     format!("concur{number}")
-}
-
-fn ip(arguments: &[&str]) -> Command {
-    let mut command = Command::new("ip");
-    command.env("LC_ALL", "C").args(arguments);
-    command
 }

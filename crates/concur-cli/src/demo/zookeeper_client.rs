@@ -1,17 +1,15 @@
 //! A minimal client of ZooKeeper's protocol for the tour: one request at a time, in a session that moves to the next server after a failure.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use concur_bench::ZooKeeperConnection;
 use concur_client::tree::Acl;
-use concur_zookeeper::codec::{
-    ConnectRequest, ConnectResponse, Create, Framer, Input, ReplyHeader, Request, Response, WatchEvent, code, xid,
-};
+use concur_zookeeper::codec::{ConnectRequest, Create, ReplyHeader, Request, Response, WatchEvent, code};
 use std::io::{Error, Result};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const SESSION_TIMEOUT_MS: i32 = 40_000;
-const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// One session.
 #[derive(Debug)]
@@ -20,19 +18,11 @@ pub(super) struct Session {
     /// The index in `ports` of the server that it uses, or tries next.
     pub(super) server: usize,
     timeout: Duration,
-    connection: Option<Connection>,
+    connection: Option<ZooKeeperConnection>,
     /// The request that opens the session, or resumes it once it is open.
     handshake: ConnectRequest,
-    last_xid: i32,
     /// The watch events received so far.
     pub(super) events: Vec<WatchEvent>,
-}
-
-#[derive(Debug)]
-struct Connection {
-    stream: TcpStream,
-    framer: Framer,
-    received: BytesMut,
 }
 
 impl Session {
@@ -40,7 +30,7 @@ impl Session {
     pub(super) fn new(ports: Vec<u16>, server: usize, timeout: Duration) -> Self {
         let password = Bytes::from_static(&[0; 16]);
         let handshake = ConnectRequest { last_zxid_seen: 0, timeout_ms: SESSION_TIMEOUT_MS, session: 0, password, read_only: Some(false) };
-        Self { ports, server, timeout, connection: None, handshake, last_xid: 0, events: Vec::new() }
+        Self { ports, server, timeout, connection: None, handshake, events: Vec::new() }
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -67,45 +57,22 @@ impl Session {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        self.last_xid += 1;
-        connection.stream.write_all(&request.encode(if *request == Request::Ping { xid::PING } else { self.last_xid })).await?;
-        loop {
-            let frame = connection.read_frame().await?;
-            if ReplyHeader::decode(&frame).map_err(Error::other)?.xid == xid::EVENT {
-                self.events.push(WatchEvent::decode(&frame).map_err(Error::other)?);
-                continue;
-            }
-            let (header, response) = Response::decode(&frame, request.opcode()).map_err(Error::other)?;
-            self.handshake.last_zxid_seen = self.handshake.last_zxid_seen.max(header.zxid);
-            self.connection = Some(connection);
-            return Ok((header, response));
-        }
+        let (header, response) = connection.call(request).await?;
+        self.events.append(&mut connection.events);
+        self.handshake.last_zxid_seen = self.handshake.last_zxid_seen.max(header.zxid);
+        self.connection = Some(connection);
+        Ok((header, response))
     }
 
-    async fn connect(&mut self) -> Result<Connection> {
+    async fn connect(&mut self) -> Result<ZooKeeperConnection> {
         let stream = TcpStream::connect(("127.0.0.1", self.ports[self.server])).await?;
         stream.set_nodelay(true)?;
-        let mut connection = Connection { stream, framer: Framer::new(REPLY_BYTES_MAX), received: BytesMut::new() };
-        connection.stream.write_all(&self.handshake.encode()).await?;
-        let response = ConnectResponse::decode(&connection.read_frame().await?).map_err(Error::other)?;
-        if response.timeout_ms <= 0 {
+        let connection = ZooKeeperConnection::open(stream, &self.handshake).await?;
+        if connection.session.timeout_ms <= 0 {
             return Err(Error::other("the session has expired"));
         }
-        (self.handshake.session, self.handshake.password) = (response.session, response.password);
+        (self.handshake.session, self.handshake.password) = (connection.session.session, connection.session.password.clone());
         Ok(connection)
-    }
-}
-
-impl Connection {
-    async fn read_frame(&mut self) -> Result<Bytes> {
-        loop {
-            if let Some(Input::Frame(frame)) = self.framer.next(&mut self.received).map_err(Error::other)? {
-                return Ok(frame);
-            }
-            if self.stream.read_buf(&mut self.received).await? == 0 {
-                return Err(Error::other("the server closed the connection"));
-            }
-        }
     }
 }
 

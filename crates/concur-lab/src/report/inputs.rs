@@ -3,8 +3,9 @@
 use crate::candidate::Candidate;
 use crate::comparison::Comparison;
 use crate::search_space::{SearchSpace, describe_quorums};
-use crate::text::{format_latency, format_percent, join_list, pluralise, to_ms};
+use crate::text::{format_latency, format_percent, join_list, to_ms};
 use concur::{Execution, Fanout, Quorums, RoundTripSource, regions};
+use concur_core::internal::pluralise;
 use concur_core::{CommitPath, Phase};
 use concur_viz::{Inputs, Map, RoundTripTable, Row, Site, Unit};
 
@@ -63,7 +64,7 @@ impl Comparison<'_> {
             };
         let goals = [
             space.goals.write_latency.map(|goal| format!("writes within {} in every region", format_latency(to_ms(goal)))),
-            (space.goals.regions_lost > 0).then(|| format!("survive the loss of {}", pluralise(space.goals.regions_lost, "regions"))),
+            (space.goals.regions_lost > 0).then(|| format!("survive the loss of {}", pluralise(space.goals.regions_lost, "region"))),
         ];
         let bandwidths = space.scenario.bandwidths.iter().map(|link| {
             let between = link.between.as_ref().map_or("regions".into(), |(a, b)| format!("{a} and {b}"));
@@ -145,7 +146,9 @@ fn describe_workload(space: &SearchSpace<'_>) -> String {
     let mut parts = vec![
         workload
             .rate
-            .map_or(format!("{} in a closed loop", pluralise(workload.clients, "clients")), |rate| format!("{rate} operations a second")),
+            .map_or(format!("{} in a closed loop", concur_viz::Unit::Of("clients".into()).text(workload.clients as f64)), |rate| {
+                format!("{rate} operations a second")
+            }),
         if workload.reads > 0.0 {
             format!("{} reads ({})", format_percent(workload.reads), workload.read_level())
         } else {

@@ -5,8 +5,9 @@ use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover, Curve, Metric};
 use crate::placements::{placement_count, rank_candidates};
 use crate::search_space::SearchSpace;
-use crate::text::{join_list, pluralise, to_ms};
+use crate::text::{join_list, to_ms};
 use crate::trial::Trial;
+use concur_core::internal::pluralise;
 use concur_viz::{
     Axis as Label, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit, ValidationCurve,
 };
@@ -134,7 +135,7 @@ impl Comparison<'_> {
         let (counts, regions) = (join_list(self.space.counts.iter().map(usize::to_string), "or"), self.space.regions.len());
         let mut note = format!("The recommendation is among {counts} replicas, and also weighs the latency after a failure.");
         if regions < CURVE_REPLICA_COUNTS[2] {
-            note += &format!(" Above {}, a region holds several, which can bring a quorum nearer.", pluralise(regions, "replicas"));
+            note += &format!(" Above {}, a region holds several, which can bring a quorum nearer.", pluralise(regions, "replica"));
         }
         note
     }
