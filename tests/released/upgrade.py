@@ -286,10 +286,10 @@ try:
     expect("no counter decreased", not counters.decreases, "; ".join(counters.decreases[:3]))
     checks.expect_eq("the cluster and member ids are unchanged", initial_ids, ids())
 
-    # n2 loses its directory, and restarts with its original flags. In a cluster with a directory, it must join instead.
+    # n2 loses its directory, and restarts with its original flags.
     members["n2"].stop(signal.SIGKILL)
     shutil.rmtree(members["n2"].data_dir)
-    start("n2", new, *(["--initial-cluster-state", "existing"] if old_level >= DIRECTORY_LEVEL else []))
+    start("n2", new)
     rebuild = [new, "member", "replace", "n2", "--endpoints", members["n1"].client, "--timeout", "60s"]
     wait_for("n2 to be rebuilt", lambda: subprocess.run([*rebuild, "--wait-time", "60s"], capture_output=True).returncode == 0)
     members["n2"].wait_until_serving()

@@ -100,7 +100,14 @@ fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
     std::fs::remove_dir_all(fleet.cluster.data_dir(2)).unwrap();
     fleet.cluster.wait_for("n2 to be unreachable", || (fleet.json("node list")[2]["reachable"] == false).then_some(()));
     fleet.cluster.start(2);
-    fleet.run(&format!("member replace n2 --endpoints {}", fleet.cluster.endpoints(&[0, 1])));
+    // The empty disk connects before the directory learns that the old one is lost.
+    let replace = format!("member replace n2 --endpoints {}", fleet.cluster.endpoints(&[0, 1]));
+    fleet.retry(&format!("{replace} -n orders --wait=false"));
+    for survivor in [0, 1] {
+        let list = format!("node list --endpoints {}", fleet.cluster.client_address(survivor));
+        fleet.cluster.wait_for("n2 to connect", || (fleet.json(&list)[2]["reachable"] == true).then_some(()));
+    }
+    fleet.run(&replace);
     fleet.run("namespace set default --members n0,n1,n2");
     fleet.run("namespace create filed --members n0,n1,n2");
     fleet.run("put key value -n filed");

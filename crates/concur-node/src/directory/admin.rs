@@ -5,6 +5,7 @@ use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, direc
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
+use crate::ids::member_id;
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};
@@ -99,7 +100,14 @@ impl DirectoryHandle {
                 }
                 None => (context.read().await?, false),
             };
-            let environment = self.environment(&directory, &self.snapshot().await?, initial_commands.clone());
+            let snapshot = self.snapshot().await?;
+            let mut environment = self.environment(&directory, &snapshot, initial_commands.clone());
+            // An empty disk connects once any namespace has accepted it, but can register only after the directory has demoted the old one.
+            if let AdminRequest::RebuildNode(name) = &request
+                && self.has_unregistered_disk(name, &directory, &snapshot)
+            {
+                environment.availability.unreachable.insert(name.clone());
+            }
             match self.prepare(&directory, request.clone(), &environment)? {
                 None => {}
                 Some(command) if is_dry_run => directory.execute(command)?,
@@ -177,6 +185,12 @@ impl DirectoryHandle {
 
     async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {
         self.0.control.snapshot().await.map_err(|_| Refused::Stopping)
+    }
+
+    /// Whether a node has connected with another disk than the one that the directory lists.
+    fn has_unregistered_disk(&self, name: &str, directory: &Directory, snapshot: &NodeSnapshot) -> bool {
+        let connected_disk = snapshot.peer_incarnations.get(&member_id(self.0.node.local_identity.link_cluster_id, name));
+        connected_disk.zip(directory.nodes.get(name)).is_some_and(|(disk, node)| *disk != node.incarnation)
     }
 
     fn availability(&self, directory: &Directory, snapshot: &NodeSnapshot) -> Availability {

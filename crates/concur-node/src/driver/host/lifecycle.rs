@@ -60,6 +60,7 @@ impl Host {
         NodeSnapshot {
             groups: self.membership.listings.iter().filter_map(local_group).collect(),
             connected_nodes: self.connected_nodes.clone(),
+            peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect(),
             discovered_directory: self.membership.discovered_directory.clone(),
             client_address: self
                 .resources
