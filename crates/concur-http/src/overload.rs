@@ -21,6 +21,8 @@ pub enum OverloadCause {
     Backlog,
     /// Partially received requests hold too much memory.
     RequestMemory,
+    /// Large ranges that are being read or sent hold too much memory.
+    RangeMemory,
     /// Too many passwords wait to be hashed.
     PasswordHashing,
     /// A snapshot is being sent.
@@ -35,6 +37,7 @@ impl OverloadCause {
             Self::Queue => "queue",
             Self::Backlog => "backlog",
             Self::RequestMemory => "request_memory",
+            Self::RangeMemory => "range_memory",
             Self::PasswordHashing => "password_hashing",
             Self::Snapshot => "snapshot",
             Self::Watches => "watches",

@@ -1,10 +1,15 @@
-//! `ResponseBudget` bounds the memory of the responses that HTTP/2 clients have not read.
+//! `ResponseBudget` bounds the memory of the responses that clients have not read.
 //!
-//! Flow control does not: each of a connection's thousands of streams holds at least one whole message.
+//! Flow control does not: each of thousands of connections or streams holds at least one whole message.
 
 use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+use tonic::body::Body;
 
 /// Data of at most this size does not count. It is comparable to the state of its stream.
 const EXEMPT_BYTES: usize = 4 << 10;
@@ -12,6 +17,8 @@ const CONNECTION_BYTES_MAX: usize = 512 << 20;
 /// While the process has this much unsent, the limit of each connection is [`CONNECTION_BYTES_MIN`].
 const TOTAL_BYTES_MAX: usize = 1 << 30;
 const CONNECTION_BYTES_MIN: usize = 2 << 20;
+/// hyper may copy an HTTP/1 frame into its own buffer, where it no longer counts, so frames are split to this size.
+const HTTP1_FRAME_BYTES_MAX: usize = 128 << 10;
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -39,6 +46,45 @@ impl ResponseBudget {
     }
 }
 
+/// An HTTP/1 response body that counts towards the budget. At the limit it fails, which closes the connection.
+pub(crate) struct BudgetedBody {
+    body: Body,
+    unsent: Bytes,
+    budget: ResponseBudget,
+}
+
+impl BudgetedBody {
+    pub(crate) fn wrap(body: Body) -> Body {
+        Body::new(Self { body, unsent: Bytes::new(), budget: ResponseBudget::default() })
+    }
+}
+
+impl hyper::body::Body for BudgetedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.unsent.is_empty() {
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
+            self.unsent = match frame?.into_data() {
+                Ok(data) => self.budget.charge(data).ok_or_else(|| Status::unknown("too many responses are unread"))?,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            };
+        }
+        let is_last = self.unsent.len() <= HTTP1_FRAME_BYTES_MAX;
+        let data = if is_last { std::mem::take(&mut self.unsent) } else { self.unsent.split_to(HTTP1_FRAME_BYTES_MAX) };
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.unsent.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint().exact().map(|bytes| SizeHint::with_exact(bytes + self.unsent.len() as u64)).unwrap_or_default()
+    }
+}
+
 struct ChargedData {
     data: Bytes,
     budget: ResponseBudget,
@@ -60,14 +106,21 @@ impl Drop for ChargedData {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http_body_util::{BodyExt, Full};
 
-    #[test]
-    fn unread_responses_are_limited_until_they_are_dropped() {
+    #[tokio::test]
+    async fn unread_responses_are_limited_until_they_are_dropped() {
         let (budgets, data) = (<[ResponseBudget; 3]>::default(), Bytes::from(vec![0; 1 << 20]));
+        let http1_body = || BudgetedBody::wrap(Body::new(Full::new(Bytes::from(vec![0; 3 << 20]))));
         for _ in 0..2 {
+            assert_eq!(http1_body().collect().await.unwrap().to_bytes().len(), 3 << 20);
             let unread = budgets.each_ref().map(|budget| std::iter::from_fn(|| budget.charge(data.clone())).collect::<Vec<_>>());
             assert_eq!(unread.each_ref().map(Vec::len), [512, 512, 2]);
             assert!(budgets[0].charge(data.slice(..EXEMPT_BYTES)).is_some());
+            assert!(http1_body().collect().await.is_err());
         }
+        let mut partly_read = http1_body();
+        partly_read.frame().await;
+        assert_eq!(TOTAL_BYTES.load(Relaxed), 3 << 20);
     }
 }

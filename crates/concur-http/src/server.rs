@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use concur_tls::{HANDSHAKES_MAX, ServerTls, Stream};
 
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Version};
 
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -57,6 +57,7 @@ use crate::authority_repair::AuthorityRepairStream;
 use crate::header_timeout::HeaderTimeout;
 use crate::metered_stream::MeteredStream;
 use crate::ping_limit::PingLimiter;
+use crate::response_budget::BudgetedBody;
 use crate::scheduling::{Class, ClientConnection, ClientOrigin, Scheduler, set_class};
 use crate::threads::ClientThreads;
 
@@ -338,7 +339,10 @@ impl Connection {
                 set_class(Class::Request);
                 client.add_tls_extensions(&mut request);
                 service_header_timeout.mark_complete();
-                service.clone().call(request)
+                // Only peers reach hyper's HTTP/2.
+                let limit_body = if request.version() < Version::HTTP_2 { BudgetedBody::wrap } else { std::convert::identity };
+                let response = service.clone().call(request);
+                async move { response.await.map(|response| response.map(limit_body)) }
             });
             let mut serve_future = pin!(self.connection_builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {

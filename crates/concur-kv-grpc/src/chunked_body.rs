@@ -1,11 +1,12 @@
 //! Encodes large range responses incrementally, in chunks.
 //!
-//! Each chunk is encoded from the store's own bytes when flow control allows it to be sent. A slow or stalled client therefore costs almost
-//! no memory, and other tasks run between chunks.
+//! Each chunk is encoded from the store's own bytes when flow control allows it to be sent. A slow or stalled client therefore costs only
+//! the list of keys, and other tasks run between chunks.
 //!
 //! Values that are not in memory are read from disk for the chunk that needs them. If a compaction has removed one by then, the response
 //! ends with an error and the client retries.
 
+use crate::range_budget::RangeCharge;
 use bytes::Bytes;
 use concur_kv::{KeyValue, LazyRange, StoredValue};
 use http::{HeaderMap, HeaderValue};
@@ -58,11 +59,14 @@ pub struct ChunkedBody {
     /// Whether to yield to other tasks before the next chunk.
     should_yield: bool,
     encode_step: fn(&mut Self),
+    _charge: RangeCharge,
 }
 
 impl ChunkedBody {
     /// Creates a body of `prefix`, the pairs of `range` in the encoding `F`, `suffix` and the trailers.
     pub fn new<F: Encoding>(prefix: Vec<u8>, range: LazyRange, suffix: Vec<u8>, trailers: Option<HeaderMap>) -> Self {
+        let mut charge = RangeCharge::default();
+        charge.add(&range);
         let (kvs, stored_values) = (range.answer.kvs.into(), range.stored.into());
         Self {
             buffer: prefix,
@@ -74,6 +78,7 @@ impl ChunkedBody {
             trailers,
             should_yield: false,
             encode_step: Self::encode_next::<F>,
+            _charge: charge,
         }
     }
 

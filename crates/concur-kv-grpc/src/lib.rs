@@ -8,6 +8,7 @@ mod backups;
 pub mod chunked_body;
 mod credentials;
 mod namespaces;
+mod range_budget;
 mod range_reader;
 mod request_meter;
 mod status;

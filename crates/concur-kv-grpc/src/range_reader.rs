@@ -1,5 +1,6 @@
 //! `RangeReader` reads a range without a size limit: keys in batches, and large values only when they are [sent](crate::chunked_body).
 
+use crate::range_budget::RangeCharge;
 use crate::status::{kv_error_status, oversized_status, rejection_status};
 use bytes::Bytes;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
@@ -27,23 +28,24 @@ impl RangeReader<'_> {
     /// Reads a range. A long one is read in batches at the first batch's revision, so that other requests can run in between.
     /// Long ranges take turns for their batches, so that many of them delay other requests no more than a few.
     pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
+        let charge = &mut RangeCharge::default();
         let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
         // With per-key ordering, no revision keeps the batches consistent.
         if !is_in_key_order || self.store.serving_state().is_per_key() || query.count_only || query.limit > 0 || query.range_end.is_empty()
         {
-            return self.read_batch(query, None, level).await;
+            return self.read_batch(query, None, level, charge).await;
         }
-        let mut range = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level).await?;
+        let mut range = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level, charge).await?;
         let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
         let mut batches: Vec<LazyRange> = Vec::new();
         while let Some(key) = next_key(batches.last().unwrap_or(&range)) {
             let next_query = RangeQuery { key, revision, ..query.clone() };
             let _permit = self.store.scan_permit(self.deadline).await.map_err(rejection_status)?;
-            match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual).await {
+            match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual, charge).await {
                 Ok(batch) => batches.push(batch),
                 Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => return Err(status),
                 // The revision was compacted meanwhile. Fall back to a single read.
-                Err(_) => return self.read_batch(query, None, level).await,
+                Err(_) => return self.read_batch(query, None, level, charge).await,
             }
         }
         // Growing the list while reading would copy all of it in one poll.
@@ -58,18 +60,27 @@ impl RangeReader<'_> {
         Ok(range)
     }
 
-    async fn read_batch(&self, query: RangeQuery, keys_max: Option<usize>, level: Level) -> Result<LazyRange, Status> {
-        let account = self.account.clone();
-        let read_range = move |kv: &Kv| match kv.check_sort_size(&query) {
-            Ok(()) => kv.lazy_range_as(&account, &query, keys_max).map(Ok),
-            Err(oversized) => kv.auth().check_read(&account, &query.key, &query.range_end).map(|()| Err(oversized)),
+    async fn read_batch(
+        &self,
+        query: RangeQuery,
+        keys_max: Option<usize>,
+        level: Level,
+        charge: &mut RangeCharge,
+    ) -> Result<LazyRange, Status> {
+        let (account, mut new_charge) = (self.account.clone(), std::mem::take(charge));
+        // The store's thread checks the budget, because it may answer many reads before their tasks run.
+        let read_range = move |kv: &Kv| {
+            if let Err(oversized) = kv.check_sort_size(&query) {
+                kv.auth().check_read(&account, &query.key, &query.range_end).map_err(kv_error_status)?;
+                return Err(oversized_status(oversized));
+            }
+            let range = kv.lazy_range_as(&account, &query, keys_max).map_err(kv_error_status)?;
+            new_charge.add(&range);
+            new_charge.check().map(|()| (range, new_charge))
         };
-        self.store
-            .read(level, full_read_footprint(), self.deadline, read_range)
-            .await
-            .map_err(rejection_status)?
-            .map_err(kv_error_status)?
-            .map_err(oversized_status)
+        let range;
+        (range, *charge) = self.store.read(level, full_read_footprint(), self.deadline, read_range).await.map_err(rejection_status)??;
+        Ok(range)
     }
 }
 
