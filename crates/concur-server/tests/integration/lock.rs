@@ -227,6 +227,29 @@ async fn waiter_that_loses_its_access_leaves_the_queue() {
 }
 
 #[tokio::test]
+async fn waiter_survives_a_compaction_and_leaves_the_queue_of_a_full_store() {
+    for is_full in [false, true] {
+        let store_config = concur_kv::Config { quota_bytes: 10_000, ..concur_kv::Config::default() };
+        let node = TestNode::start_with(TestOptions { store_config, ..TestOptions::default() }).await;
+        let (channel, lease) = (node.channel().await, grant_lease(&node, 2).await);
+        let (mut kv, mut locks) = (KvClient::new(channel.clone()), LocksClient::new(channel.clone()));
+        let key = LockClient::new(channel).lock(lock_request("m", 0)).await.unwrap().into_inner().key;
+        let waiter = tokio::spawn(async move { locks.acquire(AcquireRequest { name: "m".into(), lease, ..Default::default() }).await });
+        wait_for_key_count(&node, "m/", 2).await;
+        let put = |bytes| pb::PutRequest { key: "a".into(), value: vec![0; bytes].into(), ..Default::default() };
+        let revision = kv.put(put(1)).await.unwrap().into_inner().header.unwrap().revision;
+        kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+        if is_full {
+            kv.put(put(20_000)).await.expect_err("the quota is exceeded");
+        }
+        kv.delete_range(pb::DeleteRangeRequest { key, ..Default::default() }).await.unwrap();
+        let error = timeout(TIMEOUT, waiter).await.unwrap().unwrap().err();
+        assert_eq!(error.map(|status| status.code()), is_full.then_some(Code::ResourceExhausted));
+        wait_for_key_count(&node, "m/", usize::from(!is_full)).await;
+    }
+}
+
+#[tokio::test]
 async fn errors_match_those_of_etcds_client() {
     let node = TestNode::start().await;
     let mut locks = LockClient::new(node.channel().await);
