@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+/// The environment variable that selects one of the defects that are compiled in.
+pub(super) const DEFECT_VARIABLE: &str = "CONCUR_SEEDED_DEFECT";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DefectFile {
@@ -85,27 +88,36 @@ impl Sources {
         Ok(Self { packages, all_text })
     }
 
-    /// The files that a defect changes, each with its original and its defective text.
-    pub(super) fn apply(&self, defect: &Defect) -> Result<Vec<(&Path, &str, String)>> {
-        let mut edits = Vec::new();
-        for edit in &defect.edits {
-            edits.push((self.locate(edit).with_context(|| format!("defect {}", defect.name))?, &edit.replace));
+    /// The files that a defect changes, with their defective text.
+    pub(super) fn apply(&self, defect: &Defect) -> Result<Vec<(&Path, String)>> {
+        splice_files(self.splices(defect)?).with_context(|| format!("defect {}", defect.name))
+    }
+
+    /// Insertions that add a defect behind a run-time switch: each function that it changes gets a defective copy of its body, which runs
+    /// if [`DEFECT_VARIABLE`] names the defect. `None` if the defect changes anything else.
+    pub(super) fn switches(&self, defect: &Defect) -> Result<Option<Vec<Splice<'_>>>> {
+        let (splices, mut switches) = (self.splices(defect)?, Vec::new());
+        let body_of = |splice: &Splice| splice.source.switchable_body(&splice.range);
+        for splices in splices.chunk_by(|a, b| a.path == b.path && body_of(a) == body_of(b)) {
+            let Some(body) = body_of(&splices[0]) else { return Ok(None) };
+            let text = format!(
+                "{{ static IS_SELECTED: std::sync::LazyLock<bool> = \
+                std::sync::LazyLock::new(|| std::env::var({DEFECT_VARIABLE:?}).is_ok_and(|name| name == {:?}));\n\
+                if *IS_SELECTED {{ return {}; }} }}",
+                defect.name,
+                splice_text(splices, body.clone())?
+            );
+            switches.push(Splice { range: body.start + 1..body.start + 1, text, ..splices[0] });
         }
-        // From the end of each file, so that the remaining ranges stay valid.
-        edits.sort_by_key(|((path, _, range), _)| std::cmp::Reverse((*path, range.start)));
-        let mut files = Vec::new();
-        for edits in edits.chunk_by(|((a, ..), _), ((b, ..), _)| a == b) {
-            let ((path, original, _), _) = edits[0];
-            let (mut text, mut limit) = (original.to_owned(), original.len());
-            for ((.., range), replacement) in edits {
-                ensure!(range.end <= limit, "defect {}: two edits overlap in {}", defect.name, path.display());
-                // The line break ends a comment at the end of the replacement.
-                text.replace_range(range.clone(), &format!("{}\n", replacement.trim()));
-                limit = range.start;
-            }
-            files.push((path, original, text));
-        }
-        Ok(files)
+        Ok(Some(switches))
+    }
+
+    /// A defect's replacements, in the order of the sources.
+    fn splices(&self, defect: &Defect) -> Result<Vec<Splice<'_>>> {
+        let splices: Result<Vec<_>> = defect.edits.iter().map(|edit| self.locate(edit)).collect();
+        let mut splices = splices.with_context(|| format!("defect {}", defect.name))?;
+        splices.sort_by_key(|splice| (splice.path, splice.range.start));
+        Ok(splices)
     }
 
     /// Detects a mistyped or renamed check without building it.
@@ -127,20 +139,48 @@ impl Sources {
         Ok(())
     }
 
-    fn locate(&self, edit: &Edit) -> Result<(&Path, &str, Range<usize>)> {
+    fn locate(&self, edit: &Edit) -> Result<Splice<'_>> {
         let files = self.packages.get(&edit.package).with_context(|| format!("there is no crate {}", edit.package))?;
         let snippet = Source::new(edit.find.clone());
         let mut matches = Vec::new();
         for (path, source) in files {
-            matches.extend(source.find(&snippet).into_iter().map(|range| (path.as_path(), source.text.as_str(), range)));
+            // The line break ends a comment at the end of the replacement.
+            let splice = |range| Splice { path, source, range, text: format!("{}\n", edit.replace.trim()) };
+            matches.extend(source.find(&snippet).into_iter().map(splice));
         }
         if matches.len() != 1 {
-            let location = |(path, text, range): &(&Path, &str, Range<usize>)| {
-                format!("\n  at {}:{}", path.display(), text[..range.start].matches('\n').count() + 1)
+            let location = |Splice { path, source, range, .. }: &Splice| {
+                format!("\n  at {}:{}", path.display(), source.text[..range.start].matches('\n').count() + 1)
             };
             let locations: String = matches.iter().map(location).collect();
             bail!("this snippet must occur once in {}, and occurs {} times:{locations}\n{}", edit.package, matches.len(), edit.find);
         }
         Ok(matches.remove(0))
     }
+}
+
+/// A replacement of a range of a source file.
+pub(super) struct Splice<'a> {
+    path: &'a Path,
+    source: &'a Source,
+    range: Range<usize>,
+    text: String,
+}
+
+/// The new text of each file that the splices change.
+pub(super) fn splice_files(mut splices: Vec<Splice<'_>>) -> Result<Vec<(&Path, String)>> {
+    splices.sort_by_key(|splice| (splice.path, splice.range.start));
+    let files = splices.chunk_by(|a, b| a.path == b.path);
+    files.map(|splices| Ok((splices[0].path, splice_text(splices, 0..splices[0].source.text.len())?))).collect()
+}
+
+/// The new text of a span of one file, which contains these sorted splices.
+fn splice_text(splices: &[Splice], mut span: Range<usize>) -> Result<String> {
+    let (original, mut text) = (&splices[0].source.text, String::new());
+    for splice in splices {
+        ensure!(span.start <= splice.range.start, "two edits overlap in {}", splice.path.display());
+        text.extend([&original[span.start..splice.range.start], &splice.text]);
+        span.start = splice.range.end;
+    }
+    Ok(text + &original[span])
 }

@@ -1,19 +1,20 @@
 //! Seeded defects: known mistakes are applied to a copy of the sources, one at a time, and the named check must fail.
 //!
-//! All defects share one copy and one incremental build, in `target/defects`. `tools/defects/README.md` describes the format.
+//! All defects share one copy and one build, in `target/defects`. Those inside functions are compiled in together, and selected at run time
+//! (*mutant schemata*), so only the others need a rebuild. `tools/defects/README.md` describes the format.
 
 mod catalog;
 mod snippet;
 
 use crate::pass_log::PassLog;
-use crate::shell::{CommandExt, command, files_below, repository_files, repository_root, target_path, write_if_changed};
+use crate::shell::{CommandExt, command, files_below, read_file, repository_files, repository_root, target_path, write_if_changed};
 use anyhow::{Context, Result, ensure};
-use catalog::{Check, Defect, Sources};
-use std::collections::BTreeSet;
+use catalog::{Check, DEFECT_VARIABLE, Defect, Sources};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -37,18 +38,24 @@ pub(crate) fn check_snippets() -> Result<()> {
 
 /// Runs the defects whose name contains `name_filter`, or all.
 pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> Result<()> {
-    let mut defects = catalog::load()?;
+    let (mut defects, sources) = (catalog::load()?, Sources::read(&repository_root())?);
+    let (mut switches, mut rebuilt_defects) = (Vec::new(), BTreeSet::new());
+    for defect in &defects {
+        match sources.switches(defect)? {
+            Some(splices) => switches.extend(splices),
+            None => rebuilt_defects.extend([defect.name.clone()]),
+        }
+    }
+    let needs_rebuild = |defect: &Defect| rebuilt_defects.contains(&defect.name);
     defects.retain(|defect| defect.name.contains(name_filter.unwrap_or_default()));
     ensure!(!defects.is_empty(), "no defect's name contains {:?}", name_filter.unwrap_or_default());
     // Grouping the defects by crate minimises rebuilds.
-    defects.sort_by_key(|defect| (defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
+    defects.sort_by_key(|defect| (needs_rebuild(defect), defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
 
     std::fs::create_dir_all(target_path("defects/logs"))?;
     let lock = File::create(target_path("defects/lock"))?;
     lock.try_lock().context("another run of the defects uses target/defects")?;
-    copy_sources()?;
-    let sources = Sources::read(&copy_dir())?;
-    defects.iter().try_for_each(|defect| sources.apply(defect).map(drop))?;
+    copy_sources(catalog::splice_files(switches)?.into_iter().collect())?;
 
     let journal_path = target_path("defects/caught.txt");
     let journal = std::fs::read_to_string(&journal_path).unwrap_or_default();
@@ -74,7 +81,10 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> 
             return Err(over_budget);
         }
         let start = Instant::now();
-        let result = try_defect(defect, &sources, seeds)?;
+        let mut files = if needs_rebuild(defect) { sources.apply(defect)? } else { Vec::new() };
+        swap_with_copy(&mut files)?;
+        let result = try_defect(defect, seeds)?;
+        swap_with_copy(&mut files)?;
         let (failure, success) =
             if matches!(defect.caught_by, Check::Nothing(_)) { ("NOT SURVIVED", "survived") } else { ("NOT CAUGHT", "caught by") };
         let text = result.as_ref().map_or_else(|reason| format!("{failure}: {reason}"), |check| format!("{success} {check}"));
@@ -109,16 +119,26 @@ fn journal_key(defect: &Defect, pass_log: &PassLog) -> String {
     format!("{} {:016x}", defect.name, hasher.finish())
 }
 
-/// Makes the copy equal to the work tree. This also removes a defect that an interrupted run left in it.
-fn copy_sources() -> Result<()> {
+/// Makes the copy equal to the work tree, except for the changed files. This also removes a defect that an interrupted run left in it.
+fn copy_sources(changed_files: BTreeMap<&Path, String>) -> Result<()> {
     let files: BTreeSet<PathBuf> = repository_files()?.into_iter().collect();
     for file in &files {
-        write_if_changed(&copy_dir().join(file), &std::fs::read(repository_root().join(file))?)?;
+        let path = repository_root().join(file);
+        write_if_changed(&copy_dir().join(file), changed_files.get(&*path).map(String::as_bytes).unwrap_or(&std::fs::read(&path)?))?;
     }
     for path in files_below(&copy_dir())? {
         if !files.contains(path.strip_prefix(copy_dir())?) {
             std::fs::remove_file(path)?;
         }
+    }
+    Ok(())
+}
+
+/// Exchanges these texts with those of the files' copies.
+fn swap_with_copy(files: &mut [(&Path, String)]) -> Result<()> {
+    for (path, text) in files {
+        let path = copy_dir().join(path.strip_prefix(repository_root())?);
+        std::fs::write(&path, std::mem::replace(text, read_file(&path)?))?;
     }
     Ok(())
 }
@@ -140,9 +160,7 @@ fn check_baseline(defects: &[&Defect]) -> Result<()> {
 }
 
 /// Returns the check that caught the defect, or that it survived as expected. Otherwise returns what happened instead.
-fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<String, String>> {
-    let files = sources.apply(defect)?;
-    files.iter().try_for_each(|(path, _, defective_text)| std::fs::write(path, defective_text))?;
+fn try_defect(defect: &Defect, seeds: u64) -> Result<Result<String, String>> {
     let seeds = if matches!(defect.caught_by, Check::Nothing(_)) { seeds.min(SURVIVAL_SEEDS_MAX) } else { seeds };
     let mut check = match &defect.caught_by {
         Check::Sweep(flags) | Check::Nothing(flags) => {
@@ -150,8 +168,7 @@ fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<S
         }
         Check::Test(arguments) => cargo(&format!("test {arguments}")),
     };
-    let (code, output) = check.capture()?;
-    files.iter().try_for_each(|(path, original, _)| std::fs::write(path, original))?;
+    let (code, output) = check.env(DEFECT_VARIABLE, &defect.name).capture()?;
     std::fs::write(log_path(defect), &output)?;
     let verdict = parse_verdict(code, &output);
     if matches!(defect.caught_by, Check::Nothing(_)) {

@@ -37,6 +37,26 @@ impl Source {
         self.tokens.windows(snippet.tokens.len()).filter(is_match).map(range).collect()
     }
 
+    /// The body, with its braces, of the innermost function around `range`. `None` if there is none, or if it cannot choose between two
+    /// bodies at run time, because it is `const` or returns `impl Trait`.
+    pub(super) fn switchable_body(&self, range: &Range<usize>) -> Option<Range<usize>> {
+        let words: Vec<&str> = self.tokens.iter().map(|token| self.token(token)).collect();
+        let enclosing_body = |keyword: usize| {
+            let open = (keyword..words.len()).find(|&index| ["{", "}"].contains(&words[index])).filter(|&index| words[index] == "{")?;
+            let mut depth = 0;
+            let close = (open..words.len()).find(|&index| {
+                depth += i32::from(words[index] == "{") - i32::from(words[index] == "}");
+                depth == 0
+            })?;
+            let body = self.tokens[open].start..self.tokens[close].end;
+            (body.start < range.start && range.end <= body.end).then_some((&words[keyword.saturating_sub(1)..open], body))
+        };
+        let is_function = |&index: &usize| words[index] == "fn" && words.get(index + 1) != Some(&"(");
+        let (signature, body) = (0..words.len()).rev().filter(is_function).find_map(enclosing_body)?;
+        let returns_opaque_type = signature.iter().skip_while(|word| **word != "-").any(|word| *word == "impl");
+        (signature[0] != "const" && !returns_opaque_type).then_some(body)
+    }
+
     fn token(&self, range: &Range<usize>) -> &str {
         &self.text[range.clone()]
     }
@@ -56,6 +76,18 @@ mod tests {
         let call = "vote(\n    term, // why\n    /* who */ peer,\n);";
         assert_eq!(matching_texts(&format!("fn f() {{ {call} }}"), "// other words\nvote(term, peer);"), [call]);
         assert_eq!(matching_texts("else {\n    return;\n};", "else { return };").len(), 1);
+    }
+
+    #[test]
+    fn only_ordinary_function_bodies_are_switchable() {
+        let body = |text: &str| {
+            let source = Source::new(text.into());
+            source.switchable_body(&source.find(&Source::new("7".into()))[0]).map(|body| text[body].to_owned())
+        };
+        assert_eq!(body("fn a() {} fn b(f: fn()) { if x { '}' } 7 } fn c() {}").unwrap(), "{ if x { '}' } 7 }");
+        for text in ["trait T { fn a(); } mod m { const N: u8 = 7; }", "const fn a() -> u8 { 7 }", "fn a() -> impl Copy { 7 }"] {
+            assert_eq!(body(text), None, "{text}");
+        }
     }
 
     #[test]
