@@ -14,7 +14,7 @@ const PROGRESS_WRITES: u64 = 40;
 /// Large enough that a stopped member soon falls behind the retained log.
 const VALUE_BYTES: usize = 2000;
 
-test_each_strategy!(crashes_cause_no_lost_writes_or_stale_reads, check_total_order);
+test_each_strategy!(crashes_cause_no_lost_writes_or_stale_reads, check_total_order, sample = "raft");
 
 async fn check_total_order(strategy: &str) {
     check_under_crashes(strategy, Api::Etcd).await;

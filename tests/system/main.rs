@@ -99,7 +99,20 @@ fn repository_path(path: &str) -> PathBuf {
 }
 
 /// Defines a module with one test for each registered strategy. Each test awaits `$check(strategy_name)` on a `LocalSet`.
+/// With `sample`, only that strategy runs by default.
 macro_rules! test_each_strategy {
+    ($name:ident, $check:ident, sample = $sample:literal) => {
+        mod $name {
+            use super::$check;
+
+            #[tokio::test]
+            async fn sample() {
+                tokio::task::LocalSet::new().run_until($check($sample)).await;
+            }
+
+            $crate::test_each_strategy!(#[ignore = "cargo xtask full matrix"] matrix, $check);
+        }
+    };
     ($(#[$attribute:meta])? $name:ident, $check:ident) => {
         $crate::test_each_strategy!(@define $(#[$attribute])? $name, $check, $);
     };

@@ -149,7 +149,7 @@ fn assert_corrupt_snapshots_rejected(cluster: &Cluster, file: &str) {
     }
 }
 
-test_each_strategy!(survivor_recovers_from_quorum_loss_and_grows_back_to_three, check_quorum_loss_recovery);
+test_each_strategy!(survivor_recovers_from_quorum_loss_and_grows_back_to_three, check_quorum_loss_recovery, sample = "raft");
 
 async fn check_quorum_loss_recovery(strategy: &str) {
     let mut cluster = configure_cluster("alone", strategy, 3).start_all();
@@ -233,7 +233,7 @@ async fn member_that_bootstraps_instead_of_joining_is_not_promoted() {
     wait_for_keys(&cluster, 0, "still-alone", 1).await;
 }
 
-test_each_strategy!(rejected_empty_disks_do_not_form_a_quorum, check_empty_disks);
+test_each_strategy!(rejected_empty_disks_do_not_form_a_quorum, check_empty_disks, sample = "zab");
 
 async fn check_empty_disks(strategy: &str) {
     let mut cluster = configure_cluster("empty-quorum", strategy, 3).start_all();
@@ -272,7 +272,7 @@ async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
     write_keys(&cluster, 1, "k", 5).await;
 }
 
-test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild);
+test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild, sample = "epaxos");
 
 async fn check_member_rebuild(strategy: &str) {
     let mut cluster = configure_cluster("disk", strategy, 3).start_all();

@@ -18,9 +18,10 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 23] = [
+const PARTS: [Part; 24] = [
     Part { name: "api", minutes: Some((1, 1)), count: None, run: check_api },
     Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
+    Part { name: "matrix", minutes: Some((10, 10)), count: None, run: |_| command_line("cargo test --locked -q --workspace --tests --no-fail-fast -- --ignored matrix").run() },
     Part { name: "browser", minutes: Some((7, 6)), count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", minutes: Some((2, 2)), count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
     Part { name: "advice", minutes: Some((4, 4)), count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
@@ -185,7 +186,7 @@ fn check_replays_in_browser() -> Result<()> {
 }
 
 fn run_crash_tests(options: &Options) -> Result<()> {
-    let mut tests = system_tests("crashes:: --nocapture --test-threads 3");
+    let mut tests = system_tests("crashes:: --include-ignored --skip sample --nocapture --test-threads 3");
     tests.env("CONCUR_KILL_ROUNDS", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()
 }
 
