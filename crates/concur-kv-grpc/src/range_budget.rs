@@ -1,13 +1,13 @@
-//! `RangeCharge` bounds the memory of the key lists of large ranges, from the read until the client has received them.
+//! `RangeCharge` bounds the memory of large ranges, from the read until the client has received them.
 
 use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
 use concur_kv::LazyRange;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tonic::Status;
 
-/// A list of at most this size does not count.
+/// A range of at most this size does not count.
 const EXEMPT_BYTES: usize = 4 << 10;
-/// While other ranges hold this much, only pages are served, and at twice as much only exempt lists.
+/// While other ranges hold this much, only pages are served, and at twice as much only exempt ranges.
 const TOTAL_BYTES_MAX: usize = 512 << 20;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
@@ -18,9 +18,11 @@ static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 pub(crate) struct RangeCharge(usize);
 
 impl RangeCharge {
-    /// Counts a range's keys. Its values are shared with the store, or still on disk.
+    /// Counts a range's keys. Its values are shared with the store, or are loaded from disk one at a time.
     pub(crate) fn add(&mut self, range: &LazyRange) {
-        let bytes = range.answer.kvs.iter().map(|kv| size_of_val(kv) + kv.key.len()).sum::<usize>() + size_of_val(&*range.stored);
+        let key_bytes: usize = range.answer.kvs.iter().map(|kv| size_of_val(kv) + kv.key.len()).sum();
+        let value_bytes = range.stored.iter().map(|(_, value)| value.bytes()).max().unwrap_or(0);
+        let bytes = key_bytes + size_of_val(&*range.stored) + value_bytes;
         if bytes > EXEMPT_BYTES {
             self.0 += bytes;
             TOTAL_BYTES.fetch_add(bytes, Relaxed);
@@ -58,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn unsent_ranges_reject_large_ranges_before_pages_and_never_single_keys() {
+    fn unsent_ranges_reject_large_ranges_before_pages_and_never_small_reads() {
         let served = || [1, 500, 10_000].map(|key_count| charge(key_count, 100).check().is_ok());
         let first = charge(600, 1 << 20);
         assert!(first.check().is_ok());
