@@ -39,13 +39,13 @@ expect, wait_for = checks.expect, testkit.wait_for
 programs, sampling_lock = {}, threading.Lock()
 
 
-def start(name, program, *flags):
+def start(name, program):
     with sampling_lock:
         programs[name] = program
     if uses_grpc_file:
-        members[name].spawn([program, "serve", "--config", write_grpc_file(), "--name", name, "--data-dir", members[name].data_dir, *flags])
+        members[name].spawn([program, "serve", "--config", write_grpc_file(), "--name", name, "--data-dir", members[name].data_dir])
     else:
-        members[name].start([program, "serve", "--strategy", strategy, *flags], list(members.values()))
+        members[name].start([program, "serve", "--strategy", strategy], list(members.values()))
 
 
 def write_grpc_file():
@@ -205,7 +205,15 @@ def order_move_to_old_node():
     """A namespace on upgraded nodes raises its level early. If it then moved to an old node, that node would lose its links."""
     run_client(new, "namespace", "create", "ahead", "--members", "n1")
     wait_for("the namespace to raise its level", lambda: 'namespace="ahead" epoch=1' in Path(members["n1"].log).read_text())
+    # After a restart, n1 does not know the release of a node that is down.
+    members["n2"].stop()
+    members["n1"].stop(signal.SIGKILL)
+    start("n1", new)
+    members["n1"].wait_until_serving()
     run_client(new, "namespace", "set", "ahead", "--members", "n1,n2,n3", "--wait", "false")
+    wait_for("the move to be deferred", lambda: "may not support" in Path(members["n1"].log).read_text())
+    start("n2", old)
+    members["n2"].wait_until_serving()
 
 
 def watched_events(lines):

@@ -190,7 +190,7 @@ impl DirectoryHandle {
     /// Whether a node has connected with another disk than the one that the directory lists.
     fn has_unregistered_disk(&self, name: &str, directory: &Directory, snapshot: &NodeSnapshot) -> bool {
         let connected_disk = snapshot.peer_incarnations.get(&member_id(self.0.node.local_identity.link_cluster_id, name));
-        connected_disk.zip(directory.nodes.get(name)).is_some_and(|(disk, node)| *disk != node.incarnation)
+        connected_disk.zip(directory.nodes.get(name)).is_some_and(|(disk, node)| ![0, *disk].contains(&node.incarnation))
     }
 
     fn availability(&self, directory: &Directory, snapshot: &NodeSnapshot) -> Availability {

@@ -1,8 +1,9 @@
 //! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
-use super::DirectoryContext;
+use super::{DirectoryContext, directory_id};
 use crate::group_table::GroupEntry;
 use crate::handle::TokenRequest;
+use crate::ids::member_id;
 use concur_core::{Epoch, ReadToken, Wire};
 use concur_directory::{Command, Job, Operation};
 use concur_peers::{Change, Outcome};
@@ -87,6 +88,15 @@ impl JobRunner {
 
     async fn propose_change(&self, epoch: Epoch, change: Change) -> Result<(), String> {
         let failure = |reason: &dyn Display| format!("cannot {change} in {}: {reason}", self.name);
+        // The group checks a newcomer's feature level, but learns it only from a connection. Every node supports the directory's level.
+        if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = &change {
+            let snapshot = self.context.control.snapshot().await.map_err(|error| failure(&error))?;
+            let level_of = |id| snapshot.groups.get(&id).map(|group| group.configuration.level);
+            let node = member_id(self.context.node.local_identity.link_cluster_id, &newcomer.name);
+            if level_of(self.entry()?.id) > level_of(directory_id()) && !snapshot.connected_nodes.contains(&node) {
+                return Err(failure(&"the node is unreachable, and may not support the namespace's feature level"));
+            }
+        }
         let reply = self.entry()?.any_handle().change_in_epoch(epoch, change.clone(), self.context.timeout()).await;
         match Outcome::from_bytes(&reply.map_err(|error| failure(&error))?.body).map_err(|error| failure(&error))? {
             Outcome::Done(_) => Ok(()),
