@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// The environment variable that selects one of the defects that are compiled in.
-pub(super) const DEFECT_VARIABLE: &str = "CONCUR_SEEDED_DEFECT";
+pub(super) const DEFECT_VARIABLE: &str = "SEEDED_DEFECT";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
