@@ -65,13 +65,22 @@ fn closed_forms_agree_with_the_replicas_on_published_tables() {
 
 #[test]
 fn closed_forms_agree_with_the_replicas_on_random_placements() {
-    const PLACEMENTS: usize = 200;
+    check_random_placements(6);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn closed_forms_agree_with_the_replicas_matrix() {
+    check_random_placements(200);
+}
+
+fn check_random_placements(count: usize) {
     let (mut rng, mut mismatches) = (Rng::new(2), Vec::new());
     let tables = [include_str!("../../../concur/regions/aws-2020-19.csv"), include_str!("../../../concur/regions/gcp-2020-20.csv")];
     for csv in tables {
         let scenario = scenario(&Topology::parse(csv).expect("the table is valid"));
         let space = SearchSpace::new(&scenario).expect("every round trip is given");
-        for index in 0..PLACEMENTS / tables.len() {
+        for index in 0..count / tables.len() {
             let mut regions: Vec<usize> = (0..space.places.names.len()).collect();
             let mut replicas: Vec<usize> =
                 (0..[3, 5, 7][index % 3]).map(|_| regions.swap_remove(rng.below(regions.len() as u64) as usize)).collect();

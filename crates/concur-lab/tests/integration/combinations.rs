@@ -209,10 +209,10 @@ fn ignored_choices(choices: Choices, prediction: &Prediction, measured: &Measure
     problems
 }
 
-#[test]
-fn every_combination_takes_effect_or_is_refused() {
+/// Returns the choices that were simulated.
+fn check_strategies(strategies: &[Strategy]) -> Vec<Choices> {
     let (mut problems, mut simulated_choices) = (Vec::new(), Vec::new());
-    for &strategy in concur::strategies() {
+    for &strategy in strategies {
         let mut measurements: Vec<(Choices, Measurement)> = Vec::new();
         for choices in all_choices() {
             let Some((system, prediction)) = validate(strategy, choices) else { continue };
@@ -226,6 +226,18 @@ fn every_combination_takes_effect_or_is_refused() {
         simulated_choices.extend(measurements.into_iter().map(|(choices, _)| choices));
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+    simulated_choices
+}
+
+#[test]
+fn every_combination_takes_effect_or_is_refused() {
+    check_strategies(&[System::default().decision_making.0]);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn every_combination_takes_effect_or_is_refused_matrix() {
+    let simulated_choices = check_strategies(concur::strategies());
     for choices in all_choices().filter(|choices| (choices.volume, choices.execution) != (Fanout::Thrifty, Execution::Everywhere)) {
         assert!(simulated_choices.contains(&choices), "every strategy refuses {choices:?}");
     }

@@ -8,13 +8,14 @@ const REGIONS: &str = "[clients]\nvirginia = 2\noregon = 1\nireland = 1\n[candid
 /// The mean latency of the recommended system when healthy, and under the first fault other than a loss.
 fn latencies(failures: &str, description: &str) -> (f64, f64) {
     let scenario = Scenario::from_toml(&format!("{REGIONS}{failures}")).expect("the scenario is valid");
-    let comparison = Search::new(&scenario).expect("the search can start").seeds(1).run().expect("the search has a result");
+    let comparison =
+        Search::new(&scenario).expect("the search can start").seeds(1).crossovers(false).run().expect("the search has a result");
     let best = comparison.best();
     let [(Fault::Lost(_), _), (fault, trials)] = &best.after[..] else { panic!("a region loss is simulated too: {:?}", best.after) };
     assert_eq!(fault.describe(&comparison.space().places), description);
     assert_eq!(trials.len(), best.now.len());
     assert!(trials.iter().all(|trial| trial.latencies_ms.len() > 20), "clients are still served");
-    assert!(comparison.report("A report").is_ok());
+    assert!(comparison.fault_timeline().is_ok());
     (best.mean_ms(), trials.iter().map(|trial| trial.mean_ms).sum::<f64>() / trials.len() as f64)
 }
 
@@ -40,9 +41,19 @@ fn partition_between_regions_is_survived() {
 fn worst_of_several_failures_counts() {
     let failures = "[[failure]]\nslow = \"oregon\"\n[[failure]]\nlose = [\"oregon\"]\n";
     let scenario = Scenario::from_toml(&format!("{REGIONS}{failures}")).expect("the scenario is valid");
-    let comparison = Search::new(&scenario).expect("the search can start").seeds(1).run().expect("the search has a result");
+    let comparison =
+        Search::new(&scenario).expect("the search can start").seeds(1).crossovers(false).run().expect("the search has a result");
     let best = comparison.best();
     assert_eq!(best.after.len(), 2);
     assert!(matches!(best.after[0].0, Fault::Lost(_)));
     assert!(best.after.iter().all(|(_, trials)| trials[0].mean_ms <= best.mean_under_fault_ms()));
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn each_failure_has_crossovers_and_a_report_matrix() {
+    for failure in ["slow = \"virginia\"", "slow_disk = \"virginia\"", "cut = [\"virginia\", \"ireland\"]", "lose = [\"oregon\"]"] {
+        let scenario = Scenario::from_toml(&format!("{REGIONS}[[failure]]\n{failure}")).expect(failure);
+        Search::new(&scenario).expect(failure).seeds(1).run().expect(failure).report("A report").expect(failure);
+    }
 }

@@ -5,8 +5,6 @@ use concur_core::Rng;
 use concur_lab::{Comparison, Search, SearchError};
 use std::fmt::Write;
 
-const SCENARIO_COUNT: u64 = 200;
-
 /// Two spellings of each region.
 const REGIONS: [[&str; 2]; 10] = [
     ["virginia", "US East (N. Virginia)"],
@@ -158,11 +156,12 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
 }
 
 #[test]
-fn recommendations_hold_for_even_seeds() {
-    check_seeds((0..SCENARIO_COUNT).step_by(2));
+fn recommendations_hold() {
+    check_seeds(0..5);
 }
 
 #[test]
-fn recommendations_hold_for_odd_seeds() {
-    check_seeds((1..SCENARIO_COUNT).step_by(2));
+#[ignore = "cargo xtask full matrix"]
+fn recommendations_hold_matrix() {
+    check_seeds(5..200);
 }
