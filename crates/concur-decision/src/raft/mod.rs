@@ -78,7 +78,7 @@ impl Protocol for Raft {
         quorums: "a majority elects and a majority appends; other sizes and weights if every election quorum intersects every other \
                   election quorum and every append quorum",
         reads: "read index: one round of heartbeats, shared by all waiting reads, once an entry of the leader's own term is committed",
-        choose: "a leader near its clients, a total order, the best-understood protocol and the lowest cost per command on a LAN",
+        choose: "a leader near its clients, a total order, the best-understood protocol and a low cost per command on a LAN",
         avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until the next election",
         transitions: &[
             ELECTED,
