@@ -1,26 +1,36 @@
 //! Tests that the commands, keys, flags and system files in the documentation match the code.
 
+mod command_reference;
+
 use crate::Cli;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use concur::{Document, System};
+use concur_testkit::golden;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Returns the name and text of each user-facing page.
-fn read_pages() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let top_level_pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root.join(name));
-    let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    let read = |path: std::path::PathBuf| {
-        let text = std::fs::read_to_string(&path).unwrap();
-        (path.file_name().unwrap().to_string_lossy().into_owned(), text)
-    };
-    docs.chain(top_level_pages).map(read).collect()
+/// The pages outside the manual that show commands.
+const OTHER_PAGES: [&str; 8] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "examples/README.md",
+    "crates/concur-bench/README.md",
+    "crates/concur-lab/README.md",
+    "crates/concur-sim/README.md",
+];
+
+fn repository_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
 }
 
-fn read_page(name: &str) -> String {
-    read_pages().into_iter().find(|(page, _)| page == name).unwrap().1
+/// Returns the path and text of each page, except the generated reference, whose commands would satisfy any minimum count.
+fn read_pages() -> Vec<(String, String)> {
+    let docs = std::fs::read_dir(repository_path("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let paths = docs.filter(|path| path.is_file() && !path.ends_with("commands.md")).chain(OTHER_PAGES.map(repository_path));
+    paths.map(|path| (path.display().to_string(), std::fs::read_to_string(&path).unwrap())).collect()
 }
 
 /// Splits a page into its fenced blocks, as language and text, and the prose between them.
@@ -131,7 +141,7 @@ fn documented_keys(page: &str) -> Vec<(String, Option<&str>)> {
 
 #[test]
 fn every_key_and_default_is_documented() {
-    let text = read_page("configuration.md");
+    let text = std::fs::read_to_string(repository_path("docs/configuration.md")).unwrap();
     let keys = documented_keys(&text);
     // This example uses every kind of list entry.
     let example = split_fenced_blocks(&text).0.into_iter().find(|(_, block)| block.starts_with("# regions.toml")).unwrap().1;
@@ -154,19 +164,6 @@ fn every_key_and_default_is_documented() {
 }
 
 #[test]
-fn every_serve_flag_and_default_is_documented() {
-    let text = read_page("configuration.md");
-    let root_command = Cli::command();
-    let serve = root_command.find_subcommand("serve").unwrap();
-    let documented_flags: BTreeSet<&str> = text.split('`').skip(1).step_by(2).map(|span| span.split(' ').next().unwrap()).collect();
-    for argument in serve.get_arguments() {
-        let Some(flag) = argument.get_long().filter(|flag| !["help", "version"].contains(flag)) else { continue };
-        assert!(documented_flags.contains(format!("--{flag}").as_str()), "docs/configuration.md lacks --{flag}");
-        let variable = format!("CONCUR_{}", flag.to_uppercase().replace('-', "_"));
-        assert_eq!(argument.get_env().unwrap(), variable.as_str());
-        let row = text.lines().find(|line| line.starts_with("| `--") && line.contains(&format!("`--{flag}"))).unwrap();
-        for default in argument.get_default_values().iter().filter(|_| argument.get_action().takes_values()) {
-            assert!(row.contains(&format!("| `{}` |", default.to_string_lossy())), "--{flag} has the default {default:?}: {row}");
-        }
-    }
+fn golden_reference_describes_every_command_and_flag() {
+    golden::assert_all([golden::check(&repository_path("docs/commands.md"), &command_reference::render(Cli::command()))]);
 }

@@ -1,4 +1,4 @@
-//! Prints a cost file fitted to your machine. `docs/benchmarks.md` describes the measurements that it needs.
+//! Prints a cost file fitted to your machine. `crates/concur-sim/README.md` describes the measurements that it needs.
 
 use concur_sim::load::{Bench, Cost, FittedCost, Load, run};
 use std::error::Error;

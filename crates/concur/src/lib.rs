@@ -139,7 +139,7 @@ pub mod watch {
 #[cfg(doctest)]
 pub struct Readme;
 
-/// Runs the examples of the getting-started guide as doctests.
-#[doc = include_str!("../../../docs/getting-started.md")]
+/// Runs the example of the embedding guide as a doctest.
+#[doc = include_str!("../../../docs/embedding.md")]
 #[cfg(doctest)]
-pub struct GettingStarted;
+pub struct Embedding;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the test suites of etcd's clients against etcd and then against Concur, two suites at a time, and prints a table of the results.
-# CONCUR is the binary. STRATEGIES is a comma-separated list and defaults to raft. CONCUR_CLIENTS_WRITE=1 writes the table to docs/etcd-clients.md.
+# CONCUR is the binary. STRATEGIES is a comma-separated list and defaults to raft. CONCUR_CLIENTS_WRITE=1 writes the table to tests/compat/README.md.
 # Fails if a test passes only against etcd and is not listed in `known`, or if a listed test passes against Concur.
 # `cargo xtask full etcd` installs the toolchains that the suites need.
 set -euo pipefail
@@ -143,7 +143,7 @@ done
 if [ "${CONCUR_CLIENTS_WRITE:-}" = 1 ]; then
   # shellcheck disable=SC2016 # The backquotes are Markdown.
   { echo; sed -n 's/^\([^#][^ ]*\) \([^ ]*\) \([^ ]*\) \(.*\)/- `\1` `\2` (\3): \4/p' "$here/known"; } > "$dir/reasons"
-  page=$here/../../../docs/etcd-clients.md
+  page=$here/../README.md
   { sed '/^<!-- made by/q' "$page"; cat "$dir/table" "$dir/reasons"; } > "$dir/page"
   cp "$dir/page" "$page"
 fi

@@ -1,4 +1,4 @@
-"""Measures three durable servers of Concur and of ZooKeeper, and prints the tables of docs/benchmarks.md.
+"""Measures three durable servers of Concur and of ZooKeeper, and prints the figures of docs/benchmarks.md.
 
 The data goes to TMPDIR, which must be on a disk. Progress goes to standard error.
 """

@@ -6,6 +6,8 @@ mod full;
 mod gate;
 #[cfg(test)]
 mod layers;
+#[cfg(test)]
+mod links;
 mod overload;
 mod parser_fuzz;
 mod pass_log;

@@ -1,4 +1,4 @@
-//! The files in `examples/systems` are valid, and the table in `docs/systems.md` states their predictions.
+//! The files in `examples/systems` are valid, and the table in `examples/README.md` states their predictions.
 
 use concur::{Execution, Fanout, Network, Prediction, Quorums, Strategy, System, Transport};
 use concur_core::duration_to_string;
@@ -54,7 +54,7 @@ fn table_rows(name: &str, system: &System) -> String {
         (system.quorums == Quorums::ByRegion, "quorums by region"),
         (matches!(system.quorums, Quorums::Counts { .. }), "quorum sizes"),
     ];
-    let mut rows = table_row(&format!("[{name}](../examples/systems/{name})"), strategy, &choices, &prediction);
+    let mut rows = table_row(&format!("[{name}](systems/{name})"), strategy, &choices, &prediction);
     for namespace in &system.namespaces {
         let Some(prediction) = prediction.namespaces.get(&namespace.name) else { continue };
         let (subject, choices) = (format!("its namespace `{}`", namespace.name), [(prediction.waits_for_all_members, "`everywhere`")]);
@@ -77,7 +77,7 @@ fn example_systems_have_no_warnings_and_can_run_side_by_side() {
 
 #[test]
 fn golden_table_states_the_predictions() {
-    let path = repository_path("docs/systems.md");
+    let path = repository_path("examples/README.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(TABLE_HEADER).expect("the page has the table's header");
     let after: String = rest.split_inclusive('\n').skip_while(|line| line.starts_with('|')).collect();

@@ -1,4 +1,4 @@
-//! Exceeds every client-facing limit, and checks the error and that the server keeps serving. `docs/etcd.md` lists the limits.
+//! Exceeds every client-facing limit, and checks the error and that the server keeps serving. `docs/limits.md` lists the limits.
 //!
 //! With `CONCUR_TEST_ETCD=PATH`, the limits that etcd shares are tested against a real etcd.
 
@@ -473,8 +473,7 @@ async fn watches_are_bounded() {
 
 #[test]
 fn docs_state_the_limits() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/etcd.md")).expect("docs/etcd.md is readable");
-    let table = page.split_once("## Limits").expect("the page has a Limits section").1;
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/limits.md")).expect("docs/limits.md is readable");
     let (etcd_limits, serve_limits, watch_limits) = (EtcdLimits::default(), ServeLimits::default(), WatchLimits::default());
     let with_thousands_separators = |n: u64| {
         let digits = n.to_string();
@@ -502,7 +501,7 @@ fn docs_state_the_limits() {
         ("in-flight commands per node", format!("{} MiB", IN_FLIGHT_BYTES_MAX >> 20)),
         ("store quota", format!("{} GiB", concur_kv::Config::default().quota_bytes >> 30)),
     ] {
-        let row = table.lines().find(|line| line.starts_with(&format!("| {label} |"))).unwrap_or_else(|| panic!("no row for {label}"));
+        let row = page.lines().find(|line| line.starts_with(&format!("| {label} |"))).unwrap_or_else(|| panic!("no row for {label}"));
         assert!(row.starts_with(&format!("| {label} | {limit}")), "{label} is {limit}: {row}");
     }
 }

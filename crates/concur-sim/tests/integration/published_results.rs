@@ -1,4 +1,4 @@
-//! Compares published measurements with a [`Load`] of the same set-up. `docs/benchmarks.md` has the table.
+//! Compares published measurements with a [`Load`] of the same set-up. `crates/concur-sim/README.md` has the table.
 
 use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
 use concur_sim::load::{Clients, Cost, Keys, Load, LoadResult, run};
@@ -177,12 +177,12 @@ fn rows() -> Vec<Row> {
 
 #[test]
 fn published_results_match_or_have_a_listed_exception() {
-    let docs = include_str!("../../../../docs/benchmarks.md");
+    let docs = include_str!("../../README.md");
     let rows = rows();
     let lines: Vec<String> = rows.iter().map(Row::to_markdown).collect();
     println!("{}", lines.join("\n"));
     for (row, line) in rows.iter().zip(&lines) {
         assert_eq!(row.is_within_tolerance(), row.exception.is_none(), "{line}");
     }
-    assert!(docs.contains(&lines.join("\n")), "docs/benchmarks.md does not contain this table:\n{}", lines.join("\n"));
+    assert!(docs.contains(&lines.join("\n")), "crates/concur-sim/README.md does not contain this table:\n{}", lines.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Imports of files that ZooKeeper 3.9.5 wrote under pipelined writes; see `tests/fixtures/README.md`.
+//! Imports of files that ZooKeeper 3.9.5 wrote under pipelined writes; see `../fixtures/README.md`.
 
 use bytes::Bytes;
 use concur_core::StateMachine;

@@ -84,12 +84,12 @@ impl<P: Protocol> SearchCase<P> {
         !self.search(name, states_max).is_truncated
     }
 
-    /// Visits every state, and checks their number against `docs/exhaustive-search.md`.
+    /// Visits every state, and checks their number against `crates/concur-decision/tests/README.md`.
     pub(crate) fn check_exhaustively(self, protocol: &str, name: &str) {
         let state_count = self.search(&format!("{protocol}: {name}"), usize::MAX).visited_hashes.len();
         let row = format!("| {protocol} | {name} | {state_count} |");
-        let is_documented = include_str!("../../../../../docs/exhaustive-search.md").lines().any(|line| line == row);
-        assert!(is_documented, "docs/exhaustive-search.md should contain: {row}");
+        let is_documented = include_str!("../../README.md").lines().any(|line| line == row);
+        assert!(is_documented, "crates/concur-decision/tests/README.md should contain: {row}");
     }
 
     fn search(self, name: &str, states_max: usize) -> Explorer<P> {

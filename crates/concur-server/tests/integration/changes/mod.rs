@@ -1,7 +1,7 @@
 //! Tests each client-visible change in etcd 3.6, 3.7 and the late 3.5 releases.
 //!
 //! Each entry of `table` names a test in this folder, which uses real gRPC and HTTP, or a test elsewhere, or the reason why it does not
-//! apply to Concur. `cargo xtask bless` generates `docs/etcd-changes.md` from the table.
+//! apply to Concur. `cargo xtask bless` generates `crates/concur-server/etcd-changes.md` from the table.
 //!
 //! With `CONCUR_TEST_ETCD=PATH` the tests run against a real etcd, which must pass all of them. That validates the table against etcd
 //! itself.
@@ -73,7 +73,7 @@ fn referenced_tests_exist_and_exemptions_have_reasons() {
 
 #[test]
 fn golden_page_matches_the_table() {
-    golden::assert_all([golden::check(&repository_root().join("docs/etcd-changes.md"), &render_page())]);
+    golden::assert_all([golden::check(&repository_root().join("crates/concur-server/etcd-changes.md"), &render_page())]);
 }
 
 const PAGE_INTRO: &str = "# What changed in etcd 3.6 and 3.7
@@ -113,9 +113,9 @@ fn coverage_cell(coverage: &Coverage) -> String {
     match coverage {
         Coverage::Local(name, _) => {
             let (file, test) = name.split_once("::").expect("the test path is `module::name`");
-            format!("[`{test}`](../crates/concur-server/tests/integration/changes/{file}.rs)")
+            format!("[`{test}`](tests/integration/changes/{file}.rs)")
         }
-        Coverage::External(file, name) => format!("[`{name}`](../{file})"),
+        Coverage::External(file, name) => format!("[`{name}`](../../{file})"),
         Coverage::NotApplicable(reason) => (*reason).into(),
     }
 }
