@@ -13,6 +13,7 @@
 
 mod registry;
 mod saturation;
+mod timeouts;
 
 pub mod epaxos;
 pub mod fastpaxos;
@@ -24,10 +25,6 @@ pub mod slots;
 pub mod zab;
 
 pub use registry::DecisionMaking;
-
-/// A leader steps down if its own disk makes nothing durable for this many election timeouts. One is too few, because a slow disk needs
-/// several syncs in a row to start a log segment. The other voters' disks can commit meanwhile.
-const DISK_STALL_ELECTIONS: u32 = 3;
 
 registry::registry! {
     /// Protocols in which one leader at a time proposes.

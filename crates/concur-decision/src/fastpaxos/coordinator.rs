@@ -10,9 +10,9 @@ use super::value_selection::select_value;
 use super::{
     CLOSED_FOR_RECONFIG, COORDINATOR_ELECTED, COORDINATOR_RESIGNED, FELL_BACK_TO_CLASSIC, HOLE_FILLED, RETURNED_TO_FAST, only_replica,
 };
-use crate::DISK_STALL_ELECTIONS;
 use crate::saturation::is_saturated;
 use crate::slots::Slot;
+use crate::timeouts::DISK_STALL_ELECTIONS;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 

@@ -8,6 +8,7 @@
 use super::messages::{Message, Record};
 use super::state::{Candidate, FastPaxos, Role};
 use super::{COORDINATOR_PREEMPTED, PRE_VOTE_REJECTED, main_ballot, only_replica};
+use crate::timeouts::random_duration;
 use concur_core::{Ballot, Context, Phase, ReplicaId, Ticket};
 use std::time::Duration;
 
@@ -218,11 +219,6 @@ fn random_election_timeout(is_down: bool, cx: &mut Context<FastPaxos>) -> Durati
         return heartbeat / 2 * position + random_duration(cx, heartbeat);
     }
     election + random_duration(cx, election)
-}
-
-/// A random duration below `limit`.
-pub(super) fn random_duration(cx: &mut Context<FastPaxos>, limit: Duration) -> Duration {
-    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
 }
 
 /// An election timeout, in ticks.

@@ -1,10 +1,11 @@
 //! Restart: replaying records, installed snapshots, checkpoints and compaction.
 
-use super::election::{election_ticks, random_duration};
+use super::election::election_ticks;
 use super::messages::{Record, Timer};
 use super::state::{FastPaxos, Role};
 use super::{COORDINATOR_RESTARTED, NUMBER_MAX, is_main_ballot, recovery_ballot};
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
+use crate::timeouts::random_duration;
 use concur_core::{Ballot, Boot, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

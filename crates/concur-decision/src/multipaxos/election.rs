@@ -1,4 +1,4 @@
-//! Leader election: timeouts, pre-prepare, following a leader, check-quorum and leadership transfer.
+//! Leader election: timeouts, pre-prepare, following a leader and leadership transfer.
 //!
 //! A replica whose election timer expires first checks whether the voters have a live leader (pre-prepare), and prepares a ballot only if a
 //! quorum has none. This round makes no promises. So an isolated replica repeats it indefinitely without raising its ballot; a partially
@@ -12,9 +12,9 @@
 
 use super::messages::{Message, Timer};
 use super::state::{Candidate, Follower, MultiPaxos, PrePrepareState, Role, Transfer};
-use super::{BALLOT_PREEMPTED, PRE_PREPARE_REJECTED, ROUND_MAX, STEPPED_DOWN};
-use crate::DISK_STALL_ELECTIONS;
+use super::{BALLOT_PREEMPTED, PRE_PREPARE_REJECTED, ROUND_MAX};
 use crate::slots::{CatchUp, ReadIndex};
+use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Time};
 use std::time::Duration;
 
@@ -203,19 +203,6 @@ impl MultiPaxos {
         }
     }
 
-    /// Check-quorum: whether the leader has recently heard from a phase 2 quorum and from itself. Its message to itself is delivered only
-    /// once all earlier records are durable, so a missing one means that its disk has stalled.
-    pub(super) fn check_quorum(&self, cx: &mut Context<Self>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let active_voters = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
-        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active_voters.with(cx.config.me));
-        if !has_quorum {
-            cx.note(STEPPED_DOWN, None);
-        }
-        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
-        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
-    }
-
     /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the
     /// followers.
     pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
@@ -279,15 +266,4 @@ impl MultiPaxos {
             self.campaign(true, cx);
         }
     }
-}
-
-/// A random election timeout, between one and two times the configured one.
-pub(super) fn random_election_timeout(cx: &mut Context<MultiPaxos>) -> Duration {
-    let election_timeout = cx.config.election;
-    election_timeout + random_duration(cx, election_timeout)
-}
-
-/// A random duration below `limit`.
-pub(super) fn random_duration(cx: &mut Context<MultiPaxos>, limit: Duration) -> Duration {
-    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
 }

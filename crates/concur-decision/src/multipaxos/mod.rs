@@ -23,7 +23,7 @@
 //! A candidate's log need not be up to date: it learns the missing slots in phase 1, and fetches a snapshot of those that the acceptors
 //! have compacted before it leads. Acceptors vote in any order; a vote does not depend on earlier slots.
 //!
-//! - `election`: timeouts, pre-prepare, following a leader, check-quorum, leadership transfer.
+//! - `election`: timeouts, pre-prepare, following a leader, leadership transfer.
 //! - `prepare`: phase 1, at the candidate and at the acceptors.
 //! - `proposal`: the leader's proposals and its own votes.
 //! - `replication`: phase 2, with a window per acceptor; retransmission; heartbeats.
@@ -78,6 +78,7 @@ pub use messages::{Message, Record, SlotReport, Timer};
 pub use state::MultiPaxos;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
     ReplicaSet, Traits,
@@ -186,7 +187,6 @@ impl Protocol for MultiPaxos {
 }
 
 const ELECTED: &str = "elected";
-const STEPPED_DOWN: &str = "stepped down without a quorum";
 const PRE_PREPARE_REJECTED: &str = "pre-prepare rejected";
 const BALLOT_PREEMPTED: &str = "ballot preempted";
 const VALUE_REPROPOSED: &str = "value proposed again";

@@ -1,11 +1,10 @@
-//! The leader's replication progress for one voter, including its in-flight messages.
+//! The leader's replication progress for one voter, including its in-flight messages. Acceptors acknowledge slots in any
+//! order, so a window over a prefix would not fit.
 
+use crate::slots::IN_FLIGHT_MAX;
 use concur_core::{ReplicaId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
-
-/// The maximum number of in-flight `Accept`s per acceptor.
-const IN_FLIGHT_MAX: usize = 64;
 
 /// The leader's view of one voter.
 #[derive(Debug, Clone, Hash)]

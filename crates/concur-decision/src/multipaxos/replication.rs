@@ -9,6 +9,7 @@ use super::progress::{InflightAccept, Progress};
 use super::proposal::split_into_runs;
 use super::state::{Leader, MultiPaxos, Role};
 use crate::slots::{CatchUp, ReadIndex, Slots};
+use crate::timeouts::check_quorum;
 use concur_core::{Ballot, Context, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
@@ -111,7 +112,7 @@ impl MultiPaxos {
 
     /// Sends a leader's heartbeats or a candidate's requests, and retransmits unanswered messages.
     pub(super) fn tick_heartbeat(&mut self, cx: &mut Context<Self>) {
-        match self.role {
+        match &self.role {
             Role::Follower(_) => {}
             Role::PrePrepareState(_) => {
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
@@ -123,7 +124,7 @@ impl MultiPaxos {
                 self.send_prepare(cx.config.others(), cx);
                 self.fetch_snapshot_as_candidate(cx);
             }
-            Role::Leader(_) if self.check_quorum(cx) => {
+            Role::Leader(leader) if check_quorum(leader.peers.iter().map(|peer| (peer.id, peer.last_contact)), cx) => {
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
                 self.probe_own_disk(cx);
                 self.send_heartbeat(cx);

@@ -1,9 +1,9 @@
 //! Restart: replaying records, and producing the records of a checkpoint.
 
-use super::election::{random_duration, random_election_timeout};
 use super::messages::Record;
 use super::state::{Follower, MultiPaxos, Role};
 use crate::slots::{ForwardedReads, PeerTracker, Slot, Slots};
+use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Ballot, Boot, Config, Context, Corrupt, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -11,8 +11,8 @@ impl Raft {
     pub(super) fn advance_commit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
         let has_quorum =
-            |length: u64| cx.config.quorums.is_quorum(Phase::Accept, leader.voters_where(|peer| peer.matched_length >= length));
-        let lengths = leader.peers.iter().map(|peer| peer.matched_length);
+            |length: u64| cx.config.quorums.is_quorum(Phase::Accept, leader.voters_where(|peer| peer.window.matched_length >= length));
+        let lengths = leader.peers.iter().map(|peer| peer.window.matched_length);
         let Some(length) = lengths.filter(|&length| length > self.commit_length && has_quorum(length)).max() else { return };
         if self.log.position_at(length).is_none_or(|position| position.term != self.term) {
             return;

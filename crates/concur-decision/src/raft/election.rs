@@ -1,11 +1,11 @@
-//! Leader election: timeouts, pre-votes, votes, check-quorum and leadership transfer.
+//! Leader election: timeouts, pre-votes, votes and leadership transfer.
 
 use super::messages::{LogPosition, Message, TERM_MAX, Term, Timer};
 use super::progress::Progress;
 use super::state::{Candidate, Follower, Leader, Raft, Role, Transfer};
-use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, STEPPED_DOWN, VOTE_REJECTED};
-use crate::DISK_STALL_ELECTIONS;
+use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, VOTE_REJECTED};
 use crate::slots::{LeaderReads, ReadIndex};
+use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::time::Duration;
 
@@ -222,32 +222,18 @@ impl Raft {
         }
     }
 
-    /// Check-quorum (dissertation §6.2): whether the leader has recently heard from a quorum and from itself. Its message to itself is
-    /// delivered only once all earlier records are durable, so a missing one means that its disk has stalled.
-    pub(super) fn check_quorum(&self, cx: &mut Context<Self>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let active_voters = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
-        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active_voters.with(cx.config.me));
-        if !has_quorum {
-            cx.note(STEPPED_DOWN, None);
-        }
-        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
-        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
-    }
-
     /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the
     /// followers.
     pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         match &mut self.role {
             Role::Follower(follower) if follower.leader == Some(id) => {
                 follower.is_leader_down = true;
-                let delay_max_ns = u64::try_from(cx.config.heartbeat.as_nanos()).unwrap_or(u64::MAX);
-                let delay = Duration::from_nanos(cx.rng.below(delay_max_ns));
+                let delay = random_duration(cx, cx.config.heartbeat);
                 cx.arm(Timer::Election, delay);
             }
             Role::Leader(leader) => {
                 if let Some(peer) = leader.peer(id) {
-                    peer.pause(cx.now);
+                    peer.window.pause(cx.now);
                 }
             }
             _ => {}
@@ -258,7 +244,7 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => {
                 if let Some(peer) = leader.peer(id) {
-                    peer.become_probe(cx.now);
+                    peer.window.become_probe(cx.now);
                 }
                 self.replicate(cx);
             }
@@ -273,7 +259,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let live_peers = leader.peers.iter().filter(|peer| peer.id != me && now.since(peer.last_contact) < election_timeout);
         // Ties go to the lowest replica id.
-        let best_successor = live_peers.rev().max_by_key(|peer| peer.matched_length).map(|peer| peer.id);
+        let best_successor = live_peers.rev().max_by_key(|peer| peer.window.matched_length).map(|peer| peer.id);
         leader.transfer = best_successor.map(|successor| Transfer { successor, started_at: now });
         self.transfer_leadership(cx);
     }
@@ -285,7 +271,7 @@ impl Raft {
         let Some(Transfer { successor, started_at }) = leader.transfer else { return };
         if cx.now.since(started_at) >= cx.config.election {
             leader.transfer = None;
-        } else if leader.peer(successor).is_some_and(|peer| peer.matched_length == length) {
+        } else if leader.peer(successor).is_some_and(|peer| peer.window.matched_length == length) {
             // The successor needs votes like any candidate, so nothing is contradicted if the leader restarts with no record of this
             // message.
             cx.send_after(self.hard_state_ticket, ReplicaSet::one(successor), Message::TimeoutNow { term: self.term });
@@ -298,15 +284,4 @@ impl Raft {
             self.campaign(true, cx);
         }
     }
-}
-
-/// A random election timeout, between one and two times the configured one.
-pub(super) fn random_election_timeout(cx: &mut Context<Raft>) -> Duration {
-    let election_timeout = cx.config.election;
-    election_timeout + random_duration(cx, election_timeout)
-}
-
-/// A random duration below `limit`.
-pub(super) fn random_duration(cx: &mut Context<Raft>, limit: Duration) -> Duration {
-    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
 }

@@ -24,7 +24,7 @@
 //!    parallel with its own fsync.
 //! 4. The leader also announces the committed prefix as a position, so one message suits all followers, whatever their logs contain.
 //!
-//! - `election`: timeouts, pre-votes, votes, check-quorum, leadership transfer.
+//! - `election`: timeouts, pre-votes, votes, leadership transfer.
 //! - `proposal`: appending proposals at the leader.
 //! - `replication`: `Append` and its responses, probing, retransmission, followers that need a snapshot.
 //! - `commit`: counting acknowledgements, learning the commit index, compacting the log.
@@ -49,6 +49,7 @@ mod restart;
 pub(super) mod state;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
 };
@@ -121,15 +122,18 @@ impl Protocol for Raft {
 
     fn up_to_date(&self) -> ReplicaSet {
         let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
-        leader.voters_where(|peer| peer.matched_length >= self.commit_length)
+        leader.voters_where(|peer| peer.window.matched_length >= self.commit_length)
     }
 
     fn inspect(&self) -> Inspection {
         let mut details = vec![("length", self.log.length().to_string()), ("decided", self.commit_length.to_string())];
         details.push(("base", self.log.base().to_string()));
         if let Role::Leader(leader) = &self.role {
-            let per_peer: Vec<String> =
-                leader.peers.iter().map(|peer| format!("{}:{}/{}", peer.id, peer.matched_length, peer.next_position)).collect();
+            let per_peer: Vec<String> = leader
+                .peers
+                .iter()
+                .map(|peer| format!("{}:{}/{}", peer.id, peer.window.matched_length, peer.window.next_position))
+                .collect();
             details.push(("matched/next", per_peer.join(" ")));
         }
         Inspection {
@@ -145,7 +149,6 @@ impl Protocol for Raft {
 }
 
 const ELECTED: &str = "elected";
-const STEPPED_DOWN: &str = "stepped down without a quorum";
 const PRE_VOTE_REJECTED: &str = "pre-vote rejected";
 const VOTE_REJECTED: &str = "vote rejected: log behind";
 const APPEND_REJECTED: &str = "append rejected";

@@ -22,6 +22,7 @@ use super::progress::Progress;
 use super::state::{Leader, Raft, Role};
 use super::{APPEND_REJECTED, SUFFIX_TRUNCATED};
 use crate::slots::ReadIndex;
+use crate::timeouts::check_quorum;
 use concur_core::{Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket};
 use std::time::Duration;
 
@@ -30,9 +31,10 @@ impl Raft {
     pub(super) fn replicate(&mut self, cx: &mut Context<Self>) {
         let Self { log, role: Role::Leader(leader), term, hard_state_ticket, commit_length, .. } = self else { return };
         let me = cx.config.me;
-        while let Some(first_position) = leader.peers.iter().find(|p| p.id != me && p.can_send(log)).map(|p| p.next_position) {
-            let to = leader.voters_where(|p| p.id != me && p.next_position == first_position && p.can_send(log));
-            let entries = log.entries_from(first_position, cx.config.message_bytes_max);
+        while let Some(first_position) = leader.peers.iter().find(|p| p.id != me && p.window.can_send(log)).map(|p| p.window.next_position)
+        {
+            let to = leader.voters_where(|p| p.id != me && p.window.next_position == first_position && p.window.can_send(log));
+            let entries = log.entries_in(first_position..log.length(), cx.config.message_bytes_max);
             let length = first_position + entries.len() as u64;
             for peer in leader.peers.iter_mut().filter(|p| to.contains(p.id)) {
                 peer.record_sent(length, cx.now);
@@ -116,7 +118,7 @@ impl Raft {
         }
         let Some(peer) = leader.peer(from) else { return };
         peer.last_contact = cx.now;
-        peer.record_ack(length, cx.now);
+        peer.window.record_ack(length, cx.now);
         self.advance_commit(cx);
         self.replicate(cx);
         self.transfer_leadership(cx);
@@ -132,7 +134,7 @@ impl Raft {
         }
         peer.last_contact = cx.now;
         if peer.record_rejection(prev_length, hint) {
-            if peer.next_position < base {
+            if peer.window.next_position < base {
                 self.send_snapshot_required(ReplicaSet::one(from), cx);
             }
             self.replicate(cx);
@@ -159,13 +161,13 @@ impl Raft {
 
     /// Sends a leader's heartbeats or a candidate's vote requests, and retransmits unanswered messages.
     pub(super) fn tick_heartbeat(&mut self, cx: &mut Context<Self>) {
-        match self.role {
+        match &self.role {
             Role::Follower(_) => {}
             Role::Candidate(_) => {
                 self.request_votes(cx);
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
             }
-            Role::Leader(_) if self.check_quorum(cx) => {
+            Role::Leader(leader) if check_quorum(leader.peers.iter().map(|peer| (peer.id, peer.last_contact)), cx) => {
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
                 self.send_self_ack(cx);
                 self.send_heartbeat(cx);
@@ -189,12 +191,13 @@ impl Raft {
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let now = cx.now;
-        let is_overdue = |peer: &&mut Progress| peer.has_in_flight() && now.since(peer.last_progress) >= append_timeout(peer.id, cx);
+        let is_overdue =
+            |peer: &&mut Progress| peer.window.has_in_flight() && now.since(peer.window.last_progress) >= append_timeout(peer.id, cx);
         for peer in leader.peers.iter_mut().filter(is_overdue) {
-            peer.become_probe(now);
+            peer.window.become_probe(now);
         }
         let base = self.log.base();
-        let peers_behind_base = leader.voters_where(|peer| peer.next_position < base).without(cx.config.me);
+        let peers_behind_base = leader.voters_where(|peer| peer.window.next_position < base).without(cx.config.me);
         self.send_snapshot_required(peers_behind_base, cx);
         self.replicate(cx);
     }
@@ -230,7 +233,12 @@ impl Raft {
 
     /// The other voter with the longest matching log, which is the best source for a snapshot.
     pub(super) fn most_advanced_peer(leader: &Leader, me: ReplicaId) -> Option<ReplicaId> {
-        leader.peers.iter().filter(|peer| peer.id != me).max_by_key(|peer| (peer.matched_length, peer.last_contact)).map(|peer| peer.id)
+        leader
+            .peers
+            .iter()
+            .filter(|peer| peer.id != me)
+            .max_by_key(|peer| (peer.window.matched_length, peer.last_contact))
+            .map(|peer| peer.id)
     }
 }
 

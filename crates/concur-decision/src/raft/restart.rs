@@ -1,11 +1,11 @@
 //! Restart: replaying records, installed snapshots, and producing the records of a checkpoint.
 
 use super::SNAPSHOT_FETCHED;
-use super::election::{random_duration, random_election_timeout};
 use super::log::Log;
 use super::messages::{Entry, LogPosition, Message, Record, Term};
 use super::state::{Follower, Raft, Role};
 use crate::slots::ForwardedReads;
+use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, ReplicaSet, Ticket};
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl Raft {
             term: Term(0),
             voted_for: None,
             hard_state_ticket: Ticket(0),
-            log: Log::default(),
+            log: Log::new(LogPosition::default()),
             commit_length: 0,
             needs_snapshot: false,
             role: Role::Follower(Follower { leader: None, last_contact: cx.now, election_timeout: Duration::ZERO, is_leader_down: false }),
@@ -69,8 +69,8 @@ impl Raft {
                 }
                 self.log.truncate(first_position);
                 for entry in entries {
-                    if entry.term < self.log.last_term() || entry.term > self.term || entry.term == Term(0) {
-                        let last = self.log.last_term();
+                    if entry.term < self.log.end().term || entry.term > self.term || entry.term == Term(0) {
+                        let last = self.log.end().term;
                         return Err(Corrupt::new(format!(
                             "an entry of {:?} is out of order: the previous entry is of {:?} and the current term is {:?}",
                             entry.term, last, self.term
@@ -191,7 +191,7 @@ impl Raft {
         }
         let mut first_position = base.length;
         while first_position < self.log.length() {
-            let entries: Vec<Entry> = self.log.entries_from(first_position, RECORD_BYTES_MAX);
+            let entries: Vec<Entry> = self.log.entries_in(first_position..self.log.length(), RECORD_BYTES_MAX);
             let next = first_position + entries.len() as u64;
             records.push(Record::Append { first_position, entries });
             first_position = next;

@@ -1,19 +1,23 @@
-//! Building blocks shared by the slot-based protocols: the slot log, catch-up, quorum reads and read index.
+//! Building blocks shared by the slot-based protocols: logs with and without holes, flow control, catch-up, quorum reads and read index.
 //!
 //! This module is protocol-agnostic. Each protocol has its own ballots, quorums and timers, and defines what a vote means and when it
 //! counts.
 //!
-//! The protocols share nothing else. Multi-Paxos and Fast Paxos both elect and prepare, but they elect different roles, and their promises
+//! Elections and recovery are separate. Multi-Paxos and Fast Paxos both elect and prepare, but they elect different roles, and their promises
 //! have different meanings.
 
 pub(super) mod catch_up;
+mod entry_log;
 mod log;
 mod quorum_read;
 pub(super) mod read_index;
+mod send_window;
 
 pub use catch_up::CatchUp;
 pub(crate) use catch_up::{CatchUpOutcome, PeerTracker};
+pub(crate) use entry_log::{EntryLog, LogEntry};
 pub(crate) use log::{Slot, Slots};
 pub use log::{StoredSlot, Vote};
 pub(crate) use quorum_read::QuorumReads;
 pub(crate) use read_index::{ForwardedReads, LeaderReads, READ_FORWARDED, READ_SERVED, ReadIndex};
+pub(crate) use send_window::{IN_FLIGHT_MAX, SendWindow};

@@ -46,15 +46,15 @@ impl Zab {
         self.send_initial_history(cx);
         let Self { history, role: Role::Leader(leader), accepted_epoch, accepted_epoch_ticket, commit_length, .. } = self else { return };
         let (me, initial_length) = (cx.config.me, leader.initial_length);
-        let needs_proposals = |peer: &Progress| peer.id != me && peer.next_position >= initial_length && peer.can_send(history);
-        while let Some(first_position) = leader.peers.iter().find(|peer| needs_proposals(peer)).map(|peer| peer.next_position) {
-            let to = leader.voters_where(|peer| peer.next_position == first_position && needs_proposals(peer));
+        let needs_proposals = |peer: &Progress| peer.id != me && peer.window.next_position >= initial_length && peer.can_send(history);
+        while let Some(first_position) = leader.peers.iter().find(|peer| needs_proposals(peer)).map(|peer| peer.window.next_position) {
+            let to = leader.voters_where(|peer| peer.window.next_position == first_position && needs_proposals(peer));
             let entries = history.entries_in(first_position..history.length(), cx.config.message_bytes_max);
             let length = first_position + entries.len() as u64;
             for peer in leader.peers.iter_mut().filter(|peer| to.contains(peer.id)) {
                 peer.record_sent(length, cx.now);
             }
-            let prev = history.zxid_at(first_position).expect("a follower is sent entries from the base on");
+            let prev = history.position_at(first_position).expect("a follower is sent entries from the base on");
             let proposal = Message::Proposal { epoch: *accepted_epoch, prev, commit_length: *commit_length, entries };
             // The leader's own copy need not be durable yet, because it counts only once it is. If a restart loses these entries, the
             // leader cannot lead this epoch again, since its promise to itself is durable.

@@ -14,7 +14,7 @@ impl Zab {
         let was_established = leader.is_established;
         let has_quorum =
             |length: u64| cx.config.quorums.is_quorum(Phase::Accept, leader.voters_where(|peer| peer.has_acknowledged(length)));
-        let lengths = leader.peers.iter().map(|peer| peer.matched_length);
+        let lengths = leader.peers.iter().map(|peer| peer.window.matched_length);
         let Some(length) = lengths.filter(|&length| (length > self.commit_length || !was_established) && has_quorum(length)).max() else {
             return;
         };

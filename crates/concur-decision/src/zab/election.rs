@@ -9,6 +9,7 @@ use super::messages::{HistoryRank, Message, Timer, ZabEpoch};
 use super::state::{Attempt, Candidate, Follower, Role, Zab};
 use super::{CANDIDATE_REJECTED, CANDIDATE_YIELDED};
 use crate::slots::ReadIndex;
+use crate::timeouts::random_election_timeout;
 use concur_core::{Context, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::time::Duration;
 
@@ -133,15 +134,4 @@ pub(super) fn arm_campaign_timers(cx: &mut Context<Zab>) {
     let timeout = random_election_timeout(cx);
     cx.arm(Timer::Election, timeout);
     cx.arm(Timer::Heartbeat, cx.config.heartbeat);
-}
-
-/// A random election timeout, between one and two times the configured one.
-fn random_election_timeout(cx: &mut Context<Zab>) -> Duration {
-    let election_timeout = cx.config.election;
-    election_timeout + random_duration(cx, election_timeout)
-}
-
-/// A random duration below `limit`.
-pub(super) fn random_duration(cx: &mut Context<Zab>, limit: Duration) -> Duration {
-    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
 }

@@ -11,7 +11,7 @@ impl Zab {
         let Role::Leader(leader) = &mut self.role else { return };
         let live_peers = leader.peers.iter().filter(|peer| peer.id != me && now.since(peer.last_contact) < election_timeout);
         // Ties go to the lowest replica id.
-        let best_successor = live_peers.rev().max_by_key(|peer| (peer.is_synchronized(), peer.matched_length)).map(|peer| peer.id);
+        let best_successor = live_peers.rev().max_by_key(|peer| (peer.is_synchronized(), peer.window.matched_length)).map(|peer| peer.id);
         leader.transfer = best_successor.map(|successor| Transfer { successor, started_at: now });
         self.transfer_leadership(cx);
     }

@@ -1,25 +1,23 @@
 //! Heartbeats: failure detection in both directions, check-quorum, and retransmission.
 
-use super::STEPPED_DOWN;
-use super::election::random_duration;
 use super::messages::{Message, Timer, ZabEpoch, Zxid};
 use super::state::{Role, Zab};
-use crate::DISK_STALL_ELECTIONS;
 use crate::slots::ReadIndex;
-use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket};
+use crate::timeouts::{check_quorum, random_duration};
+use concur_core::{Context, ReplicaId, ReplicaSet, Ticket};
 use std::time::Duration;
 
 impl Zab {
     /// Sends a leader's heartbeats, and retransmits the unanswered messages of every phase.
     pub(super) fn tick_heartbeat(&mut self, cx: &mut Context<Self>) {
-        match self.role {
+        match &self.role {
             Role::Follower(_) => {}
             Role::Candidate(_) | Role::ProspectiveLeader(_) => {
                 self.send_notifications(cx);
                 self.request_promises(cx.config.others(), cx);
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
             }
-            Role::Leader(_) if self.check_quorum(cx) => {
+            Role::Leader(leader) if check_quorum(leader.peers.iter().map(|peer| (peer.id, peer.last_contact)), cx) => {
                 cx.arm(Timer::Heartbeat, cx.config.heartbeat);
                 self.acknowledge(cx.config.me, cx);
                 self.send_heartbeat(cx);
@@ -29,19 +27,6 @@ impl Zab {
             }
             Role::Leader(_) => self.become_follower(cx),
         }
-    }
-
-    /// Whether the leader has recently heard from a quorum and from itself. Its message to itself is delivered only once all earlier
-    /// records are durable, so a missing one means that its disk has stalled.
-    fn check_quorum(&self, cx: &mut Context<Self>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let active_voters = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
-        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active_voters.with(cx.config.me));
-        if !has_quorum {
-            cx.note(STEPPED_DOWN, None);
-        }
-        let disk_stall_time = cx.config.election * DISK_STALL_ELECTIONS;
-        has_quorum && leader.voters_where(|peer| cx.now.since(peer.last_contact) < disk_stall_time).contains(cx.config.me)
     }
 
     /// Broadcasts one heartbeat. It carries the committed prefix as a zxid, which each follower checks against its own history.
@@ -55,7 +40,7 @@ impl Zab {
     fn retransmit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         for peer in leader.peers.iter_mut() {
-            if peer.has_in_flight() && cx.now.since(peer.last_progress) >= acknowledgement_timeout(peer.id, cx) {
+            if peer.has_in_flight() && cx.now.since(peer.window.last_progress) >= acknowledgement_timeout(peer.id, cx) {
                 peer.become_probe(cx.now);
             }
         }

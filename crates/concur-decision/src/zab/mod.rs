@@ -49,6 +49,7 @@ pub(super) mod state;
 mod synchronization;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
 };
@@ -132,11 +133,14 @@ impl Protocol for Zab {
             ("current epoch", self.current_epoch.0.to_string()),
             ("length", self.history.length().to_string()),
             ("decided", self.commit_length.to_string()),
-            ("base", self.history.base().length.to_string()),
+            ("base", self.history.base().to_string()),
         ];
         if let Role::Leader(leader) = &self.role {
-            let per_peer: Vec<String> =
-                leader.peers.iter().map(|peer| format!("{}:{}/{}", peer.id, peer.matched_length, peer.next_position)).collect();
+            let per_peer: Vec<String> = leader
+                .peers
+                .iter()
+                .map(|peer| format!("{}:{}/{}", peer.id, peer.window.matched_length, peer.window.next_position))
+                .collect();
             details.push(("matched/next", per_peer.join(" ")));
         }
         let (role, leader) = match self.role {
@@ -149,7 +153,7 @@ impl Protocol for Zab {
             ballot: self.accepted_epoch.0,
             leader,
             undecided: self.history.length() - self.commit_length,
-            retained: self.history.length() - self.history.base().length,
+            retained: self.history.length() - self.history.base(),
             retained_bytes: self.history.bytes(),
             details,
         }
@@ -158,7 +162,6 @@ impl Protocol for Zab {
 
 const ELECTED: &str = "elected";
 const ESTABLISHED: &str = "history adopted by a quorum";
-const STEPPED_DOWN: &str = "stepped down without a quorum";
 const CANDIDATE_REJECTED: &str = "candidate rejected";
 const CANDIDATE_YIELDED: &str = "yielded to a better candidate";
 const DIFF_APPENDED: &str = "diff appended";

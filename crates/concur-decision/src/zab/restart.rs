@@ -1,11 +1,11 @@
 //! Restart: replaying records, installed snapshots, and producing the records of a checkpoint.
 
 use super::SNAPSHOT_FETCHED;
-use super::election::random_duration;
 use super::history::History;
 use super::messages::{Entry, Record, ZabEpoch, Zxid};
 use super::state::{Follower, Role, Zab};
 use crate::slots::ForwardedReads;
+use crate::timeouts::random_duration;
 use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
 use std::cmp::Ordering;
 
@@ -21,7 +21,7 @@ impl Zab {
             promised_to: None,
             accepted_epoch_ticket: Ticket(0),
             current_epoch: ZabEpoch(0),
-            history: History::default(),
+            history: History::new(Zxid::default()),
             commit_length: 0,
             needs_snapshot: false,
             role: Role::Follower(Follower::default()),
@@ -30,7 +30,7 @@ impl Zab {
         for record in boot.records {
             zab.replay(record)?;
         }
-        zab.commit_length = zab.history.base().length;
+        zab.commit_length = zab.history.base();
         zab.reconcile_with_applied(&boot.mark, cx)?;
         if !cx.config.voters().contains(cx.config.me) {
             return Ok(zab);
@@ -48,7 +48,7 @@ impl Zab {
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
-        let (accepted_epoch, base, end) = (self.accepted_epoch, self.history.base(), self.history.end());
+        let (accepted_epoch, base, end) = (self.accepted_epoch, self.history.base_position(), self.history.end());
         match record {
             Record::AcceptedEpoch { epoch, promised_to } => {
                 if epoch <= accepted_epoch && (epoch, promised_to) != (accepted_epoch, self.promised_to) {
@@ -113,7 +113,7 @@ impl Zab {
             Ordering::Equal => applied_zxid(mark).ok_or_else(|| Corrupt::new("the applied state has no zxid"))?,
             Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
-        let base = self.history.base();
+        let base = self.history.base_position();
         if applied.length == base.length && applied != base {
             return Err(Corrupt::new(format!("the state at {applied:?} contradicts the history's base {base:?}")));
         }
@@ -162,7 +162,7 @@ impl Zab {
     /// Handles a peer's snapshot that is now installed and durable.
     pub(super) fn handle_snapshot_installed(&mut self, mark: &Mark<ZabEpoch>, cx: &mut Context<Self>) {
         let Some(applied) = applied_zxid(mark).filter(|_| mark.frontier.epoch == cx.config.epoch) else { return };
-        self.needs_snapshot &= applied.length < self.history.base().length;
+        self.needs_snapshot &= applied.length < self.history.base();
         let previous_epoch = self.accepted_epoch;
         if self.advance_to_applied(applied, cx) {
             cx.note(SNAPSHOT_FETCHED, Some(Instance::slot(applied.length)));
@@ -183,7 +183,7 @@ impl Zab {
 
     /// Fetches a snapshot if execution is blocked on a compacted entry.
     pub(super) fn handle_missing_decision(&mut self, instance: Instance, cx: &mut Context<Self>) {
-        self.needs_snapshot |= instance.number < self.history.base().length;
+        self.needs_snapshot |= instance.number < self.history.base();
         self.fetch_snapshot(cx);
     }
 
@@ -195,19 +195,19 @@ impl Zab {
         let source = match &self.role {
             Role::Leader(leader) => {
                 let followers = leader.peers.iter().filter(|peer| peer.id != cx.config.me);
-                followers.max_by_key(|peer| (peer.matched_length, peer.last_contact)).map(|peer| peer.id)
+                followers.max_by_key(|peer| (peer.window.matched_length, peer.last_contact)).map(|peer| peer.id)
             }
             _ => self.leader(),
         };
         if let Some(source) = source {
-            cx.fetch(source, Frontier::slots(cx.config.epoch, self.history.base().length));
+            cx.fetch(source, Frontier::slots(cx.config.epoch, self.history.base()));
         }
     }
 
     /// The records of a checkpoint: the accepted epoch, the base, the retained entries and the current epoch.
     pub(super) fn checkpoint_records(&self) -> Vec<Record> {
         let mut records = vec![Record::AcceptedEpoch { epoch: self.accepted_epoch, promised_to: self.promised_to }];
-        let (base, length) = (self.history.base(), self.history.length());
+        let (base, length) = (self.history.base_position(), self.history.length());
         if base.length > 0 {
             records.push(Record::Base { zxid: base });
         }

@@ -48,7 +48,7 @@ impl Zab {
 
     /// The end of the committed prefix.
     pub(super) fn committed(&self) -> Zxid {
-        self.history.zxid_at(self.commit_length).expect("the history holds the committed entries from its base on")
+        self.history.position_at(self.commit_length).expect("the history holds the committed entries from its base on")
     }
 
     /// The leader, if it is another replica and known to have completed discovery.

@@ -80,12 +80,12 @@ impl Zab {
     /// Sends `Trunc` or `Snap` to the followers among `voters` that cannot continue from the retained entries.
     pub(super) fn send_trunc_or_snap(&self, voters: ReplicaSet, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
-        let (epoch, base) = (self.accepted_epoch, self.history.base());
+        let (epoch, base) = (self.accepted_epoch, self.history.base_position());
         for peer in leader.peers.iter().filter(|peer| voters.contains(peer.id)) {
             let message = match peer.diverged_zxid().map(|last_zxid| (last_zxid, self.history.last_zxid_within(last_zxid))) {
                 Some((last_zxid, Some(limit))) => Message::Trunc { epoch, last_zxid, limit },
                 Some((_, None)) => Message::Snap { epoch, base },
-                None if peer.is_prefix() && peer.next_position < base.length => Message::Snap { epoch, base },
+                None if peer.is_prefix() && peer.window.next_position < base.length => Message::Snap { epoch, base },
                 None => continue,
             };
             // Only the leader of the epoch sends these, and its promise to itself keeps it from leading the epoch again after a restart.
@@ -99,14 +99,14 @@ impl Zab {
         let (me, initial_length) = (cx.config.me, leader.initial_length);
         for peer in leader.peers.iter_mut().filter(|peer| peer.id != me && !peer.is_synchronized()) {
             let to = ReplicaSet::one(peer.id);
-            while peer.next_position < initial_length && peer.can_send(history) {
-                let prev = history.zxid_at(peer.next_position).expect("a follower is sent entries from the base on");
+            while peer.window.next_position < initial_length && peer.can_send(history) {
+                let prev = history.position_at(peer.window.next_position).expect("a follower is sent entries from the base on");
                 let entries = history.entries_in(prev.length..initial_length, cx.config.message_bytes_max);
                 peer.record_sent(prev.length + entries.len() as u64, cx.now);
                 // The initial history was persisted before the leader's promise.
                 cx.send_after(*accepted_epoch_ticket, to, Message::Diff { epoch: *epoch, prev, entries });
             }
-            if let Some(prev) = history.zxid_at(peer.next_position).filter(|_| peer.needs_new_leader(initial_length)) {
+            if let Some(prev) = history.position_at(peer.window.next_position).filter(|_| peer.needs_new_leader(initial_length)) {
                 peer.record_new_leader_sent(cx.now);
                 // The leader's own current epoch need not be durable yet, because it counts only once it is.
                 cx.send_after(*accepted_epoch_ticket, to, Message::NewLeader { epoch: *epoch, prev });
