@@ -266,10 +266,20 @@ fn snapshot_transfer_survives_crashes_and_lossy_links() {
 
 #[test]
 fn crashes_lose_no_acked_command_and_run_none_twice() {
+    check_crashes(1..2);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn crashes_lose_no_acked_command_and_run_none_twice_matrix() {
+    check_crashes(0..10);
+}
+
+fn check_crashes(seeds: std::ops::Range<u64>) {
     for setup in protocol_setups(3) {
         // Seed 162: a coordinator is preempted by a higher ballot while its fast commit waits for a slow disk, and still applies the
         // command.
-        for seed in (0..10).chain([162]) {
+        for seed in seeds.clone().chain([162]) {
             let mut rng = Rng::new(seed);
             let retained_bytes_max = if seed % 2 == 0 { 0 } else { 1 << 20 };
             let mut cluster = start_ready_cluster(Setup { seed, retained_bytes_max, ..setup.clone() });
@@ -410,10 +420,20 @@ fn multi_key_reads_in_a_partial_order_must_carry_a_query_to_commit() {
 
 #[test]
 fn pipelined_commands_keep_their_order() {
+    check_pipelined_order(2..3);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn pipelined_commands_keep_their_order_matrix() {
+    check_pipelined_order(0..12);
+}
+
+fn check_pipelined_order(seeds: std::ops::Range<u64>) {
     let mut has_out_of_order_commit = false;
     for setup in protocol_setups(3) {
         let mut peak_batches_in_flight = 0;
-        for seed in 0..12 {
+        for seed in seeds.clone() {
             let mut cluster = start_ready_cluster(Setup { seed, batch_commands_max: 2, batch_spacing: Duration::ZERO, ..setup.clone() });
             (cluster.loss_ppm, cluster.duplicate_ppm) = ([0, 0, 30_000][seed as usize % 3], 50_000);
             let mut rng = Rng::new(seed);

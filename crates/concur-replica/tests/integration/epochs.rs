@@ -263,10 +263,10 @@ fn member_whose_engine_was_lost_or_restored_does_not_start() {
 fn voter_that_missed_the_epoch_change_catches_up() {
     for setup in protocol_setups(3) {
         for uses_feed in [true, false] {
-            let mut cluster = start_ready_cluster(setup.clone());
+            let mut cluster = start_ready_cluster(Setup { retained_bytes_max: 4 << 10, ..setup.clone() });
             cluster.converge();
             cluster.isolate(2);
-            let write_count = if uses_feed { 3 } else { 40_000 };
+            let write_count = if uses_feed { 3 } else { 1_000 };
             for n in 0..write_count {
                 let request_id = cluster.submit_command(0, None, &[(n % 7) as u8, 1]);
                 if n % 500 == 0 {
@@ -278,6 +278,7 @@ fn voter_that_missed_the_epoch_change_catches_up() {
             expect_committed(cluster.request_change(0, address_change(2)));
             cluster.converge();
             assert_eq!(configuration(&cluster, 2).epoch, Epoch(1));
+            assert_eq!(cluster.trace_notes.contains("state installed"), !uses_feed, "{}", setup.strategy.traits.name);
         }
     }
 }
@@ -653,9 +654,19 @@ impl RandomRun {
 
 #[test]
 fn random_changes_and_faults_apply_acked_commands_once() {
+    check_random_runs(0..2);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn random_changes_and_faults_apply_acked_commands_once_matrix() {
     let run_count = std::env::var("CONCUR_RANDOM_RUNS").ok().and_then(|run_count| run_count.parse().ok()).unwrap_or(40);
     let first_seed = std::env::var("CONCUR_RANDOM_FIRST").ok().and_then(|first_seed| first_seed.parse().ok()).unwrap_or(0);
-    for seed in first_seed..first_seed + run_count {
+    check_random_runs(first_seed..first_seed + run_count);
+}
+
+fn check_random_runs(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         for setup in protocol_setups(3) {
             println!("seed {seed} {}", setup.strategy.traits.name);
             let mut random_run = RandomRun::new(setup, seed);

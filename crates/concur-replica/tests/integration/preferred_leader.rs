@@ -115,7 +115,17 @@ fn leadership_is_not_transferred_while_a_voter_is_down() {
 
 #[test]
 fn conflicting_preferences_back_off_transfers() {
-    for mut cluster in clusters(3) {
+    check_backoff(clusters(3).take(1));
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn conflicting_preferences_back_off_transfers_matrix() {
+    check_backoff(clusters(3).skip(1));
+}
+
+fn check_backoff(clusters: impl Iterator<Item = TestCluster>) {
+    for mut cluster in clusters {
         wait_for_leader(&mut cluster, 1);
         // From now on n2 prefers n1, which prefers n2.
         cluster.crash(1);

@@ -30,6 +30,7 @@ fn small_case() -> SearchCase<Mencius> {
 }
 
 #[test]
+#[ignore = "cargo xtask full search"]
 fn exhaustive_owners_revoker_and_crash() {
     let crashable_replicas = ReplicaSet::one(ReplicaId(0));
     SearchCase { crashes_max: 1, crashable_replicas, ..small_case() }
@@ -71,6 +72,7 @@ fn random_walks_are_safe() {
 
 #[test]
 #[should_panic(expected = "decided")]
+#[ignore = "cargo xtask full search"]
 fn search_detects_lost_votes() {
     let is_lost = |record: &Record| matches!(record, Record::Accepted { .. } | Record::RevocationAccepted { .. });
     SearchCase { is_lost, crashes_max: 1, ..small_case() }.check_up_to("votes are lost", usize::MAX);

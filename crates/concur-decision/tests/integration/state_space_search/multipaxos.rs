@@ -38,6 +38,7 @@ fn small_case() -> SearchCase<MultiPaxos> {
 }
 
 #[test]
+#[ignore = "cargo xtask full search"]
 fn exhaustive_two_leaders_and_crash() {
     for victim in (0..3).map(ReplicaId) {
         let crashable_replicas = ReplicaSet::one(victim);

@@ -27,6 +27,7 @@ fn small_case() -> SearchCase<Zab> {
 }
 
 #[test]
+#[ignore = "cargo xtask full search"]
 fn exhaustive_two_leaders_and_crash() {
     for victim in (0..3).map(ReplicaId) {
         SearchCase { crashes_max: 1, crashable_replicas: ReplicaSet::one(victim), ..small_case() }
