@@ -53,7 +53,7 @@ pub(crate) fn run(names: &[&str]) -> Result<()> {
 pub(crate) fn bless() -> Result<()> {
     protogen_command("test").env("CONCUR_TEST_WRITE", "1").run()?;
     let mut golden_tests =
-        command_line("cargo test -q --package concur --package concur-cli --package concur-server --lib --test integration golden");
+        command_line("cargo test -q -p concur -p concur-cli -p concur-server -p concur-sim --lib --test integration golden");
     golden_tests.env("CONCUR_TEST_WRITE", "1").run()?;
     println!("review the changes with `git diff`");
     Ok(())

@@ -67,6 +67,17 @@ impl std::fmt::Display for ScenarioError {
 ///
 /// Fails at the first line that cannot be parsed or performed, or whose expectation does not hold.
 pub fn play(text: &str) -> Result<(), ScenarioError> {
+    trace(text).map(drop)
+}
+
+/// Like [`play`], and returns a line for each step in which replicas sent messages. `0>12 Append*2` means that r0 sent two messages of that
+/// kind to r1 and r2. The format may change.
+///
+/// # Errors
+///
+/// Fails like [`play`].
+pub fn trace(text: &str) -> Result<String, ScenarioError> {
+    let mut trace = String::new();
     let mut player: Option<player::Player> = None;
     let (mut strategy, mut message_bytes) = (None, 1 << 16);
     for (index, line) in text.lines().enumerate() {
@@ -87,6 +98,9 @@ pub fn play(text: &str) -> Result<(), ScenarioError> {
             (step, Some(player)) => player.run_step(step).map_err(error_at)?,
             (_, None) => return Err(error_at("`replicas` must come before this step".into())),
         }
+        if let Some(messages) = player.as_mut().map(player::Player::take_sent_messages).filter(|messages| !messages.is_empty()) {
+            trace += &format!("{step}: {}\n", messages.join(", "));
+        }
     }
-    Ok(())
+    Ok(trace)
 }

@@ -30,6 +30,8 @@ pub(super) struct Player {
     nodes: Vec<Node>,
     /// The messages in flight on each link, oldest first.
     links: BTreeMap<Link, VecDeque<Bytes>>,
+    /// The sender, recipients and kind of the recent messages, in order of first use, with their counts.
+    sent_counts: Vec<(String, usize)>,
     values_by_name: BTreeMap<String, Value>,
     /// Each instance that any replica decided, with its value and order.
     decisions: BTreeMap<Instance, (Value, Bytes)>,
@@ -88,6 +90,7 @@ impl Player {
             now: Time(1_000_000_000),
             nodes,
             links: BTreeMap::new(),
+            sent_counts: Vec::new(),
             values_by_name: BTreeMap::new(),
             decisions: BTreeMap::new(),
         };
@@ -223,6 +226,7 @@ impl Player {
     fn release_messages(&mut self, replica: ReplicaId) -> Result<(), String> {
         let mut sendable = VecDeque::from(self.node(replica)?.disk.take_sendable());
         while let Some((to, message)) = sendable.pop_front() {
+            self.count_sent(replica, to.without(replica), &message);
             for other in to.iter().filter(|&other| other != replica) {
                 self.links.entry((replica, other)).or_default().push_back(message.clone());
             }
@@ -233,6 +237,20 @@ impl Player {
         Ok(())
     }
 
+    fn count_sent(&mut self, from: ReplicaId, to: ReplicaSet, message: &Bytes) {
+        let recipients: String = to.iter().map(|id| id.0.to_string()).collect();
+        let label = format!("{}>{recipients} {}", from.0, kind_of(&self.describe(message)));
+        match self.sent_counts.iter_mut().find(|(known_label, _)| *known_label == label) {
+            Some((_, count)) => *count += 1,
+            None => self.sent_counts.extend((!to.is_empty()).then_some((label, 1))),
+        }
+    }
+
+    /// Summarises the messages sent since the last call.
+    pub(super) fn take_sent_messages(&mut self) -> Vec<String> {
+        self.sent_counts.drain(..).map(|(label, count)| if count == 1 { label } else { format!("{label}*{count}") }).collect()
+    }
+
     fn describe(&self, message: &Bytes) -> String {
         (self.strategy.describe)(message)
     }
@@ -241,7 +259,7 @@ impl Player {
     fn take_messages(&mut self, filter: &MessageFilter) -> Result<Vec<(Link, Bytes)>, String> {
         let (from, to) = (self.resolve_selector(filter.from), self.resolve_selector(filter.to));
         let describe = self.strategy.describe;
-        let matches_kind = |message: &Bytes| filter.kind.as_ref().is_none_or(|kind| is_of_kind(&describe(message), kind));
+        let matches_kind = |message: &Bytes| filter.kind.as_ref().is_none_or(|kind| kind_of(&describe(message)) == kind);
         let mut messages = Vec::new();
         for (&link, queue) in self.links.iter_mut().filter(|((a, b), _)| from.contains(*a) && to.contains(*b)) {
             let mut indexes: Vec<usize> = (0..queue.len()).filter(|&position| matches_kind(&queue[position])).collect();
@@ -286,7 +304,7 @@ impl Player {
     }
 
     fn is_leader(&self, replica: ReplicaId) -> bool {
-        self.nodes[usize::from(replica.0)].core.as_ref().is_some_and(|core| core.inspect().role == "leader")
+        self.nodes[usize::from(replica.0)].core.as_ref().is_some_and(|core| core.inspect().is_leader())
     }
 
     fn elect(&mut self, replica: ReplicaId, replicas: ReplicaSet) -> Result<(), String> {
@@ -433,7 +451,7 @@ impl Player {
             }),
             Expectation::InFlight(filter, expected_value) => {
                 let (from, to) = (self.resolve_selector(filter.from), self.resolve_selector(filter.to));
-                let matches_kind = |message: &Bytes| filter.kind.as_ref().is_none_or(|kind| is_of_kind(&self.describe(message), kind));
+                let matches_kind = |message: &Bytes| filter.kind.as_ref().is_none_or(|kind| kind_of(&self.describe(message)) == kind);
                 let matching_links = self.links.iter().filter(|((a, b), _)| from.contains(*a) && to.contains(*b));
                 let is_in_flight = matching_links.flat_map(|(_, queue)| queue).any(matches_kind);
                 (is_in_flight == *expected_value).then_some(()).ok_or_else(|| format!("in flight: {}", self.describe_in_flight()))
@@ -479,6 +497,6 @@ fn initial_mark() -> Mark<Bytes> {
 }
 
 /// A message's kind is the first word of its description.
-fn is_of_kind(description: &str, kind: &str) -> bool {
-    description.strip_prefix(kind).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '(', '{']))
+fn kind_of(description: &str) -> &str {
+    description.split([' ', '(', '{']).next().unwrap_or_default()
 }

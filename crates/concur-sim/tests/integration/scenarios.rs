@@ -1,23 +1,27 @@
-//! Every scenario in `scenarios/` passes.
+//! Every scenario in `scenarios/` passes, and sends the messages that `tests/scenario_traces.txt` records.
 
-use concur_sim::scenario::play;
-use std::path::Path;
+use concur_sim::scenario::{play, trace};
+use std::collections::BTreeMap;
+use std::fs;
+
+/// The text of each scenario, by file name.
+fn scenarios() -> BTreeMap<String, String> {
+    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios")).unwrap().map(Result::unwrap);
+    entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect()
+}
 
 #[test]
 fn every_scenario_passes() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-    let mut files: Vec<_> = std::fs::read_dir(directory)
-        .expect("the scenario directory exists")
-        .map(|entry| entry.expect("the directory is readable").path())
-        .collect();
-    files.sort();
-    let mut failures = Vec::new();
-    for file in &files {
-        let name = file.file_name().expect("the path has a file name").to_string_lossy().into_owned();
-        if let Err(error) = play(&std::fs::read_to_string(file).expect("the scenario is UTF-8")) {
-            failures.push(format!("{name}: {error}"));
-        }
-    }
+    let failures: Vec<_> = scenarios().iter().filter_map(|(name, text)| Some(format!("{name}: {}", play(text).err()?))).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    println!("{} scenarios", files.len());
+}
+
+#[test]
+fn messages_match_the_golden_traces() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenario_traces.txt");
+    let traces: String = scenarios().iter().map(|(name, text)| format!("# {name}\n{}", trace(text).expect(name))).collect();
+    if std::env::var_os("CONCUR_TEST_WRITE").is_some() {
+        fs::write(path, &traces).unwrap();
+    }
+    assert!(fs::read_to_string(path).unwrap() == traces, "{path} differs; run `cargo xtask bless` and review the diff");
 }
