@@ -7,5 +7,6 @@ mod mencius;
 mod multipaxos;
 mod paxos;
 mod raft;
+mod random_schedules;
 mod state_space_search;
 mod zab;

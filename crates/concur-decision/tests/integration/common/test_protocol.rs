@@ -15,7 +15,7 @@ pub(crate) trait TestProtocol: Protocol<Record: PartialEq> {
     /// recovery.
     const CHECKPOINT_NEEDS_SECOND_RECOVERY: bool = false;
 
-    /// The position that a read starting now must cover.
+    /// The position that a read starting now must cover, if the order is total.
     fn required_read_position(world: &World<Self>) -> u64 {
         world.decided_end()
     }
@@ -42,6 +42,8 @@ pub(crate) struct Setup {
     pub(crate) message_bytes_max: usize,
     pub(crate) retained_bytes_max: usize,
     pub(crate) window_max: usize,
+    /// The number of keys that batches and reads take in turn. If 0, each conflicts with all others.
+    pub(crate) key_count: u64,
     /// The first leader.
     pub(crate) first_leader: Option<ReplicaId>,
     /// Whether a replica without records is entering the epoch for the first time.
@@ -57,9 +59,18 @@ impl Setup {
             message_bytes_max: 1 << 20,
             retained_bytes_max: 1 << 20,
             window_max: 8,
+            key_count: 0,
             first_leader: None,
             is_first_boot: true,
         }
+    }
+
+    pub(crate) fn key(&self, number: u64) -> Option<Bytes> {
+        number.checked_rem(self.key_count).map(|key| key.to_string().into())
+    }
+
+    pub(crate) fn batch(&self, origin: usize, number: u64) -> Value {
+        batch_with(self.key(number).map_or(Footprint::Everything, Footprint::write), origin, number)
     }
 
     pub(crate) fn replica_count(&self) -> usize {
@@ -90,8 +101,11 @@ pub(crate) fn batch_id(origin: usize, number: u64) -> BatchId {
 }
 
 pub(crate) fn batch(origin: usize, number: u64) -> Value {
-    let commands = Bytes::from_static(b"put");
-    Value::Batch(Batch { id: batch_id(origin, number), logged_ms: 0, footprint: Footprint::Everything, commands })
+    batch_with(Footprint::Everything, origin, number)
+}
+
+pub(crate) fn batch_with(footprint: Footprint, origin: usize, number: u64) -> Value {
+    Value::Batch(Batch { id: batch_id(origin, number), logged_ms: 0, footprint, commands: Bytes::from_static(b"put") })
 }
 
 /// The mark after `applied_count` instances, of which the last has the order `last_order`.

@@ -1,7 +1,9 @@
 //! The replicas of a test world, their disks, and the messages between them.
 
-use super::test_protocol::{Setup, TestProtocol, batch, config, replica_id};
+use super::single_replica::SingleReplica;
+use super::test_protocol::{Setup, TestProtocol, config, replica_id};
 use concur_core::*;
+use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +16,18 @@ pub(crate) struct World<P: TestProtocol> {
     pub(crate) in_flight: Vec<(ReplicaId, ReplicaId, P::Message)>,
     /// The directed links that are down.
     pub(crate) cut_links: BTreeSet<(ReplicaId, ReplicaId)>,
-    /// Every value that any replica has decided.
+    /// Every instance that any replica has decided.
+    pub(crate) decisions: BTreeMap<Instance, (Value, P::Order)>,
+    /// The decided values by slot, if the order is total.
     pub(crate) chosen_values: BTreeMap<u64, Value>,
-    /// The order of each decided value.
-    pub(crate) orders: BTreeMap<u64, P::Order>,
+    /// For each applied instance, the conflicting ones that were applied before it, if the order is partial.
+    predecessors: BTreeMap<Instance, Frontier>,
     /// The highest number of instances that any replica has applied.
     pub(crate) applied_count_max: u64,
     /// One past the last slot whose value was applied at its origin.
     pub(crate) acknowledged_below: u64,
     /// The position that each pending read must cover.
-    pub(crate) pending_reads: BTreeMap<(ReplicaId, ReadId), u64>,
+    pub(crate) pending_reads: BTreeMap<(ReplicaId, ReadId), Frontier>,
     pub(crate) trace_note_counts: BTreeMap<&'static str, u64>,
     leaders: BTreeMap<u64, ReplicaId>,
     /// The durable votes, by replica, slot and ballot.
@@ -39,13 +43,10 @@ pub(crate) struct Node<P: TestProtocol> {
     pub(crate) disk: ModelDisk<P::Record, P::Message>,
     /// Whether records become durable immediately.
     pub(crate) has_instant_sync: bool,
-    /// The number of applied instances, and the order of the last.
-    pub(crate) applied_count: u64,
-    last_order: Option<P::Order>,
+    /// Orders the decisions, and knows which are applied.
+    pub(crate) sequencer: Sequencer,
     /// The mark of the durably stored state.
     pub(crate) saved_mark: Mark<P::Order>,
-    /// Values that are decided but not yet applied.
-    unapplied_values: BTreeMap<u64, (Value, P::Order)>,
     pub(crate) snapshot_requests: Vec<(ReplicaId, u64)>,
     pub(crate) rejections: Vec<(BatchId, Refusal)>,
     pub(crate) granted_reads: Vec<(ReadId, u64)>,
@@ -69,7 +70,8 @@ impl<P: TestProtocol> World<P> {
             in_flight: Vec::new(),
             cut_links: BTreeSet::new(),
             chosen_values: BTreeMap::new(),
-            orders: BTreeMap::new(),
+            decisions: BTreeMap::new(),
+            predecessors: BTreeMap::new(),
             applied_count_max: 0,
             acknowledged_below: 0,
             pending_reads: BTreeMap::new(),
@@ -98,8 +100,8 @@ impl<P: TestProtocol> World<P> {
         let (records, mark) = (node.disk.durable.clone(), node.saved_mark.clone());
         let boot = Boot { records, mark, first: self.setup.first_leader, fresh: is_first_boot, boot: BootCount(self.boot_count) };
         node.protocol = Some(P::recover(boot, &mut node.cx)?);
-        node.applied_count = node.saved_mark.frontier.below(LaneId(0));
-        node.last_order = node.saved_mark.order(LaneId(0)).cloned();
+        let orders = node.saved_mark.orders.iter().map(|order| order.as_ref().map(Wire::to_bytes)).collect();
+        node.sequencer = Sequencer::new(P::TRAITS.order, &Mark { frontier: node.saved_mark.frontier.clone(), orders });
         self.perform_effects(i);
         Ok(())
     }
@@ -111,7 +113,6 @@ impl<P: TestProtocol> World<P> {
         node.protocol = None;
         node.disk.crash(surviving_records);
         node.timers.clear();
-        node.unapplied_values.clear();
         node.snapshot_requests.clear();
         self.pending_reads.retain(|&(reader, _), _| reader != replica_id(i));
         // A replica's messages to itself do not survive its process.
@@ -119,10 +120,14 @@ impl<P: TestProtocol> World<P> {
     }
 
     pub(crate) fn step(&mut self, i: usize, input: Input<P>) {
-        if let Input::Read { id, .. } = &input
+        if let Input::Read { id, footprint } = &input
             && self.nodes[i].protocol.is_some()
         {
-            self.pending_reads.insert((replica_id(i), *id), P::required_read_position(self));
+            let required_frontier = match P::TRAITS.order {
+                Ordering::Total => Frontier::slots(Epoch(0), P::required_read_position(self)),
+                Ordering::Partial => self.conflicting_instances(footprint, |instance| self.predecessors.contains_key(&instance)),
+            };
+            self.pending_reads.insert((replica_id(i), *id), required_frontier);
         }
         let node = &mut self.nodes[i];
         node.cx.now = self.now;
@@ -137,17 +142,17 @@ impl<P: TestProtocol> World<P> {
             match effect {
                 Effect::Persist(record) => node.disk.persist(round_trip(&record)),
                 Effect::Send { to, message, after } => node.disk.send(after, to, message),
-                Effect::Solicit { .. } => unreachable!("these protocols send to explicit recipients"),
+                Effect::Solicit { message, after, .. } => node.disk.send(after, self.setup.quorums.voters, message),
                 Effect::Arm { timer, due } => drop(node.timers.insert(timer, due)),
                 Effect::Disarm { timer } => drop(node.timers.remove(&timer)),
                 Effect::Decide { run, value, order } => self.record_decision(i, run, &value, &order),
-                Effect::ReadAt { id, frontier } => self.complete_read(i, id, frontier.below(LaneId(0))),
+                Effect::ReadAt { id, frontier } => self.complete_read(i, id, &frontier),
                 Effect::Refuse { id, reason } => node.rejections.push((id, reason)),
                 Effect::RefuseRead { id, reason } => {
                     self.pending_reads.remove(&(replica_id(i), id)).expect("a read completes only once");
                     node.rejected_reads.push((id, reason));
                 }
-                Effect::Fetch { from, frontier } => node.snapshot_requests.push((from, frontier.below(LaneId(0)))),
+                Effect::Fetch { from, frontier } => node.snapshot_requests.push((from, frontier.count())),
                 Effect::Note { name, .. } => *self.trace_note_counts.entry(name).or_default() += 1,
             }
         }
@@ -161,40 +166,55 @@ impl<P: TestProtocol> World<P> {
     }
 
     fn record_decision(&mut self, i: usize, run: Run, value: &Value, order: &P::Order) {
-        let seed = self.setup.seed;
-        for slot in run.instances().map(|instance| instance.number) {
-            let first_seen = self.chosen_values.entry(slot).or_insert_with(|| value.clone());
-            assert_eq!(first_seen, value, "seed {seed}: replica {i} decides differently in slot {slot}");
-            let first_seen = self.orders.entry(slot).or_insert_with(|| order.clone());
-            assert_eq!(first_seen, order, "seed {seed}: replica {i} orders slot {slot} differently");
-            if slot >= self.nodes[i].applied_count {
-                self.nodes[i].unapplied_values.insert(slot, (value.clone(), order.clone()));
+        for instance in run.instances() {
+            let (first_value, first_order) = &*self.decisions.entry(instance).or_insert_with(|| (value.clone(), order.clone()));
+            assert_eq!((first_value, first_order), (value, order), "seed {}: replica {i} decides {instance} differently", self.setup.seed);
+            if P::TRAITS.order == Ordering::Total {
+                self.chosen_values.insert(instance.number, value.clone());
             }
         }
+        self.nodes[i].sequencer.add_decision(run, value.clone(), order.to_bytes(), order.dependencies().map(<[u64]>::to_vec));
         self.apply_decisions(i);
     }
 
     fn apply_decisions(&mut self, i: usize) {
-        let node = &mut self.nodes[i];
-        while let Some((value, order)) = node.unapplied_values.remove(&node.applied_count) {
-            node.applied_count += 1;
-            node.last_order = Some(order);
-            if value.id().is_some_and(|id| id.origin == replica_id(i)) {
-                self.acknowledged_below = self.acknowledged_below.max(node.applied_count);
+        while let Some(next) = self.nodes[i].sequencer.pop() {
+            if P::TRAITS.order == Ordering::Partial {
+                let predecessors =
+                    self.conflicting_instances(next.value.footprint(), |instance| self.nodes[i].sequencer.contains(instance));
+                let first_seen = self.predecessors.entry(next.instance).or_insert_with(|| predecessors.clone());
+                assert_eq!(*first_seen, predecessors, "seed {}: replica {i} applies {} out of order", self.setup.seed, next.instance);
+            } else if next.value.id().is_some_and(|id| id.origin == replica_id(i)) {
+                self.acknowledged_below = self.acknowledged_below.max(next.instance.number + 1);
             }
         }
-        self.applied_count_max = self.applied_count_max.max(node.applied_count);
+        self.applied_count_max = self.applied_count_max.max(self.nodes[i].applied_count());
     }
 
-    fn complete_read(&mut self, i: usize, id: ReadId, below: u64) {
-        let required_position = self.pending_reads.remove(&(replica_id(i), id)).expect("a read completes only once");
-        assert!(below >= required_position, "seed {}: replica {i} reads at {below}, and must cover {required_position}", self.setup.seed);
-        self.nodes[i].granted_reads.push((id, below));
+    /// The selected decided instances that conflict with `footprint`.
+    fn conflicting_instances(&self, footprint: &Footprint, is_selected: impl Fn(Instance) -> bool) -> Frontier {
+        let mut instances = Frontier::start(Epoch(0));
+        for (&instance, (value, _)) in &self.decisions {
+            if is_selected(instance) && !value.is_noop() && value.footprint().interferes(footprint) {
+                instances.insert(instance);
+            }
+        }
+        instances
+    }
+
+    fn complete_read(&mut self, i: usize, id: ReadId, frontier: &Frontier) {
+        let required_frontier = self.pending_reads.remove(&(replica_id(i), id)).expect("a read completes only once");
+        assert!(
+            frontier.covers(&required_frontier),
+            "seed {}: replica {i} reads at {frontier:?}, and must cover {required_frontier:?}",
+            self.setup.seed
+        );
+        self.nodes[i].granted_reads.push((id, frontier.count()));
     }
 
     fn check_leader(&mut self, i: usize) {
         let inspection = self.inspect(i);
-        if inspection.role == "leader" {
+        if inspection.is_leader() {
             let first_seen = *self.leaders.entry(inspection.ballot).or_insert(replica_id(i));
             assert_eq!(first_seen, replica_id(i), "seed {}: two leaders at {}", self.setup.seed, inspection.ballot);
         }
@@ -274,12 +294,12 @@ impl<P: TestProtocol> World<P> {
     }
 
     pub(crate) fn submit(&mut self, i: usize, number: u64) {
-        self.step(i, Input::Submit(batch(i, number)));
+        self.step(i, Input::Submit(self.setup.batch(i, number)));
     }
 
     pub(crate) fn read(&mut self, i: usize, number: u64) -> ReadId {
         let id = ReadId { boot: BootCount(self.boot_count), number };
-        self.step(i, Input::Read { id, footprint: Footprint::Everything });
+        self.step(i, Input::Read { id, footprint: self.setup.key(number).map_or(Footprint::Everything, Footprint::read) });
         id
     }
 
@@ -318,13 +338,11 @@ impl<P: TestProtocol> World<P> {
         }
         let (from, position_min) = self.nodes[i].snapshot_requests.remove(0);
         let source = &self.nodes[usize::from(from.0)];
-        let (applied_count, snapshot_mark) = (source.applied_count, source.mark());
-        if source.protocol.is_some() && applied_count >= position_min && applied_count > self.nodes[i].applied_count {
-            let node = &mut self.nodes[i];
-            node.applied_count = applied_count;
-            node.last_order = snapshot_mark.order(LaneId(0)).cloned();
-            node.saved_mark = snapshot_mark.clone();
-            node.unapplied_values.retain(|&slot, _| slot >= applied_count);
+        let (encoded_mark, snapshot_mark, own_frontier) = (source.sequencer.mark(), source.mark(), self.nodes[i].sequencer.frontier());
+        let is_ahead = source.sequencer.covers(&own_frontier) && source.applied_count() > own_frontier.count();
+        if source.protocol.is_some() && source.applied_count() >= position_min && is_ahead {
+            self.nodes[i].sequencer.install_snapshot(&encoded_mark);
+            self.nodes[i].saved_mark = snapshot_mark.clone();
             self.step(i, Input::Installed(snapshot_mark));
             self.apply_decisions(i);
         }
@@ -332,7 +350,8 @@ impl<P: TestProtocol> World<P> {
 
     /// The replica with the highest ballot among those that consider themselves leader or coordinator.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let is_leader = |i: &usize| self.nodes[*i].protocol.is_some() && matches!(self.inspect(*i).role, "leader" | "coordinator");
+        let is_leader =
+            |i: &usize| self.nodes[*i].protocol.is_some() && (self.inspect(*i).is_leader() || self.inspect(*i).is_coordinator());
         (0..self.nodes.len()).filter(is_leader).max_by_key(|&i| self.inspect(i).ballot)
     }
 
@@ -357,8 +376,7 @@ impl<P: TestProtocol> World<P> {
 
     /// Recovers a standalone protocol instance from records and an applied state.
     pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<P::Record>, mark: Mark<P::Order>) -> Result<P, Corrupt> {
-        let mut cx = Context::new(Time(0), Rng::new(0), Arc::new(config::<P>(setup, i)));
-        P::recover(Boot { records, mark, first: None, fresh: false, boot: BootCount(1) }, &mut cx)
+        SingleReplica::recover(setup, i, records, mark).map(|replica| replica.protocol)
     }
 }
 
@@ -370,10 +388,8 @@ impl<P: TestProtocol> Node<P> {
             timers: BTreeMap::new(),
             disk: ModelDisk::new(records),
             has_instant_sync: true,
-            applied_count: 0,
-            last_order: None,
+            sequencer: Sequencer::new(P::TRAITS.order, &Mark::start(Epoch(0))),
             saved_mark: Mark::start(Epoch(0)),
-            unapplied_values: BTreeMap::new(),
             snapshot_requests: Vec::new(),
             rejections: Vec::new(),
             granted_reads: Vec::new(),
@@ -381,9 +397,14 @@ impl<P: TestProtocol> Node<P> {
         }
     }
 
+    pub(crate) fn applied_count(&self) -> u64 {
+        self.sequencer.applied_count()
+    }
+
     fn mark(&self) -> Mark<P::Order> {
-        let orders = self.last_order.iter().cloned().map(Some).collect();
-        Mark { frontier: Frontier::slots(Epoch(0), self.applied_count), orders }
+        let Mark { frontier, orders } = self.sequencer.mark();
+        let decode = |order| P::Order::from_bytes(&order).expect("the encoding round-trips");
+        Mark { frontier, orders: orders.into_iter().map(|order| order.map(decode)).collect() }
     }
 }
 

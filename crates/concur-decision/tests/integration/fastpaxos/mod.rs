@@ -1,7 +1,6 @@
 //! Scenarios and random schedules of Fast Paxos.
 
 mod elections;
-mod random_schedules;
 mod world;
 
 use concur_core::*;
@@ -32,7 +31,7 @@ fn fast_decision_needs_three_quarters_of_the_voters() {
         world.run_for_ms(2_000);
         assert_eq!((world.note_count("fast decision"), world.note_count("classic decision")), (1, 0));
         for node in &world.nodes {
-            assert_eq!((node.applied_count, node.timers.len()), (1, 0), "{voters} voters: all have learned the value and are idle");
+            assert_eq!((node.applied_count(), node.timers.len()), (1, 0), "{voters} voters: all have learned the value and are idle");
         }
     }
 }
@@ -181,7 +180,7 @@ fn vote_for_a_lost_value_blocks_nothing() {
     world.submit(coordinator, 2);
     world.run_for_ms(5_000);
     assert_eq!(world.chosen_values.values().filter_map(Value::id).collect::<Vec<_>>(), [batch_id(coordinator, 2)]);
-    assert!(world.nodes.iter().filter(|node| node.protocol.is_some()).all(|node| node.applied_count == world.decided_end()));
+    assert!(world.nodes.iter().filter(|node| node.protocol.is_some()).all(|node| node.applied_count() == world.decided_end()));
 }
 
 #[test]
@@ -204,7 +203,7 @@ fn decision_known_only_to_a_dead_replica_is_recovered() {
     world.crash(proposer, 0);
     world.in_flight.clear();
     world.run_for_ms(10_000);
-    assert!(world.nodes.iter().filter(|node| node.protocol.is_some()).all(|node| node.applied_count == 1));
+    assert!(world.nodes.iter().filter(|node| node.protocol.is_some()).all(|node| node.applied_count() == 1));
 }
 
 #[test]
@@ -313,7 +312,7 @@ fn absent_replica_catches_up_by_log_and_snapshot() {
             world.install_snapshot(absent_replica);
             world.run_for_ms(1_000);
         }
-        assert_eq!(world.nodes[absent_replica].applied_count, 9);
+        assert_eq!(world.nodes[absent_replica].applied_count(), 9);
         assert_eq!(world.decided_end(), 9);
         assert_eq!(world.note_count("snapshot fetched for compacted slots") > 0, retained_bytes_max == 0);
     }
@@ -332,7 +331,7 @@ fn read_covers_fast_votes_and_finishes_gaps() {
     world.deliver_all();
     assert_eq!(world.nodes[reader].granted_reads, [(id, 2)]);
     world.run_for_ms(3_000);
-    assert!(world.nodes[reader].applied_count >= 2);
+    assert!(world.nodes[reader].applied_count() >= 2);
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Scenarios and random schedules of Mencius.
 
-mod random_schedules;
 mod world;
 
 use concur_core::*;
@@ -18,7 +17,7 @@ fn single_write_makes_the_other_owners_skip() {
     world.run_for_ms(2_000);
     assert_eq!(world.decided_batches(), [(2, batch_id(2, 1))]);
     assert_eq!(world.chosen_values.len(), 3);
-    assert!(world.nodes.iter().all(|node| node.applied_count == 3));
+    assert!(world.nodes.iter().all(|node| node.applied_count() == 3));
     // The owner's next value goes after the other owners' slots.
     world.submit(2, 2);
     world.run_for_ms(2_000);
@@ -102,7 +101,7 @@ fn skips_may_arrive_reordered_and_repeated() {
     assert_eq!(world.chosen_values.len(), 0);
     world.submit(2, 1);
     world.run_for_ms(1_000);
-    assert_eq!(world.nodes[0].applied_count, 3);
+    assert_eq!(world.nodes[0].applied_count(), 3);
 }
 
 #[test]
@@ -112,15 +111,15 @@ fn dead_owner_is_revoked_far_ahead() {
     world.crash(1, 0);
     world.submit(2, 1);
     world.run_for_ms(300);
-    assert_eq!(world.nodes[2].applied_count, 1, "slot 1 is missing");
+    assert_eq!(world.nodes[2].applied_count(), 1, "slot 1 is missing");
     world.run_for_ms(3_000);
-    assert_eq!(world.nodes[2].applied_count, 3);
+    assert_eq!(world.nodes[2].applied_count(), 3);
     assert_eq!(world.note_count("another's slots revoked"), 1);
     // From here on no write waits, and the revoked range is renewed before it runs out.
     for number in 2..400 {
         world.submit(2, number);
         world.deliver_all();
-        assert_eq!(world.nodes[2].applied_count, 3 * number, "{number}");
+        assert_eq!(world.nodes[2].applied_count(), 3 * number, "{number}");
     }
     assert!(world.note_count("revocation renewed") >= 2);
     assert_eq!(world.note_count("another's slots revoked"), 1);
@@ -142,7 +141,7 @@ fn broken_connection_leads_to_an_early_revocation() {
     }
     world.submit(1, 1);
     world.run_for_ms(6 * HEARTBEAT_INTERVAL.as_millis() as u64);
-    assert_eq!(world.nodes[1].applied_count, 2);
+    assert_eq!(world.nodes[1].applied_count(), 2);
 }
 
 #[test]
@@ -193,7 +192,7 @@ fn suspected_owner_continues_after_its_revoked_slots() {
     world.submit(0, 2);
     world.run_for_ms(3_000);
     assert_eq!(world.decided_batches(), [(1, batch_id(1, 1)), (next, batch_id(0, 2))]);
-    assert!(world.nodes.iter().all(|node| node.applied_count == next + 1));
+    assert!(world.nodes.iter().all(|node| node.applied_count() == next + 1));
     assert!(world.is_idle());
 }
 
@@ -219,7 +218,7 @@ fn two_revokers_both_finish() {
             world.submit(i, 1);
         }
         world.run_for_ms(10_000);
-        assert!(world.nodes[1..].iter().all(|node| node.applied_count == 5), "seed {seed}");
+        assert!(world.nodes[1..].iter().all(|node| node.applied_count() == 5), "seed {seed}");
     }
 }
 
@@ -280,7 +279,7 @@ fn revoker_with_a_late_proposal_starts_again() {
     world.run_for_ms(10_000);
     assert_eq!(world.note_count("revocation preempted"), 1);
     assert_eq!(world.decided_batches(), [(1, batch_id(1, 1))]);
-    assert!(world.nodes[1].applied_count >= 2);
+    assert!(world.nodes[1].applied_count() >= 2);
 }
 
 #[test]
@@ -406,7 +405,7 @@ fn revoker_gets_no_more_time_for_repeated_messages() {
         world.run_for_ms(50);
     }
     assert_eq!(world.decided_batches(), [(1, batch_id(1, 1))]);
-    assert!(world.nodes[1].applied_count >= 2);
+    assert!(world.nodes[1].applied_count() >= 2);
     let is_revocation_vote =
         |record: &&Record| matches!(record, Record::RevocationAccepted { ballot: vote_ballot, .. } if *vote_ballot == ballot);
     assert_eq!((record_count, records_of(&world, 1).iter().filter(is_revocation_vote).count()), (1, 1), "the replica votes only once");
@@ -420,7 +419,7 @@ fn read_waits_only_for_used_slots() {
     let id = world.read(0, 1);
     world.deliver_all();
     assert_eq!(world.nodes[0].granted_reads, [(id, 2)]);
-    assert_eq!(world.nodes[0].applied_count, 2);
+    assert_eq!(world.nodes[0].applied_count(), 2);
     world.run_for_ms(2_000);
     assert!(world.is_idle());
     // The read does not wait for slots that were revoked in advance.
@@ -437,11 +436,11 @@ fn read_requests_missing_slots_from_owners() {
     let mut world = World::new(Setup::with_voters(3));
     world.submit(2, 1);
     world.deliver_matching(|from, to, _| from == replica_id(2) || to == replica_id(2));
-    let applied_count = world.nodes[0].applied_count;
+    let applied_count = world.nodes[0].applied_count();
     assert!(applied_count < 3, "replica 1 has reported its skip only to replica 2");
     let id = world.read(0, 1);
     world.deliver_all();
-    assert_eq!((world.nodes[0].granted_reads.as_slice(), world.nodes[0].applied_count), ([(id, 3)].as_slice(), 3), "no timer was needed");
+    assert_eq!((world.nodes[0].granted_reads.as_slice(), world.nodes[0].applied_count()), ([(id, 3)].as_slice(), 3), "no timer was needed");
 }
 
 #[test]
@@ -474,7 +473,7 @@ fn leaving_owner_skips_its_slots() {
     for number in 1..50 {
         world.submit(1, number);
         world.deliver_all();
-        assert!(world.nodes[1].applied_count >= 3 * number - 1, "{number}");
+        assert!(world.nodes[1].applied_count() >= 3 * number - 1, "{number}");
     }
     assert_eq!(world.note_count("another's slots revoked"), 0);
 }

@@ -27,7 +27,7 @@ fn partially_partitioned_replica_is_rejected_and_catches_up() {
     world.run_for_ms(20_000);
     assert_eq!((world.leader(), world.ballot(leader)), (Some(leader), initial_ballot));
     assert!(world.note_count("pre-prepare rejected") > 0);
-    assert_eq!(world.nodes[other].applied_count, 1, "decisions are routed around the broken link");
+    assert_eq!(world.nodes[other].applied_count(), 1, "decisions are routed around the broken link");
     // A closed connection is only a hint, and the replicas that still reach the leader ignore it.
     world.step(other, Input::Peer(replica_id(leader), Health::Down));
     world.run_for_ms(5_000);
@@ -100,7 +100,7 @@ fn leader_with_a_stalled_disk_steps_down() {
     world.nodes[leader].has_instant_sync = false;
     world.submit(leader, 1);
     world.run_for_ms(300);
-    assert_eq!((world.nodes[leader].applied_count, world.decided_end()), (1, 1), "the others' disks are enough");
+    assert_eq!((world.nodes[leader].applied_count(), world.decided_end()), (1, 1), "the others' disks are enough");
     world.run_for_ms(2_000);
     assert_eq!(world.role(leader), "leader", "a few slow syncs in a row are no stall");
     world.run_for_ms(1_000);

@@ -1,7 +1,6 @@
 //! Scenarios and random schedules of Multi-Paxos.
 
 mod elections;
-mod random_schedules;
 mod records;
 mod world;
 
@@ -72,7 +71,7 @@ fn replica_without_any_log_can_lead() {
     world.campaign(lagging_replica);
     world.run_for_ms(100);
     assert_eq!(world.leader(), Some(lagging_replica));
-    assert_eq!(world.nodes[lagging_replica].applied_count, 5);
+    assert_eq!(world.nodes[lagging_replica].applied_count(), 5);
     assert!(world.note_count("decision learned in phase 1") + world.note_count("value proposed again") >= 5);
 }
 
@@ -248,9 +247,9 @@ fn follower_requests_decisions_whose_accept_was_lost() {
     world.cut_links.clear();
     world.submit(leader, 2);
     world.deliver_all();
-    assert_eq!(world.nodes[lagging_replica].applied_count, 0);
+    assert_eq!(world.nodes[lagging_replica].applied_count(), 0);
     world.run_for_ms(250);
-    assert_eq!(world.nodes[lagging_replica].applied_count, 2);
+    assert_eq!(world.nodes[lagging_replica].applied_count(), 2);
     assert_eq!(world.note_count("learned by catch-up"), 1);
     // When execution is blocked, the request is sent immediately.
     world.cut_links.insert((replica_id(leader), replica_id(lagging_replica)));
@@ -259,7 +258,7 @@ fn follower_requests_decisions_whose_accept_was_lost() {
     world.cut_links.clear();
     world.step(lagging_replica, Input::Wanted(Instance::slot(2)));
     world.deliver_all();
-    assert_eq!(world.nodes[lagging_replica].applied_count, 3);
+    assert_eq!(world.nodes[lagging_replica].applied_count(), 3);
 }
 
 #[test]
@@ -268,7 +267,7 @@ fn decision_is_broadcast_immediately_if_nothing_is_pending() {
     let (origin, third) = ((leader + 1) % 3, (leader + 2) % 3);
     world.step(leader, Input::Submit(batch(origin, 1)));
     world.deliver_all();
-    assert_eq!((world.nodes[origin].applied_count, world.nodes[third].applied_count), (1, 1));
+    assert_eq!((world.nodes[origin].applied_count(), world.nodes[third].applied_count()), (1, 1));
 }
 
 #[test]
@@ -395,7 +394,7 @@ fn follower_read_requests_frontier_from_leader() {
     world.deliver_all();
     let id = world.read(other, 1);
     world.deliver_all();
-    assert_eq!((world.nodes[other].granted_reads.clone(), world.nodes[other].applied_count), (vec![(id, 1)], 1));
+    assert_eq!((world.nodes[other].granted_reads.clone(), world.nodes[other].applied_count()), (vec![(id, 1)], 1));
     // A deposed leader cannot confirm a read, so the follower gives up once the leader is gone.
     world.isolate(&[leader]);
     let lost_read = world.read(other, 2);

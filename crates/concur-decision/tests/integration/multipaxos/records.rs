@@ -69,9 +69,8 @@ fn checkpoint_keeps_decisions_beyond_the_applied_state() {
     world.compact(leader);
     world.nodes[leader].saved_mark = mark(1);
     world.crash(leader, 0);
-    world.nodes[leader].applied_count = 0;
     world.restart(leader).expect("the replica recovers from its records");
-    assert_eq!(world.nodes[leader].applied_count, 3, "the decisions beyond the mark are delivered again");
+    assert_eq!(world.nodes[leader].applied_count(), 3, "the decisions beyond the mark are delivered again");
     let protocol = recover(&world.setup, leader, world.nodes[leader].disk.durable.clone(), 9)
         .expect("the replica recovers with a state ahead of its records");
     assert_eq!(protocol.checkpoint().last(), Some(&Record::Base { below: 9 }));
@@ -101,7 +100,7 @@ fn replica_with_state_behind_its_base_fetches_a_snapshot() {
     }
     world.install_snapshot(2);
     world.run_for_ms(500);
-    assert_eq!(world.nodes[2].applied_count, 5);
+    assert_eq!(world.nodes[2].applied_count(), 5);
     world.nodes[2].snapshot_requests.clear();
     world.run_for_ms(500);
     assert!(world.nodes[2].snapshot_requests.is_empty());

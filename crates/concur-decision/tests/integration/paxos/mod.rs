@@ -2,11 +2,11 @@
 
 mod world;
 
+use crate::common::{Setup, batch, mark, replica_id, sent_messages};
 use concur_core::*;
 use concur_decision::paxos::{self, BallotRange, Decision, Message, Paxos, Proposal, Record, ReportedVote};
 use concur_decision::slots::{CatchUp, Vote};
-use std::time::Duration;
-use world::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, SingleReplica, World, ballot, batch, boot, config, replica_id, sent_messages};
+use world::{SingleReplica, World, ballot};
 
 fn ballot_ranges(first: u64, count: u64, ballot: Ballot) -> Vec<BallotRange> {
     vec![BallotRange { first, count, ballot }]
@@ -34,7 +34,7 @@ fn rejection(slot: u64, requested_ballot: Ballot, promised_ballot: Ballot) -> Me
 
 /// The first of three replicas, with one pending value in slot 0.
 fn proposer() -> SingleReplica {
-    let mut replica = SingleReplica::new(config(3, 0), boot(Vec::new(), 0));
+    let mut replica = SingleReplica::new(&Setup::with_voters(3), 0, Vec::new());
     let effects = replica.step(Input::Submit(batch(0, 0)));
     assert!(matches!(&effects[0], Effect::Persist(Record::Promised { ranges }) if *ranges == ballot_ranges(0, 1, ballot(2, 0))));
     assert_eq!(sent_messages(&effects), [prepare(0, ballot(2, 0))]);
@@ -43,7 +43,7 @@ fn proposer() -> SingleReplica {
 
 #[test]
 fn vote_raises_the_promised_ballot() {
-    let mut replica = SingleReplica::new(config(3, 0), boot(Vec::new(), 0));
+    let mut replica = SingleReplica::new(&Setup::with_voters(3), 0, Vec::new());
     let high_ballot = ballot(5, 1);
     assert_eq!(
         replica.responses_to(1, accept(0, high_ballot, batch(1, 0))),
@@ -56,7 +56,7 @@ fn vote_raises_the_promised_ballot() {
 
 #[test]
 fn promise_is_binding_and_repeatable() {
-    let mut replica = SingleReplica::new(config(3, 0), boot(Vec::new(), 0));
+    let mut replica = SingleReplica::new(&Setup::with_voters(3), 0, Vec::new());
     let (low_ballot, high_ballot) = (ballot(1, 1), ballot(1, 2));
     assert_eq!(replica.responses_to(1, prepare(0, low_ballot)), [promise(0, low_ballot)]);
     assert_eq!(replica.responses_to(2, prepare(0, high_ballot)), [promise(0, high_ballot)]);
@@ -70,7 +70,7 @@ fn promise_is_binding_and_repeatable() {
 fn phase_2_takes_the_highest_vote_not_promise() {
     let mut records = vec![Record::Promised { ranges: ballot_ranges(0, 1, ballot(7, 0)) }];
     records.insert(0, Record::Accepted { slot: 0, vote: Vote { ballot: ballot(1, 0), value: batch(0, 9) } });
-    let mut replica = SingleReplica::new(config(5, 0), boot(records, 0));
+    let mut replica = SingleReplica::new(&Setup::with_voters(5), 0, records);
     let mut sent_requests = Vec::new();
     for _ in 0..20 {
         sent_requests = sent_messages(&replica.step(Input::Expired(concur_decision::paxos::Timer::Tick)));
@@ -92,14 +92,14 @@ fn phase_2_takes_the_highest_vote_not_promise() {
 fn single_write_takes_two_round_trips_anywhere() {
     for voters in [1, 2, 3, 5] {
         for site in 0..voters {
-            let mut world = World::new(voters);
+            let mut world = World::with_voters(voters);
             for number in 0..10 {
-                let start = world.now;
                 world.submit(site, number);
-                world.run_for(HEARTBEAT_INTERVAL * 10);
-                let (_, at) =
-                    world.nodes[site].decisions.values().find(|(value, _)| *value == batch(site, number)).expect("the batch is decided");
-                assert_eq!(at.since(start), Duration::from_millis(if voters == 1 { 0 } else { 4 }));
+                world.run_hops(3);
+                assert_eq!(world.decision_count(&batch(site, number)), usize::from(voters == 1));
+                world.run_hops(1);
+                assert_eq!(world.decision_count(&batch(site, number)), 1);
+                world.run_for_ms(1_000);
             }
             let noop_count = world.chosen_values.values().filter(|value| value.is_noop()).count();
             assert!(noop_count <= 4 * voters, "{noop_count} no-ops: a single proposer wastes no slots");
@@ -109,49 +109,44 @@ fn single_write_takes_two_round_trips_anywhere() {
 
 #[test]
 fn concurrent_proposers_do_not_delay_each_other() {
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     for number in 0..20 {
-        let start = world.now;
         (0..3).for_each(|site| world.submit(site, number));
-        world.run_for(Duration::from_millis(4));
-        for site in 0..3 {
-            let (value, at) =
-                world.nodes[site].decisions.values().find(|(value, _)| *value == batch(site, number)).expect("the batch is decided");
-            assert_eq!((world.decision_count(value), at.since(start)), (1, Duration::from_millis(4)));
-        }
+        world.run_hops(4);
+        assert!((0..3).all(|site| world.decision_count(&batch(site, number)) == 1));
     }
     assert_eq!(world.trace_note_counts.get("own value moved to another slot"), None);
-    world.run_for(ELECTION_TIMEOUT * 3);
+    world.run_for_ms(3_000);
     assert!((0..60).all(|slot| world.chosen_values.contains_key(&slot)));
 }
 
 #[test]
 fn busy_replica_does_not_wait_for_idle_or_dead_ones() {
-    let mut world = World::new(5);
-    world.crash(3);
+    let mut world = World::with_voters(5);
+    world.crash(3, 0);
     for number in 0..20 {
         world.submit(4, number);
-        world.run_for(Duration::from_millis(4));
+        world.run_hops(4);
         let end =
             world.chosen_values.iter().find(|(_, value)| **value == batch(4, number)).map(|(&slot, _)| slot).expect("the batch is decided");
-        assert!((0..=end).all(|slot| world.nodes[4].decisions.contains_key(&slot)), "all earlier slots are decided too");
+        assert!(world.nodes[4].applied_count() > end, "all earlier slots are decided too");
         if number % 5 == 0 {
             world.submit(0, number);
-            world.run_for(Duration::from_millis(4));
+            world.run_hops(4);
         }
     }
 }
 
 #[test]
 fn distant_replica_is_not_starved() {
-    let mut world = World::new(3);
-    world.link_delay = |from, to| Duration::from_millis(if from == replica_id(0) || to == replica_id(0) { 100 } else { 1 });
+    let mut world = World::with_voters(3);
     world.submit(0, 0);
     for next in 0..1000 {
         for site in 1..3 {
             world.submit(site, next);
         }
-        world.run_for(Duration::from_millis(4));
+        // The links of replica 0 deliver once in 100 ms.
+        (1..=4).for_each(|hop| world.run_hop_except(|from, to| (4 * next + hop) % 100 != 0 && [from, to].contains(&replica_id(0))));
     }
     assert_eq!(world.decision_count(&batch(0, 0)), 1);
     assert!(world.trace_note_counts["own value moved to another slot"] <= 12);
@@ -178,22 +173,23 @@ fn rejected_value_moves_unless_phase_2_has_started() {
 
 #[test]
 fn prepare_is_sent_once_the_ballot_is_durable() {
-    let mut world = World::new(3);
-    world.nodes[0].is_disk_stalled = true;
+    let mut world = World::with_voters(3);
+    world.nodes[0].has_instant_sync = false;
     world.submit(0, 0);
-    world.run_for(HEARTBEAT_INTERVAL * 3);
+    world.run_for_ms(300);
     assert!(world.nodes[1].disk.durable.is_empty() && world.chosen_values.is_empty());
+    world.nodes[0].has_instant_sync = true;
     world.sync(0);
-    world.run_for(HEARTBEAT_INTERVAL);
+    world.run_for_ms(100);
     assert_eq!(world.decision_count(&batch(0, 0)), 1);
 }
 
 #[test]
 fn ballots_are_not_reused_after_a_restart() {
-    let mut world = World::new(3);
-    world.isolated_replicas.insert(replica_id(0));
+    let mut world = World::with_voters(3);
+    world.isolate(&[0]);
     world.submit(0, 0);
-    world.run_for(HEARTBEAT_INTERVAL / 2);
+    world.run_for_ms(50);
     for _ in 0..3 {
         let ballots = |records: &[Record]| -> Vec<Ballot> {
             let ranges_per_record = records.iter().filter_map(|record| match record {
@@ -207,9 +203,9 @@ fn ballots_are_not_reused_after_a_restart() {
                 .collect()
         };
         let ballots_before = ballots(&world.nodes[0].disk.durable);
-        world.crash(0);
-        world.restart(0);
-        world.run_for(ELECTION_TIMEOUT * 20);
+        world.crash(0, 0);
+        world.restart(0).unwrap();
+        world.run_for_ms(20_000);
         let ballots_after = ballots(&world.nodes[0].disk.durable);
         assert!(ballots_after.len() > ballots_before.len());
         assert!(ballots_after.windows(2).all(|pair| pair[0] < pair[1]), "{ballots_after:?}");
@@ -219,71 +215,71 @@ fn ballots_are_not_reused_after_a_restart() {
 #[test]
 fn slots_of_a_crashed_proposer_are_recovered() {
     // The proposer prepared the slot, but no replica voted: the slot becomes a no-op.
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     world.submit(2, 0);
-    world.run_for(Duration::from_millis(1));
-    world.crash(2);
-    world.run_for(ELECTION_TIMEOUT * 5);
+    world.run_hops(1);
+    world.crash(2, 0);
+    world.run_for_ms(5_000);
     assert!(world.chosen_values[&2].is_noop());
     assert!(world.trace_note_counts["hole filled with a no-op"] > 0);
     // One other replica voted: the slot gets that value.
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     world.submit(2, 0);
-    world.run_for(Duration::from_millis(2));
-    world.isolated_replicas.insert(replica_id(1));
-    world.run_for(Duration::from_millis(1));
-    world.crash(2);
-    world.isolated_replicas.clear();
-    world.run_for(ELECTION_TIMEOUT * 5);
+    world.run_hops(2);
+    world.isolate(&[1]);
+    world.run_hops(1);
+    world.crash(2, 0);
+    world.cut_links.clear();
+    world.run_for_ms(5_000);
     assert_eq!(world.chosen_values[&2], batch(2, 0));
     assert!(world.trace_note_counts["hole recovered with a value"] > 0);
 }
 
 #[test]
 fn read_waits_for_slots_with_votes_of_a_quorum() {
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     world.submit(0, 0);
-    world.run_for(HEARTBEAT_INTERVAL * 5);
-    let id = ReadId { boot: BootCount(1), number: 0 };
-    world.step(2, Input::Read { id, footprint: Footprint::Everything });
-    world.run_for(HEARTBEAT_INTERVAL);
-    assert_eq!(world.nodes[2].granted_reads, [(id, Frontier::slots(Epoch(0), 1))]);
+    world.run_for_ms(500);
+    let id = world.read(2, 0);
+    world.run_for_ms(100);
+    assert_eq!(world.nodes[2].granted_reads, [(id, 1)]);
 }
 
 #[test]
 fn idle_group_sends_nothing() {
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     for number in 0..5 {
         (0..3).for_each(|site| world.submit(site, number));
-        world.run_for(HEARTBEAT_INTERVAL);
+        world.run_for_ms(100);
     }
-    world.run_for(ELECTION_TIMEOUT * 5);
+    world.run_for_ms(5_000);
     assert!(world.nodes.iter().all(|node| node.timers.is_empty()));
-    let decision_count = world.nodes[0].decisions.len();
-    assert!(world.nodes.iter().all(|node| node.decisions.len() == decision_count));
+    let decision_count = world.nodes[0].applied_count();
+    assert!(world.nodes.iter().all(|node| node.applied_count() == decision_count));
 }
 
 #[test]
 fn checkpoint_is_equivalent_to_all_records() {
-    let mut world = World::new(3);
+    let mut world = World::with_voters(3);
     for number in 0..30 {
         (0..3).filter(|&site| (number + site as u64).is_multiple_of(2)).for_each(|site| world.submit(site, number));
         let i = (number % 3) as usize;
         if number % 4 == 1 {
-            world.crash(i);
+            world.crash(i, 0);
         }
-        world.run_for(HEARTBEAT_INTERVAL / 50);
+        world.run_hops(2);
         if number % 4 == 3 {
-            world.restart((number as usize + 1) % 3);
+            world.crash((i + 1) % 3, 0);
+            world.restart((i + 1) % 3).unwrap();
         }
         for node in world.nodes.iter().filter(|node| node.protocol.is_some()) {
             let checkpoint = node.protocol.as_ref().expect("the replica is running").checkpoint();
-            let recover = |records| SingleReplica::new(config(3, 0), boot(records, 0)).protocol.checkpoint();
+            let recover = |records| SingleReplica::new(&Setup::with_voters(3), 0, records).protocol.checkpoint();
             assert_eq!(recover(node.disk.durable.clone()), recover(checkpoint.clone()));
             assert_eq!(recover(checkpoint.clone()), checkpoint);
         }
         let crashed_replicas: Vec<usize> = (0..3).filter(|&i| world.nodes[i].protocol.is_none()).collect();
-        crashed_replicas.into_iter().for_each(|i| world.restart(i));
+        crashed_replicas.into_iter().for_each(|i| world.restart(i).unwrap());
     }
 }
 
@@ -299,8 +295,7 @@ fn recovery_rejects_contradictory_records() {
         vec![vote(1), Record::Chosen { slot: 3 }, Record::Decided { slot: 3, value: Value::Noop }],
         vec![Record::Promised { ranges: ballot_ranges(u64::MAX, 2, ballot(1, 1)) }],
     ] {
-        let mut cx = Context::<Paxos>::new(Time(0), Rng::new(1), std::sync::Arc::new(config(3, 0)));
-        assert!(Paxos::recover(boot(records, 0), &mut cx).is_err());
+        assert!(World::recover(&Setup::with_voters(3), 0, records, mark(0, ())).is_err());
     }
 }
 
@@ -308,13 +303,13 @@ fn recovery_rejects_contradictory_records() {
 fn lagging_replica_fetches_a_snapshot() {
     let decided_record = |slot| Record::Decided { slot, value: batch(1, slot) };
     let mut current_replica =
-        SingleReplica::new(Config { retained_bytes_max: 0, ..config(3, 0) }, boot((0..10).map(decided_record).collect(), 0));
+        SingleReplica::new(&Setup { retained_bytes_max: 0, ..Setup::with_voters(3) }, 0, (0..10).map(decided_record).collect());
     current_replica.step(Input::Floor(Frontier::slots(Epoch(0), 8)));
     let compacted_notice = Message::CatchUp(CatchUp::Compacted { below: 8 });
     assert_eq!(current_replica.responses_to(1, prepare(2, ballot(3, 1))), std::slice::from_ref(&compacted_notice));
     assert_eq!(current_replica.responses_to(1, Message::CatchUp(CatchUp::Request { from: 2 })), std::slice::from_ref(&compacted_notice));
 
-    let mut lagging_replica = SingleReplica::new(config(3, 1), boot(Vec::new(), 0));
+    let mut lagging_replica = SingleReplica::new(&Setup::with_voters(3), 1, Vec::new());
     let id = batch(1, 77).id().expect("a batch has an id");
     lagging_replica.step(Input::Submit(batch(1, 77)));
     let effects = lagging_replica.receive(0, compacted_notice);
@@ -328,8 +323,8 @@ fn lagging_replica_fetches_a_snapshot() {
 #[test]
 fn responses_are_split_at_the_message_size() {
     let decided_record = |slot| Record::Decided { slot, value: batch(1, slot) };
-    let limited_config = Config { message_bytes_max: 2 * batch(1, 0).size_bytes(), ..config(3, 0) };
-    let mut replica = SingleReplica::new(limited_config, boot((0..5).map(decided_record).collect(), 0));
+    let setup = Setup { message_bytes_max: 2 * batch(1, 0).size_bytes(), ..Setup::with_voters(3) };
+    let mut replica = SingleReplica::new(&setup, 0, (0..5).map(decided_record).collect());
     let responses = replica.responses_to(1, Message::Prepare { ranges: ballot_ranges(0, 6, ballot(3, 1)) });
     let values = |message: &Message| if let Message::Decided { values, .. } = message { values.len() } else { 0 };
     assert_eq!(responses.iter().map(values).filter(|&count| count > 0).collect::<Vec<_>>(), [2, 2, 1]);
@@ -338,7 +333,7 @@ fn responses_are_split_at_the_message_size() {
 
 #[test]
 fn proposals_beyond_the_window_are_rejected() {
-    let mut replica = SingleReplica::new(config(3, 0), boot(Vec::new(), 0));
+    let mut replica = SingleReplica::new(&Setup::with_voters(3), 0, Vec::new());
     let rejection_in = |effects: Vec<Effect<Paxos>>| {
         effects.into_iter().find_map(|effect| if let Effect::Refuse { reason, .. } = effect { Some(reason) } else { None })
     };
@@ -347,7 +342,7 @@ fn proposals_beyond_the_window_are_rejected() {
     }
     assert_eq!(rejection_in(replica.step(Input::Submit(batch(0, 8)))), Some(Refusal::Busy));
     assert_eq!(rejection_in(replica.step(Input::Submit(batch(0, 7)))), None, "the batch is already pending");
-    let mut observer = SingleReplica::new(Config { me: replica_id(7), ..config(3, 0) }, boot(Vec::new(), 0));
+    let mut observer = SingleReplica::new(&Setup::with_voters(3), 7, Vec::new());
     assert_eq!(rejection_in(observer.step(Input::Submit(batch(7, 0)))), Some(Refusal::Redirect(None)));
     assert!(observer.receive(0, prepare(0, ballot(1, 0))).is_empty());
 }

@@ -1,6 +1,5 @@
 //! Scenarios and random schedules of Raft.
 
-mod random_schedules;
 mod world;
 
 use concur_core::*;
@@ -75,7 +74,7 @@ fn figure_8_older_term_entry_is_not_committed_by_counting() {
         world.deliver_all();
     }
     assert_eq!(world.log_terms(2), [1, 3, world.term(4)]);
-    assert_eq!(world.orders[&1], Term(3));
+    assert_eq!(world.decisions[&Instance::slot(1)].1, Term(3));
 }
 
 #[test]
@@ -83,7 +82,7 @@ fn figure_8_current_term_entry_commits_earlier_entries() {
     let mut world = figure_8_world();
     world.deliver_all();
     assert_eq!(world.decided_end(), 3);
-    assert_eq!(world.orders[&1], Term(2));
+    assert_eq!(world.decisions[&Instance::slot(1)].1, Term(2));
 }
 
 #[test]
@@ -206,7 +205,7 @@ fn leader_with_a_stalled_disk_steps_down() {
     world.nodes[leader].has_instant_sync = false;
     world.submit(leader, 1);
     world.run_for_ms(300);
-    assert_eq!(world.nodes[leader].applied_count, world.decided_end(), "the others' disks are enough");
+    assert_eq!(world.nodes[leader].applied_count(), world.decided_end(), "the others' disks are enough");
     world.run_for_ms(2_000);
     assert_eq!(world.role(leader), "leader", "a few slow syncs in a row are no stall");
     world.run_for_ms(1_000);
@@ -264,7 +263,7 @@ fn follower_read_requests_frontier_from_leader() {
     let id = world.read(other, 1);
     world.deliver_all();
     assert_eq!(world.nodes[other].granted_reads, [(id, 2)]);
-    assert_eq!(world.nodes[other].applied_count, 2);
+    assert_eq!(world.nodes[other].applied_count(), 2);
     // A deposed leader cannot confirm a read, so the follower gives up once the leader is gone.
     world.isolate(&[leader]);
     let lost_read = world.read(other, 2);
@@ -374,10 +373,10 @@ fn follower_behind_the_base_gets_a_snapshot_then_appends() {
     assert_eq!(world.nodes[other].snapshot_requests.first(), Some(&(replica_id(leader), 11)));
     world.install_snapshot(other);
     world.run_for_ms(1_000);
-    assert_eq!(world.nodes[other].applied_count, 12);
+    assert_eq!(world.nodes[other].applied_count(), 12);
     world.submit(leader, 11);
     world.run_for_ms(200);
-    assert_eq!(world.nodes[other].applied_count, 13);
+    assert_eq!(world.nodes[other].applied_count(), 13);
 }
 
 #[test]
@@ -404,7 +403,7 @@ fn replica_with_state_behind_its_log_fetches_a_snapshot() {
     }
     world.install_snapshot(2);
     world.run_for_ms(500);
-    assert_eq!(world.nodes[2].applied_count, world.decided_end());
+    assert_eq!(world.nodes[2].applied_count(), world.decided_end());
 }
 
 #[test]
@@ -462,8 +461,8 @@ fn commit_is_broadcast_immediately_if_no_entry_follows() {
     let (origin, third) = ((leader + 1) % 3, (leader + 2) % 3);
     world.step(leader, Input::Submit(batch(origin, 1)));
     world.deliver_all();
-    assert_eq!(world.nodes[origin].applied_count, 2);
-    assert_eq!(world.nodes[third].applied_count, 2);
+    assert_eq!(world.nodes[origin].applied_count(), 2);
+    assert_eq!(world.nodes[third].applied_count(), 2);
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn proposals_are_sent_while_the_leader_syncs() {
     world.nodes[0].has_instant_sync = false;
     world.submit(0, 1);
     world.deliver_all();
-    assert!(world.nodes.iter().all(|node| node.applied_count == 1));
+    assert!(world.nodes.iter().all(|node| node.applied_count() == 1));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn pipeline_to_a_silent_follower_is_bounded() {
     assert_eq!(world.in_flight.iter().filter(|(_, _, message)| matches!(message, Message::Proposal { .. })).count(), 64);
     assert_eq!(world.protocol(0).up_to_date(), ReplicaSet::first(2));
     world.deliver_all();
-    assert_eq!((world.nodes[2].applied_count, world.protocol(0).up_to_date()), (200, ReplicaSet::first(3)));
+    assert_eq!((world.nodes[2].applied_count(), world.protocol(0).up_to_date()), (200, ReplicaSet::first(3)));
 }
 
 #[test]

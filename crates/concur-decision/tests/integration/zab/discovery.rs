@@ -93,5 +93,5 @@ fn prospective_leader_gives_way_to_a_better_history() {
     world.reboot(1);
     world.deliver_all();
     assert_eq!(world.accepted_epoch(1), 3, "r2 abandons epoch 2 and hands over without a timeout");
-    assert_eq!((world.leader(), world.nodes[2].applied_count), (Some(1), 1));
+    assert_eq!((world.leader(), world.nodes[2].applied_count()), (Some(1), 1));
 }

@@ -4,7 +4,6 @@ mod broadcast;
 mod discovery;
 mod elections;
 mod malformed_messages;
-mod random_schedules;
 mod records;
 mod synchronization;
 mod world;

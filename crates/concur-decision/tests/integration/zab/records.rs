@@ -51,7 +51,7 @@ fn state_behind_the_base_is_replaced_by_a_snapshot() {
         world.deliver_all();
         world.step(2, Input::Wanted(Instance::slot(0)));
         world.install_snapshot(2);
-        assert_eq!((world.leader(), world.nodes[2].applied_count), (Some(leader), 5));
+        assert_eq!((world.leader(), world.nodes[2].applied_count()), (Some(leader), 5));
     }
 }
 

@@ -102,7 +102,7 @@ fn diff_with_a_hole_is_rejected() {
     world.deliver_all_but(|message| matches!(message, Message::Nack { .. }));
     assert_eq!((world.history(1), world.current_epoch(1)), (vec![1], 1));
     world.deliver_all();
-    assert_eq!((world.nodes[1].applied_count, world.current_epoch(1)), (3, 2));
+    assert_eq!((world.nodes[1].applied_count(), world.current_epoch(1)), (3, 2));
 }
 
 #[test]
@@ -175,6 +175,6 @@ fn follower_behind_the_base_is_synchronized_by_a_snapshot() {
         world.install_snapshot(0);
         world.submit(1, 3);
         world.deliver_all();
-        assert_eq!((world.nodes[0].applied_count, world.current_epoch(0), world.history(0)), (4, 2, vec![2]));
+        assert_eq!((world.nodes[0].applied_count(), world.current_epoch(0), world.history(0)), (4, 2, vec![2]));
     }
 }

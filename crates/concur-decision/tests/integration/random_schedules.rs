@@ -4,7 +4,7 @@
 //! Once the faults stop, all replicas must converge, all reads must complete, and each replica's final proposal must be decided. A
 //! leaderless protocol must then send no further messages.
 
-use super::{Setup, TestProtocol, World, batch, batch_id, replica_id};
+use crate::common::{Setup, TestProtocol, World, batch_id, replica_id};
 use concur_core::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,23 +12,54 @@ use std::time::Duration;
 /// The number of the batch that every replica proposes last.
 const FINAL_BATCH_NUMBER: u64 = 1 << 20;
 
+/// Defines two tests for each protocol: a sample of seeds, and a long run.
+macro_rules! schedule_tests {
+    ($($module:ident::$protocol:ident, $sample_seeds:literal seeds, $plan:expr;)*) => {$(
+        mod $module {
+            use super::*;
+
+            #[test]
+            fn sample_is_safe_and_live() {
+                $plan.check::<concur_decision::$module::$protocol>($sample_seeds);
+            }
+
+            #[test]
+            #[ignore = "cargo xtask full matrix"]
+            fn matrix_is_safe_and_live() {
+                $plan.check::<concur_decision::$module::$protocol>(1_500);
+            }
+        }
+    )*};
+}
+
+const WITH_LEADER: SchedulePlan = SchedulePlan { step_count: 500, coverage_divisor: 100, rare_transitions: &[] };
+const LEADERLESS: SchedulePlan = SchedulePlan { step_count: 1_500, coverage_divisor: 1_000, rare_transitions: &[] };
+
+schedule_tests! {
+    raft::Raft, 500 seeds, WITH_LEADER;
+    multipaxos::MultiPaxos, 300 seeds, WITH_LEADER;
+    zab::Zab, 300 seeds, WITH_LEADER;
+    paxos::Paxos, 50 seeds, SchedulePlan { rare_transitions: &["own value lost"], ..LEADERLESS };
+    mencius::Mencius, 30 seeds, SchedulePlan { rare_transitions: &["revocation renewed"], ..LEADERLESS };
+    fastpaxos::FastPaxos, 200 seeds, SchedulePlan { step_count: 600, rare_transitions: &["fast round closed for reconfiguration"], ..LEADERLESS };
+    epaxos::EPaxos, 60 seeds, LEADERLESS;
+}
+
 /// The amount of random testing for a protocol.
-pub(crate) struct SchedulePlan {
-    /// The number of seeds in debug and release builds. The environment variable `NAME_SEEDS` overrides it.
-    pub(crate) seed_counts: [u64; 2],
+struct SchedulePlan {
     /// The number of steps with faults.
-    pub(crate) step_count: u64,
+    step_count: u64,
     /// More than one in this many seeds must cover each of the protocol's transitions.
-    pub(crate) coverage_divisor: u64,
+    coverage_divisor: u64,
     /// Transitions that schedules need not cover, because a scenario tests each of them.
-    pub(crate) rare_transitions: &'static [&'static str],
+    rare_transitions: &'static [&'static str],
 }
 
 impl SchedulePlan {
-    /// Runs every seed.
-    pub(crate) fn check<P: TestProtocol>(&self) {
+    /// Runs `seed_count` seeds. The environment variable `NAME_SEEDS`, such as `RAFT_SEEDS`, overrides that number.
+    fn check<P: TestProtocol>(&self, seed_count: u64) {
         let override_seeds = std::env::var(format!("{}_SEEDS", P::TRAITS.name.to_uppercase())).ok().and_then(|seeds| seeds.parse().ok());
-        let seeds = override_seeds.unwrap_or(self.seed_counts[usize::from(!cfg!(debug_assertions))]);
+        let seeds = override_seeds.unwrap_or(seed_count);
         let mut covering_seeds: BTreeMap<&'static str, u64> = BTreeMap::new();
         for seed in 0..seeds {
             let mut schedule = RandomSchedule::<P>::new(seed);
@@ -75,11 +106,14 @@ impl<P: TestProtocol> RandomSchedule<P> {
             message_bytes_max: [1, 200, 1 << 20][rng.below(3) as usize],
             retained_bytes_max: [0, 200, 1 << 20][rng.below(3) as usize],
             window_max: 4,
+            quorums: P::quorums(ReplicaSet::first(voter_count)),
+            key_count: if P::TRAITS.order == Ordering::Partial { rng.below(4) } else { 0 },
             first_leader: rng.chance(300_000).then(|| replica_id(0)),
             is_first_boot: rng.chance(700_000),
             ..Setup::with_voters(voter_count)
         };
-        if rng.chance(100_000) {
+        // A protocol with its own quorum sizes has no weights.
+        if rng.chance(100_000) && setup.quorums == QuorumSystem::majority(setup.quorums.voters) {
             setup.quorums.rule = QuorumRule::Weighted { weights: (0..voter_count as u64).map(|i| 1 + i % 2).collect() };
         }
         let mut world = World::new(setup);
@@ -100,14 +134,17 @@ impl<P: TestProtocol> RandomSchedule<P> {
     fn normal_step(&mut self) {
         let i = self.random_replica();
         match self.rng.below(100) {
-            0..54 => self.deliver(),
+            // Most schedules drain a backlog. Without that, few recoveries get beyond their first phase.
+            0..54 if self.world.setup.seed.is_multiple_of(4) => self.deliver(),
+            0..54 => (0..=self.world.in_flight.len() / 8).for_each(|_| self.deliver()),
             54..64 => self.advance_time(),
             64..82 => self.world.sync(i),
             82..91 => self.submit(i),
             91..95 => self.read(i),
             95..97 => self.compact(i),
             97..99 => self.world.install_snapshot(i),
-            _ => self.world.step(i, Input::Wanted(Instance::slot(self.world.nodes[i].applied_count))),
+            _ if P::TRAITS.order == Ordering::Partial => self.request_dependencies(i),
+            _ => self.world.step(i, Input::Wanted(Instance::slot(self.world.nodes[i].applied_count()))),
         }
     }
 
@@ -176,7 +213,7 @@ impl<P: TestProtocol> RandomSchedule<P> {
         let proposer = self.proposer().filter(|_| self.rng.chance(800_000)).unwrap_or(i);
         self.submitted_count += u64::from(self.rng.chance(900_000));
         let origin = self.random_replica();
-        self.world.step(proposer, Input::Submit(batch(origin, self.submitted_count)));
+        self.world.step(proposer, Input::Submit(self.world.setup.batch(origin, self.submitted_count)));
     }
 
     fn proposer(&self) -> Option<usize> {
@@ -186,6 +223,11 @@ impl<P: TestProtocol> RandomSchedule<P> {
     fn read(&mut self, i: usize) {
         self.read_count += 1;
         self.world.read(i, self.read_count);
+    }
+
+    /// Reports the undecided instances that block decided ones, as a replica does.
+    fn request_dependencies(&mut self, i: usize) {
+        self.world.nodes[i].sequencer.missing_decisions().into_iter().for_each(|instance| self.world.step(i, Input::Wanted(instance)));
     }
 
     fn compact(&mut self, i: usize) {
@@ -247,18 +289,21 @@ impl<P: TestProtocol> RandomSchedule<P> {
         for i in 0..self.world.nodes.len() {
             self.world.install_snapshot(i);
             self.world.nodes[i].snapshot_requests.clear();
+            if P::TRAITS.order == Ordering::Partial {
+                self.request_dependencies(i);
+            }
         }
     }
 
     /// Proposes at the leader if there is one, and follows one redirect.
     fn propose(&mut self, origin: usize, number: u64) {
         let proposer = self.proposer().unwrap_or(origin);
-        self.world.step(proposer, Input::Submit(batch(origin, number)));
+        self.world.step(proposer, Input::Submit(self.world.setup.batch(origin, number)));
         if let Some(&(rejected_id, Refusal::Redirect(Some(to)))) = self.world.nodes[proposer].rejections.last()
             && rejected_id == batch_id(origin, number)
         {
             self.world.nodes[proposer].rejections.pop();
-            self.world.step(usize::from(to.0), Input::Submit(batch(origin, number)));
+            self.world.step(usize::from(to.0), Input::Submit(self.world.setup.batch(origin, number)));
         }
     }
 
@@ -272,7 +317,7 @@ impl<P: TestProtocol> RandomSchedule<P> {
             rejections.into_iter().for_each(|(id, reason)| self.retry_proposal(id, reason));
             (0..10).for_each(|_| self.run_without_faults(1_000));
         }
-        let decided_ids: BTreeSet<BatchId> = self.world.chosen_values.values().filter_map(Value::id).collect();
+        let decided_ids: BTreeSet<BatchId> = self.world.decisions.values().filter_map(|(value, _)| value.id()).collect();
         for i in 0..self.world.nodes.len() {
             assert!(
                 decided_ids.contains(&batch_id(i, FINAL_BATCH_NUMBER)),
@@ -285,27 +330,26 @@ impl<P: TestProtocol> RandomSchedule<P> {
     fn retry_proposal(&mut self, id: BatchId, reason: Refusal) {
         let origin = usize::from(id.origin.0);
         match reason {
-            Refusal::Redirect(Some(to)) => self.world.step(usize::from(to.0), Input::Submit(batch(origin, id.number))),
+            Refusal::Redirect(Some(to)) => self.world.step(usize::from(to.0), Input::Submit(self.world.setup.batch(origin, id.number))),
             _ => self.propose(origin, id.number),
         }
     }
 
     fn check_final_state(&self) {
-        let end = self.world.nodes[0].applied_count;
+        let end = self.world.nodes[0].applied_count();
         assert!(end >= P::final_position(&self.world), "{}: not all decided values are applied", self.describe_state());
         assert!(
-            self.world.nodes.iter().all(|node| node.applied_count == end),
+            self.world.nodes.iter().all(|node| node.applied_count() == end),
             "{}: the replicas have applied different prefixes",
             self.describe_state()
         );
-        assert_eq!(self.world.chosen_values.range(..end).count() as u64, end, "{}", self.describe_state());
         assert!(self.world.pending_reads.is_empty(), "{}: reads without a response {:?}", self.describe_state(), self.world.pending_reads);
         assert!(P::TRAITS.has_leader || self.world.is_idle(), "{}: not idle {:?}", self.describe_state(), self.world.in_flight);
     }
 
     fn describe_state(&self) -> String {
         let descriptions =
-            self.world.nodes.iter().map(|node| format!("\n{} applied, {:?}", node.applied_count, node.protocol.as_ref().map(P::inspect)));
+            self.world.nodes.iter().map(|node| format!("\n{} applied, {:?}", node.applied_count(), node.protocol.as_ref().map(P::inspect)));
         format!("seed {}:{}\n", self.world.setup.seed, descriptions.collect::<String>())
     }
 }
