@@ -4,12 +4,13 @@ use crate::{cluster, concur};
 use concur::{RoundTrips, System};
 use concur_client::{Options, Store};
 use concur_proto::etcdserverpb::PutRequest;
+use concur_sim::load::{self, Bench, Cost, Load};
 use concur_testkit::grpc::kv_client;
 use concur_testkit::{Cluster, CommandExt};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The largest allowed relative error of the measured median against the prediction.
+/// The largest allowed relative error of the measurement against the prediction.
 const TOLERANCE: f64 = 0.15;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
@@ -130,4 +131,30 @@ async fn jurisdiction_scenario_matches_predicted_latency() {
         namespace = [{ name = "customers", jurisdiction = "EU", clients = { ireland = 1, stockholm = 1, virginia = 1 } }]
     "#;
     check_scenario(scenario).await;
+}
+
+/// A leader bundles batches only if the members are near and busy, and then the machine determines the throughput. So this fits the lab's
+/// model to this machine first.
+#[tokio::test]
+#[ignore = "measures throughput: cargo xtask full lab"]
+async fn fitted_model_matches_throughput_with_bundles() {
+    let mut cluster = cluster("lab", 3).with_env("CONCUR_LOG", "info,concur_node::driver::replica_group=debug").start_all();
+    cluster.put(0, "k", "v").await;
+    let pids = [0, 1, 2].map(|i| cluster.process(i).id().to_string()).join(",");
+    let measurements = [1, 8, 64, 256].map(|clients| {
+        let mut bench = concur();
+        bench.args(["bench", "--endpoints", &cluster.endpoints(&[0, 1, 2]), "--server-pids", &pids]);
+        let report = bench.args(["--duration", "5s", "--clients", &clients.to_string()]).json_output();
+        let fields = ["/throughput", "/latency/p50_us", "/servers/cpu_us_per_op", "/generator_cpu_us_per_op"];
+        let [throughput, p50_us, servers_us, generator_us] = fields.map(|field| report.pointer(field).and_then(Value::as_f64).unwrap());
+        Bench { clients, throughput, p50_us, servers_us, generator_us }
+    });
+    assert!((0..3).any(|i| cluster.log(i).contains("bundle wait timed out")), "no leader waited for a bundle");
+    let (raft, cores) = (concur_decision::find("raft").unwrap(), std::thread::available_parallelism().unwrap().get());
+    let cost = Cost::fit(&measurements, raft, cores).unwrap();
+    for &Bench { clients, throughput, .. } in &measurements[2..] {
+        let predicted = load::run(&Load::of_bench(raft, clients, cores, cost)).unwrap().throughput;
+        println!("{clients} clients: predicted {predicted:.0} writes/s, measured {throughput:.0}");
+        assert!((throughput / predicted - 1.0).abs() <= TOLERANCE, "{measurements:#?} {cost:?}");
+    }
 }

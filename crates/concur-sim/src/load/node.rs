@@ -235,7 +235,9 @@ pub(super) fn initial_configuration(load: &Load) -> Configuration {
     initial_config.quorums_by_region = load.quorums_by_region;
     for (replica, member) in initial_config.members.iter_mut().enumerate() {
         member.weight = load.weights.get(replica).copied().unwrap_or(1);
-        member.region = load.replicas[replica].to_string();
+        if load.quorums_by_region {
+            member.region = load.replicas[replica].to_string();
+        }
     }
     initial_config.first = load.leader.filter(|_| load.strategy.traits.has_leader).map(|leader| ReplicaId(leader as u8));
     initial_config
@@ -258,6 +260,8 @@ pub(super) fn replica_settings(load: &Load, initial_config: &Arc<Configuration>,
     settings.configuration = initial_config.clone();
     // The scenario chooses the first leader, and its election is not measured.
     settings.is_bootstrap = boot_count == 1;
+    // The lab scales values and bandwidths down, so speed probes, whose size is fixed, would fill the links.
+    settings.detects_slow_members = false;
     settings.order = match load.ordering {
         concur_kv::Ordering::Total => Ordering::Total,
         concur_kv::Ordering::PerKey => load.strategy.traits.order,

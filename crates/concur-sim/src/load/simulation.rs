@@ -180,7 +180,7 @@ impl<'a> Simulation<'a> {
         let duration = self.now.since(self.measurement_start);
         let measured_ops = self.client_pool.operations.iter().filter(|operation| operation.started_at >= self.measurement_start);
         let seconds = duration.as_secs_f64().max(1e-9);
-        let is_leader = |node: &Node| node.process.as_ref().is_some_and(|process| process.replica.inspect().role == "leader");
+        let is_leader = |node: &Node| node.process.as_ref().is_some_and(|process| process.replica.inspect().is_leader());
         self.result.unanswered = measured_ops.filter(|operation| !operation.is_completed).count();
         self.result.throughput = self.completed_count as f64 / seconds;
         self.result.busy = self.nodes.iter().map(|node| (node.busy_time.as_secs_f64() / seconds).min(1.0)).collect();

@@ -255,3 +255,12 @@ fn fit_recovers_the_costs_of_a_simulated_bench() {
     assert!((0.9..1.1).contains(&(predicted.throughput / actual.throughput)), "{actual:?} {predicted:?} {fitted:?}");
     assert!((0.9..1.1).contains(&(predicted.p50_us / actual.p50_us)), "{actual:?} {predicted:?} {fitted:?}");
 }
+
+/// Fails when a change to the replica or its settings calls for a new fit.
+#[test]
+fn default_costs_reproduce_the_measured_throughput() {
+    for (clients, measured) in [(1, 1_202.0), (8, 3_035.0), (64, 15_876.0), (256, 24_664.0)] {
+        let simulated = measure(&Load::of_bench(strategy("raft"), clients, 2, Cost::machine())).throughput;
+        assert!((simulated / measured - 1.0).abs() < 0.07, "{clients} clients: simulated {simulated}, measured {measured}");
+    }
+}
