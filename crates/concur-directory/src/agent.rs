@@ -76,7 +76,19 @@ pub enum Job {
     Lead(LeaderView),
 }
 
+impl JobId {
+    /// The backoff after the job has failed. A failed scrub may have read all the node's data.
+    pub fn retry_delay(self) -> Duration {
+        Duration::from_millis(if self == Self::Scrub { 5000 } else { 500 })
+    }
+}
+
 impl Agent {
+    /// The shortest time between two passes.
+    pub const PASS_INTERVAL_MIN: Duration = Duration::from_millis(20);
+    /// The longest time between two passes.
+    pub const PASS_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
         Self { directory_id, absence_timeout, unreachable_since: BTreeMap::new(), voters: BTreeMap::new() }

@@ -9,7 +9,7 @@
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
 use concur_core::{Epoch, GroupId, wire_struct};
-use concur_peers::Configuration;
+use concur_peers::{Configuration, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's durable record of what the directory has told it.
@@ -100,6 +100,14 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
 fn has_membership_ended(name: &str, local: &Configuration, reported: &Configuration) -> bool {
     let [local_id, reported_id] = [local, reported].map(|configuration| configuration.member_by_name(name).map(|member| member.member_id));
     local.history == reported.history && local.epoch <= reported.epoch && (local_id.is_none() || local_id != reported_id)
+}
+
+/// Whether a node may join with an empty disk, given its role in each group that lists it and whether that group can start later.
+///
+/// A voter needs its old disk. During a rebuild, a group that the directory starts once it has demoted the node need not delay the others.
+pub fn may_join_with_empty_disk(mut memberships: impl Iterator<Item = (Role, bool)> + Clone) -> bool {
+    let is_rebuilding = memberships.clone().any(|(role, _)| matches!(role, Role::Promised { .. }));
+    memberships.all(|(role, can_start_later)| !role.votes() || (is_rebuilding && can_start_later))
 }
 
 impl HostingState {

@@ -54,7 +54,7 @@ pub use audit::{
 };
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
-pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action};
+pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;
 pub use operation::{Operation, RunningGroup};
 pub use outage::Outage;

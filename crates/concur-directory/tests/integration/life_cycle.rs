@@ -4,7 +4,7 @@ use crate::model::{Model, names};
 use concur_core::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
     Agent, Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
-    NamespaceUpdate, NewNamespace, NodeState, hosting_action, next_change,
+    NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, Survival, hosting_action, next_change,
 };
 use concur_peers::{Change, Newcomer};
 use std::time::Duration;
@@ -132,6 +132,19 @@ fn leaving_node_is_not_forgotten_while_a_target_names_it() {
     assert!(matches!(model.namespace("orders").holders["n0"], Holder::Leaver(_)));
     model.directory.execute(Command::SetNodeState { name: "n0".into(), state: NodeState::Leaving }).unwrap();
     assert_eq!(model.directory.execute(Command::ForgetNode { name: "n0".into() }), Err(DirectoryError::Conflict));
+}
+
+#[test]
+fn only_newcomer_outside_the_rule_is_dropped_from_the_target() {
+    let mut model = Model::with_nodes(&["a", "b"]);
+    let id = model.create("orders", |new| new.members = names(&["n0"])).unwrap();
+    let mut spec = model.namespace("orders").spec.clone();
+    (spec.regions, spec.placement) = (RegionRule::Jurisdiction("b".into()), Placement::Planned { replicas: 1, survive: Survival::Node });
+    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    assert_eq!(Vec::from_iter(model.place().unwrap().target), ["n1"]);
+    let node = Newcomer { name: "n1".into(), region: "a".into(), ..Newcomer::default() };
+    model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: Default::default() }).unwrap();
+    assert_eq!(Vec::from_iter(model.place().unwrap().target), ["n0"]);
 }
 
 #[test]

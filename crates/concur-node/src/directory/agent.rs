@@ -13,13 +13,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// The longest and the shortest time between two passes.
-const PASS_INTERVAL_MAX: Duration = Duration::from_secs(1);
-const PASS_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// The backoff after a step has failed.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The backoff after a scrub has failed, which may have read all the node's data.
-const SCRUB_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A node that has been unreachable for this long is replaced.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -52,11 +45,11 @@ impl Agent {
             };
             let needs_timer = directory.is_some() || result.is_err();
             self.record_result(JobId::Host(directory_id()), result);
-            tokio::time::sleep(PASS_INTERVAL_MIN).await;
+            tokio::time::sleep(concur_directory::Agent::PASS_INTERVAL_MIN).await;
             let finished_job = tokio::select! {
                 () = self.changes.notified() => None,
                 Ok(()) = local_copy.changed() => None,
-                () = tokio::time::sleep(PASS_INTERVAL_MAX), if needs_timer => None,
+                () = tokio::time::sleep(concur_directory::Agent::PASS_INTERVAL_MAX), if needs_timer => None,
                 Some(finished_job) = self.jobs.join_next() => Some(finished_job),
             };
             let finished_jobs: Vec<_> =
@@ -153,7 +146,7 @@ impl Agent {
         self.jobs.spawn(async move {
             let result = runner.run(job).await;
             if result.is_err() {
-                tokio::time::sleep(if id == JobId::Scrub { SCRUB_RETRY_DELAY } else { RETRY_DELAY }).await;
+                tokio::time::sleep(id.retry_delay()).await;
             }
             (id, result)
         });

@@ -63,15 +63,13 @@ impl JoinRecord {
             members().find(|member| addresses.contains(&member.peer)).or_else(|| members().find(|member| member.name == query.name));
         let name = own_entry.ok_or_else(decode_error)?.name.clone();
         let role_in = |group: &JoinedGroup| group.configuration.member_by_name(&name).map(|member| member.role);
-        let is_rebuilding = groups.iter().any(|group| matches!(role_in(group), Some(concur_peers::Role::Promised { .. })));
         let needs_old_disk = |group: &JoinedGroup| role_in(group).is_some_and(|role| role.votes());
-        // The directory starts a namespace here once that has demoted this node, so the namespace need not delay the others.
         let has_directory = groups.iter().any(|group| group.id == directory_id());
         let can_start_later = |group: &JoinedGroup| {
             let is_primary = !group.configuration.directory_founders.is_empty();
             is_created_by_directory(group.id, &group.namespace) || (has_directory && group.id != directory_id() && !is_primary)
         };
-        if groups.iter().any(|group| needs_old_disk(group) && !(is_rebuilding && can_start_later(group))) {
+        if !concur_directory::may_join_with_empty_disk(groups.iter().filter_map(|group| Some((role_in(group)?, can_start_later(group))))) {
             return Err(QueryError::Retryable(format!(
                 "{name} is a voter in this cluster, but this data directory is empty, so its earlier votes would be lost. Restore its data \
                 directory, or run `concur member replace {name}` to rebuild it from its peers"
