@@ -9,7 +9,7 @@ use crate::output::OutputArgs;
 use crate::serve::parse_strategy;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{Fault, Options, Progress, Report, SweepConfig, namespaces, overload, tree};
+use concur_sim::{CheckMode, Fault, Options, Progress, Report, SweepConfig};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -51,10 +51,10 @@ pub(crate) struct CheckArgs {
     #[arg(long, env = "CONCUR_OVERLOAD", conflicts_with_all = ["groups", "replay", "latency"])]
     overload: bool,
     /// Run a cluster with a directory, whose nodes and namespaces come and go, and check their life cycle
-    #[arg(long, env = "CONCUR_NAMESPACES", conflicts_with_all = ["replicas", "groups", "overload", "replay", "latency"])]
+    #[arg(long, env = "CONCUR_NAMESPACES", conflicts_with_all = ["replicas", "groups", "overload", "latency"])]
     namespaces: bool,
     /// Run a tree with ZooKeeper clients, and check ZooKeeper's guarantees for order, watches and sessions
-    #[arg(long, env = "CONCUR_TREE", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "replay", "latency"])]
+    #[arg(long, env = "CONCUR_TREE", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "latency"])]
     tree: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -96,17 +96,19 @@ impl CheckArgs {
         }
         let options = self.simulation_options()?;
         if let (Some(file), Some(seed)) = (&self.replay, self.seed) {
-            replay::write_replay(&options, seed, file)?;
+            replay::write_replay(self.mode(), &options, seed, file)?;
         }
         let report = match self.seed {
-            Some(seed) if self.overload => overload::report_seed(&options, seed),
-            Some(seed) if self.namespaces => namespaces::report_seed(&options, seed),
-            Some(seed) if self.tree => tree::report_seed(&options, seed),
-            Some(seed) => Report::of_seed(&options, seed),
+            Some(seed) => self.mode().report_seed(&options, seed),
             None => self.run_sweep(options),
         };
         self.output.print(&report_json(&report), |_| report.text.clone())?;
         crate::exit::from_exit_code(report.exit_code.into())
+    }
+
+    fn mode(&self) -> CheckMode {
+        let modes = [(self.overload, CheckMode::Overload), (self.namespaces, CheckMode::Namespaces), (self.tree, CheckMode::Tree)];
+        modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }
 
     fn strategy(&self) -> Result<Strategy, Failure> {
@@ -141,12 +143,7 @@ impl CheckArgs {
                 print_progress(progress);
             }
         };
-        let report = match () {
-            () if self.overload => overload::report(&sweep, on_progress),
-            () if self.namespaces => namespaces::report(&sweep, on_progress),
-            () if self.tree => tree::report(&sweep, on_progress),
-            () => Report::of(&sweep, on_progress),
-        };
+        let report = self.mode().report(&sweep, on_progress);
         if is_terminal {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }

@@ -198,13 +198,21 @@ function drawLog(panel, replica, state, entries, index) {
   return log;
 }
 
+/** A replica's last state, unless its machine has given up the group or has restarted without it. */
+function currentState(replica, index) {
+  const [state, machine] = [latest(replica.state, index), recent(replica.machine, index, Infinity)];
+  const start = machine.findLast((event, position) => event.status === "up" && machine[position - 1]?.status !== "paused");
+  const isGone = (machine.at(-1)?.status ?? "unused") === "unused" || state?.role === "stopped";
+  return isGone || (start?.index > first && start.time < timeOf(index) && state?.index < start.index) ? undefined : state;
+}
+
 function drawReplicas(panel, index) {
   const entries = recent(panel.entries, index, LOG_ROWS).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
   // The title names the strategy, unless there are several groups or epochs.
   const showsStrategy = (hasMultiplePanels && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
   panel.cards.replaceChildren(...panel.replicas.map((replica, node) => {
     const status = latest(replica.machine, index)?.status ?? "unused";
-    const state = status === "unused" ? undefined : latest(replica.state, index);
+    const state = currentState(replica, index);
     const card = element("div", `replica ${status}`);
     card.append(element("p", "role", `r${node}`), element("p", "role", status === "up" ? (state?.role ?? "not a member") : status));
     if (!state) return card;
@@ -324,7 +332,7 @@ function drawDiagram(panel, index, time) {
 // ---- Panels
 
 function mountPanel(panel) {
-  const section = element("section", "panel");
+  const section = (panel.section = element("section", "panel"));
   if (panel.title) section.append(element("h2", "", panel.title));
   if (panel.captions.length) section.append((panel.caption = element("p", "caption")));
   panel.caption?.setAttribute("aria-live", hasMultiplePanels ? "off" : "polite");
@@ -371,7 +379,10 @@ function draw() {
   const { index, time } = player;
   control("slider").value = stepOf(index);
   control("clock").textContent = `${clock(time)} · step ${count(stepOf(index))} of ${count(stepOf(last))}`;
-  panels.forEach((panel) => drawPanel(panel, index, time));
+  // A namespace has a panel only while it exists.
+  const shown = panels.filter((panel, number) => !number || panel.caption || panel.replicas.some((replica) => currentState(replica, index)));
+  panels.forEach((panel) => (panel.section.style.display = shown.includes(panel) ? "" : "none"));
+  shown.forEach((panel) => drawPanel(panel, index, time));
   const current = latest(transcript, index);
   transcript.forEach((caption) => caption.item.classList.toggle("current", caption === current));
 }

@@ -1,5 +1,6 @@
 //! Formats text for pages and captions.
 
+use concur_core::internal::format_thousands;
 use std::time::Duration;
 
 /// Escapes text for an HTML element or a quoted attribute.
@@ -20,11 +21,6 @@ pub(crate) fn message_kind(message: &str) -> &str {
 /// A duration in whole milliseconds.
 pub(crate) fn format_millis(duration: Duration) -> String {
     format!("{} ms", format_thousands((duration.as_micros() as u64 + 500) / 1_000))
-}
-
-/// A number with thousands separators.
-pub(crate) fn format_thousands(number: u64) -> String {
-    if number < 1_000 { number.to_string() } else { format!("{},{:03}", format_thousands(number / 1_000), number % 1_000) }
 }
 
 /// Joins items as "a", "a and b" or "a, b and c".

@@ -1,9 +1,10 @@
 //! `Replay` records a schedule of the simulator as one page.
 
-use crate::format::{escape_html, format_millis, format_thousands};
+use crate::format::{escape_html, format_millis};
 use crate::page::{Page, Panel, paragraph};
 use crate::window::Window;
-use concur_sim::{ObservationKind, Outcome, RecordedOutcome, Schedule, Verdict};
+use concur_core::internal::format_thousands;
+use concur_sim::{CheckMode, Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -48,22 +49,33 @@ impl Replay {
 
     /// Runs a schedule and renders it within `limits`.
     pub fn record_within(schedule: &Schedule, limits: Limits) -> Self {
+        let title = format!("{}, seed {}", schedule.strategy.traits.title, schedule.seed);
+        Self::render(&title, &|observe| RecordedRun::new(schedule, concur_sim::record(schedule, observe)), limits)
+    }
+
+    /// Runs a seed in any mode and renders it within the default [`Limits`].
+    pub fn of_seed(mode: CheckMode, options: &Options, seed: u64) -> Self {
+        let title = format!("{}, seed {seed}", options.strategy.traits.title);
+        Self::render(&title, &|observe| mode.record(options, seed, observe), Limits::default())
+    }
+
+    fn render(title: &str, runner: Runner<'_>, limits: Limits) -> Self {
         let mut steps_max = limits.steps_max.max(1);
-        let mut recording = Recording::record(schedule, steps_max, u64::MAX);
+        let mut recording = Recording::record(runner, steps_max, u64::MAX);
         let violation_step = recording.violation_step();
         loop {
             // A quarter of the window may follow the violation. Runs are deterministic, so a second one can stop recording there.
             let last_step =
                 violation_step.as_ref().map_or(u64::MAX, |violation_step| violation_step.step + steps_max as u64 / 4).max(steps_max as u64);
             if last_step < recording.last_step() {
-                recording = Recording::record(schedule, steps_max, last_step);
+                recording = Recording::record(runner, steps_max, last_step);
             }
             recording.window.keep_last(steps_max);
-            let page = recording.page(schedule, violation_step.as_ref());
+            let page = recording.page(title, violation_step.as_ref());
             let html = page.render(&recording.window);
             if html.len() < limits.bytes_max || steps_max == 1 {
                 let (shown_steps, opening_step) = (recording.window.skipped_count() + 1..recording.last_step() + 1, page.opening_step);
-                return Self { html, outcome: recording.result.outcome, step_count: recording.step_count, shown_steps, opening_step };
+                return Self { html, outcome: recording.run.result.outcome, step_count: recording.step_count, shown_steps, opening_step };
             }
             let fitting_share = 0.95 * limits.bytes_max as f64 / html.len() as f64;
             steps_max = ((recording.window.events().len() as f64 * fitting_share) as usize).max(1);
@@ -71,8 +83,11 @@ impl Replay {
     }
 }
 
+/// Performs the run, and passes each observation to its argument.
+type Runner<'a> = &'a dyn Fn(&mut dyn FnMut(Observation)) -> RecordedRun;
+
 struct Recording {
-    result: RecordedOutcome,
+    run: RecordedRun,
     window: Window,
     step_count: u64,
     /// The step of each client operation's last request or reply.
@@ -86,9 +101,9 @@ struct ViolationStep {
 }
 
 impl Recording {
-    fn record(schedule: &Schedule, steps_max: usize, last_step: u64) -> Self {
+    fn record(runner: Runner<'_>, steps_max: usize, last_step: u64) -> Self {
         let (mut window, mut step_count, mut last_step_by_operation) = (Window::default(), 0, BTreeMap::new());
-        let result = concur_sim::record(schedule, |observation| {
+        let run = runner(&mut |observation| {
             step_count += 1;
             if let ObservationKind::Request { operation, .. } | ObservationKind::Reply { operation, .. } = &observation.kind {
                 last_step_by_operation.insert(operation.clone(), step_count);
@@ -98,7 +113,7 @@ impl Recording {
                 window.keep_last(steps_max);
             }
         });
-        Self { result, window, step_count, last_step_by_operation }
+        Self { run, window, step_count, last_step_by_operation }
     }
 
     fn last_step(&self) -> u64 {
@@ -106,8 +121,8 @@ impl Recording {
     }
 
     fn violation_step(&self) -> Option<ViolationStep> {
-        let Verdict::Violated(violation) = &self.result.outcome.verdict else { return None };
-        if self.result.is_interrupted {
+        let Verdict::Violated(violation) = &self.run.result.outcome.verdict else { return None };
+        if self.run.result.is_interrupted {
             return Some(ViolationStep { step: self.step_count, explanation: "The run stopped at this violation.".to_owned() });
         }
         let introduction = "A checker found this after the run, in the clients' histories.";
@@ -119,8 +134,8 @@ impl Recording {
         })
     }
 
-    fn page(&self, schedule: &Schedule, violation_step: Option<&ViolationStep>) -> Page {
-        let Outcome { verdict, events, lasted: duration, completed: completed_count, fingerprint, .. } = &self.result.outcome;
+    fn page(&self, title: &str, violation_step: Option<&ViolationStep>) -> Page {
+        let Outcome { verdict, events, lasted: duration, completed: completed_count, fingerprint, .. } = &self.run.result.outcome;
         let (events, duration, completed_count) = (format_thousands(*events), format_millis(*duration), format_thousands(*completed_count));
         let summary = format!("{completed_count} operations and {events} simulator events in {duration} of virtual time.");
         let mut header_html = match verdict {
@@ -142,16 +157,13 @@ impl Recording {
             let notice = format!("The run is too long for one page. This page has steps {first} to {last} of {total}, {position}.");
             header_html += &paragraph("notice", &notice);
         }
-        let description = escape_html(&format!("{schedule}fingerprint {fingerprint:016x}"));
-        let group_count = 1 + schedule.others.len();
-        let title = |group| if group_count == 1 { String::new() } else { format!("Group {group}") };
+        let description = escape_html(&format!("{}fingerprint {fingerprint:016x}", self.run.description));
+        let panel = |title: &String| Panel { title: title.clone(), machines: self.run.machine_count, captions: Vec::new() };
         Page {
-            title: format!("{}, seed {}", schedule.strategy.traits.title, schedule.seed),
+            title: title.to_owned(),
             header_html,
             footer_html: format!("<details><summary>Schedule</summary><pre>{description}</pre></details>"),
-            panels: (0..group_count)
-                .map(|group| Panel { title: title(group), machines: schedule.machine_count(), captions: Vec::new() })
-                .collect(),
+            panels: self.run.group_titles.iter().map(panel).collect(),
             skipped_steps: self.window.skipped_count(),
             opening_step: violation_step.map_or(self.window.skipped_count(), |violation_step| violation_step.step),
             is_violation: violation_step.is_some(),

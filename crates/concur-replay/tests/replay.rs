@@ -4,7 +4,7 @@ use bytes::Bytes;
 use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
 use concur_replay::{Lesson, Limits, Replay, course};
-use concur_sim::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
+use concur_sim::{CheckMode, Fault, ObservationKind, Operation, Options, Schedule, Verdict};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -63,8 +63,32 @@ impl AnyProtocol for StaleReads {
 }
 
 #[test]
+fn namespaces_and_trees_have_pages_of_their_unrecorded_runs() {
+    let options = Options::new(registry()[0]);
+    let runs = [
+        (CheckMode::Namespaces, concur_sim::namespaces::run(&options, 1), "default#0"),
+        (CheckMode::Tree, concur_sim::tree::run(&options, 1), ""),
+    ];
+    for (mode, unrecorded, title) in runs {
+        let replay = Replay::of_seed(mode, &options, 1);
+        assert_eq!((replay.outcome.fingerprint, replay.outcome.verdict), (unrecorded.fingerprint, Verdict::Valid));
+        assert_eq!(embedded_data(&replay.html)["settings"]["panels"][0]["title"], title);
+    }
+}
+
+#[test]
 fn recording_does_not_change_a_run() {
-    for (seed, &strategy) in (0..).zip(registry()) {
+    assert_recording_changes_nothing(&registry()[..2]);
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_recording_does_not_change_a_run() {
+    assert_recording_changes_nothing(registry());
+}
+
+fn assert_recording_changes_nothing(strategies: &[Strategy]) {
+    for (seed, &strategy) in (0..).zip(strategies) {
         let schedule = Schedule::generate(&Options { groups: 1 + seed as usize % 2, ..Options::new(strategy) }, seed);
         let mut in_flight = BTreeSet::new();
         let recorded = concur_sim::record(&schedule, |observation| match observation.kind {
@@ -123,7 +147,8 @@ fn long_run_is_cut_to_its_end_and_keeps_the_initial_state() {
 }
 
 #[test]
-fn hundred_thousand_events_fit_without_a_window() {
+#[ignore = "cargo xtask full matrix"]
+fn matrix_hundred_thousand_events_fit_without_a_window() {
     let mut schedule = Schedule::generate(&Options { replicas: Some(5), faults: Vec::new(), ..Options::new(registry()[0]) }, 1);
     // An operation causes about 30 events at five replicas.
     let repeat_count = 3_000_usize.div_ceil(schedule.operation_count());

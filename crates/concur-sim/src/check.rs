@@ -4,15 +4,75 @@
 
 use crate::fault::Fault;
 use crate::kind::{Kind, StoreKind};
+use crate::observation::{Observation, RecordedRun};
+use crate::recording::{record, record_world};
 use crate::report::Report;
-use crate::schedule::Options;
+use crate::schedule::{Options, Schedule};
 use crate::simulator::Simulator;
-use crate::sweep::{Sweep, SweepConfig};
+use crate::sweep::{Progress, Sweep, SweepConfig};
 use crate::{namespaces, overload, tree};
+use std::collections::BTreeMap;
+use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
                      [--overload | --namespaces | --tree] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
+
+const VALUE_FLAGS: [&str; 10] =
+    ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
+const SWITCHES: [&str; 4] = ["--overload", "--namespaces", "--tree", "--first-violation"];
+
+/// The kind of run that a seed stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CheckMode {
+    /// Key-value stores under every kind of fault.
+    Ordinary,
+    /// See [`overload`].
+    Overload,
+    /// See [`namespaces`].
+    Namespaces,
+    /// See [`tree`].
+    Tree,
+}
+
+impl CheckMode {
+    /// Runs a sweep and reports the result.
+    pub fn report(self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
+        match self {
+            Self::Ordinary => Report::of(config, progress),
+            Self::Overload => overload::report(config, progress),
+            Self::Namespaces => namespaces::report(config, progress),
+            Self::Tree => tree::report(config, progress),
+        }
+    }
+
+    /// Runs one seed and reports the result.
+    pub fn report_seed(self, options: &Options, seed: u64) -> Report {
+        match self {
+            Self::Ordinary => Report::of_seed(options, seed),
+            Self::Overload => overload::report_seed(options, seed),
+            Self::Namespaces => namespaces::report_seed(options, seed),
+            Self::Tree => tree::report_seed(options, seed),
+        }
+    }
+
+    /// Runs one seed, and passes every observation to `observe`, in order.
+    pub fn record(self, options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
+        match self {
+            Self::Ordinary => {
+                let schedule = Schedule::generate(options, seed);
+                RecordedRun::new(&schedule, record(&schedule, observe))
+            }
+            Self::Overload => {
+                let schedule = overload::OverloadSchedule::generate(options, seed);
+                RecordedRun::new(&schedule.base, record_world(overload::new_world(&schedule, false), observe))
+            }
+            Self::Namespaces => namespaces::SUITE.record(options, seed, observe),
+            Self::Tree => tree::SUITE.record(options, seed, observe),
+        }
+    }
+}
 
 /// Runs a sweep or replays one seed, depending on the flags, and prints the result. Returns 0 if every invariant held, 1 on a violation or
 /// insufficient coverage, 2 if a checker was inconclusive, and 64 if the flags are invalid.
@@ -37,75 +97,84 @@ impl Simulator<'_> {
 }
 
 fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) -> Result<u8, String> {
-    let text = |flag: &str| args.iter().position(|arg| arg == flag).and_then(|position| args.get(position + 1)).map(String::as_str);
-    let flag_number = |flag: &str| text(flag).map(|text| text.parse::<u64>().map_err(|_| flag.to_owned())).transpose();
-    if let Some(name) = text("--strategy") {
-        options.strategy = (options.strategies)(name).ok_or("--strategy")?;
+    let flags = parse_flags(args)?;
+    let invalid = |flag: &str| format!("`{}` is not a valid value of {flag}", flags[flag]);
+    let number = |flag: &str| flags.get(flag).map(|text| text.parse::<u64>().map_err(|_| invalid(flag))).transpose();
+    if let Some(name) = flags.get("--strategy") {
+        options.strategy = (options.strategies)(name).ok_or_else(|| invalid("--strategy"))?;
     }
-    options.replicas = flag_number("--replicas")?.map(|replicas| replicas as usize);
-    options.groups = flag_number("--groups")?.map_or(1, |groups| groups.max(1) as usize);
-    options.ordering = text("--order").map(|word| Options::parse_ordering(word).ok_or("--order")).transpose()?;
-    if let Some(list) = text("--faults") {
-        options.faults = Fault::parse(list).map_err(|_| "--faults")?;
+    options.replicas = number("--replicas")?.map(|replicas| replicas as usize);
+    options.groups = number("--groups")?.map_or(1, |groups| groups.max(1) as usize);
+    options.ordering = flags.get("--order").map(|word| Options::parse_ordering(word).ok_or_else(|| invalid("--order"))).transpose()?;
+    if let Some(list) = flags.get("--faults") {
+        options.faults = Fault::parse(list).map_err(|_| invalid("--faults"))?;
     }
-    let is_overload = args.iter().any(|arg| arg == "--overload");
-    if is_overload && (simulator.kind.name() != StoreKind.name() || options.groups > 1) {
-        return Err("--overload runs one group of the key-value store".to_owned());
-    }
-    let has_namespaces = args.iter().any(|arg| arg == "--namespaces");
-    if has_namespaces && (is_overload || simulator.kind.name() != StoreKind.name() || options.groups > 1 || options.replicas.is_some()) {
-        return Err("--namespaces chooses its own groups, replicas and state machine, and excludes --overload".to_owned());
-    }
-    let has_tree = args.iter().any(|arg| arg == "--tree");
-    let has_own_system = simulator.kind.name() != StoreKind.name() || options.groups > 1 || options.replicas.is_some();
-    if has_tree && (is_overload || has_namespaces || has_own_system || options.ordering.is_some()) {
-        return Err("--tree chooses its own replicas, order and state machine, and excludes --overload and --namespaces".to_owned());
-    }
-    if let Some(seed) = flag_number("--seed")? {
-        if let Some(seeds) = flag_number("--seeds")? {
+    let mode = select_mode(&flags, simulator, &options)?;
+    // Only ordinary runs have the simulator's own kind of state machine.
+    let is_ordinary = mode == CheckMode::Ordinary;
+    if let Some(seed) = number("--seed")? {
+        if let Some(seeds) = number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
         }
-        return Ok(print_report(&match () {
-            () if is_overload => overload::report_seed(&options, seed),
-            () if has_namespaces => namespaces::report_seed(&options, seed),
-            () if has_tree => tree::report_seed(&options, seed),
-            () => simulator.report_seed(&options, seed),
+        return Ok(print_report(&if is_ordinary { simulator.report_seed(&options, seed) } else { mode.report_seed(&options, seed) }));
+    }
+    let mut config = SweepConfig::new(options, number("--first")?.unwrap_or(0), number("--seeds")?.unwrap_or(1_000));
+    config.threads = number("--threads")?.map_or(config.threads, |threads| threads as usize);
+    if flags.contains_key("--first-violation") {
+        config.failures_max = 1;
+        return Ok(print_first_violation(&match mode {
+            CheckMode::Ordinary => simulator.sweep(&config, |_| {}),
+            CheckMode::Overload => overload::report(&config, |_| {}).sweep,
+            CheckMode::Namespaces => namespaces::SUITE.sweep(&config, |_| {}),
+            CheckMode::Tree => tree::SUITE.sweep(&config, |_| {}),
         }));
     }
-    let mut config = SweepConfig::new(options, flag_number("--first")?.unwrap_or(0), flag_number("--seeds")?.unwrap_or(1_000));
-    config.threads = flag_number("--threads")?.map_or(config.threads, |threads| threads as usize);
-    if args.iter().any(|arg| arg == "--first-violation") {
-        let config = SweepConfig { failures_max: 1, ..config };
-        return Ok(print_first_violation(&match () {
-            () if is_overload => overload::report(&config, |_| {}).sweep,
-            () if has_namespaces => namespaces::report(&config, |_| {}).sweep,
-            () if has_tree => tree::report(&config, |_| {}).sweep,
-            () => simulator.sweep(&config, |_| {}),
-        }));
+    config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
+    Ok(print_report(&if is_ordinary { simulator.report(&config, |_| {}) } else { mode.report(&config, |_| {}) }))
+}
+
+/// The value of each flag, which is empty for a switch. Of a repeated flag, the first counts.
+fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
+    let (mut flags, mut args) = (BTreeMap::new(), args.iter().map(String::as_str));
+    while let Some(arg) = args.next() {
+        let (flag, value) = match arg.split_once('=') {
+            Some((flag, value)) if VALUE_FLAGS.contains(&flag) => (flag, value),
+            None if VALUE_FLAGS.contains(&arg) => (arg, args.next().ok_or_else(|| format!("{arg} needs a value"))?),
+            None if SWITCHES.contains(&arg) => (arg, ""),
+            _ => return Err(format!("unknown argument `{arg}`")),
+        };
+        flags.entry(flag).or_insert(value);
     }
-    config.failures_max = flag_number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
-    Ok(print_report(&match () {
-        () if is_overload => overload::report(&config, |_| {}),
-        () if has_namespaces => namespaces::report(&config, |_| {}),
-        () if has_tree => tree::report(&config, |_| {}),
-        () => simulator.report(&config, |_| {}),
-    }))
+    Ok(flags)
+}
+
+fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
+    let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
+    match ["--overload", "--namespaces", "--tree"].map(|flag| flags.contains_key(flag)) {
+        [false, false, false] => Ok(CheckMode::Ordinary),
+        [true, false, false] if is_one_store => Ok(CheckMode::Overload),
+        [false, true, false] if is_one_store && options.replicas.is_none() => Ok(CheckMode::Namespaces),
+        [false, false, true] if is_one_store && options.replicas.is_none() && options.ordering.is_none() => Ok(CheckMode::Tree),
+        [_, _, true] => Err("--tree chooses its own replicas, order and state machine, and excludes --overload and --namespaces"),
+        [_, true, _] => Err("--namespaces chooses its own groups, replicas and state machine, and excludes --overload"),
+        [true, _, _] => Err("--overload runs one group of the key-value store"),
+    }
 }
 
 fn print_report(report: &Report) -> u8 {
-    print!("{}", report.text);
-    report.exit_code
+    print_result(&report.text, report.exit_code)
 }
 
-/// Prints only the first violation of a sweep.
 fn print_first_violation(sweep: &Sweep) -> u8 {
-    let Some(failure) = sweep.failures.first() else {
-        println!("valid: {} seeds", sweep.coverage.seeds);
-        return 0;
-    };
+    let Some(failure) = sweep.failures.first() else { return print_result(&format!("valid: {} seeds\n", sweep.coverage.seeds), 0) };
     match &failure.violation {
-        Some(violation) => println!("violated: {} at seed {}\n{}", violation.kind, failure.seed, violation.message),
-        None => println!("unknown: {} at seed {}", failure.message, failure.seed),
+        Some(violation) => print_result(&format!("violated: {} at seed {}\n{}\n", violation.kind, failure.seed, violation.message), 1),
+        None => print_result(&format!("unknown: {} at seed {}\n", failure.message, failure.seed), 2),
     }
-    if failure.violation.is_some() { 1 } else { 2 }
+}
+
+/// The exit code is the result even if the reader has closed its pipe.
+fn print_result(text: &str, exit_code: u8) -> u8 {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+    exit_code
 }

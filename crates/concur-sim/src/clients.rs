@@ -5,12 +5,12 @@
 //! without effect. Some clients pipeline several commands without waiting, and never retry them.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::Requester;
 use crate::kind::{HistoryEntry, OpId, ReadQuery};
 use crate::world::World;
 use crate::world::client::{InflightRequest, PendingOp};
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::Requester;
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Freshness, Frontier, GroupId, Position, ReadToken, ReplicaId, SessionId, Span};
 use concur_replica::{Refused, Reply, Request, SessionPosition};
@@ -33,7 +33,7 @@ impl World<'_> {
     pub(crate) fn advance_client(&mut self, group: usize, client_index: usize) -> Result<(), Violation> {
         self.send_pipelined(group, client_index);
         let now = self.now;
-        let Group { clients, ledger, .. } = &mut self.groups[group];
+        let Group { clients, ledger, .. } = &mut self.run.groups[group];
         let client_count = clients.len();
         let client = &mut clients[client_index];
         if client.pending_op.is_none() {
@@ -90,7 +90,7 @@ impl World<'_> {
     fn send_pipelined(&mut self, group: usize, client_index: usize) {
         let (now, timeout, delay) = (self.now, self.schedule.tuning.election * 4, self.schedule.network.client);
         for _ in 0..self.schedule.tuning.unawaited_max {
-            let Group { clients, ledger, .. } = &mut self.groups[group];
+            let Group { clients, ledger, .. } = &mut self.run.groups[group];
             let client = &mut clients[client_index];
             let is_idle = client.pending_op.is_none() && !client.switches_node && !client.wants_session;
             let Some([operation, next]) = client.operations.get(client.next_operation..client.next_operation + 2) else { return };
@@ -125,14 +125,14 @@ impl World<'_> {
     /// Moves the client to another node: usually a member, but occasionally a removed or spare machine.
     fn switch_node(&mut self, group: usize, client_index: usize) {
         let picks_any_machine = self.schedule.operated && !self.is_healed && self.rng.chance(80_000);
-        let members = self.groups[group].membership.latest().replica_ids();
+        let members = self.run.groups[group].membership.latest().replica_ids();
         let nodes: Vec<usize> = if picks_any_machine {
             (0..self.nodes.len()).collect()
         } else {
-            members.iter().filter_map(|id| self.groups[group].membership.machine_of(id)).collect()
+            members.iter().filter_map(|id| self.run.groups[group].membership.machine_of(id)).collect()
         };
         let node = ReplicaId(nodes[self.rng.below(nodes.len() as u64) as usize] as u8);
-        if let Some(pending) = &mut self.groups[group].clients[client_index].pending_op {
+        if let Some(pending) = &mut self.run.groups[group].clients[client_index].pending_op {
             pending.node = node;
         }
     }
@@ -143,7 +143,7 @@ impl World<'_> {
         let timeout = Duration::from_nanos(self.rng.between(election_ns, 4 * election_ns));
         let is_driver_query = self.rng.chance(200_000);
         let seed = self.schedule.seed;
-        let client = &mut self.groups[group].clients[client_index];
+        let client = &mut self.run.groups[group].clients[client_index];
         client.attempt_count += 1;
         let attempt = client.attempt_count;
         let pending = client.pending_op.as_mut().expect("an attempt belongs to a pending operation");
@@ -206,7 +206,7 @@ impl World<'_> {
         applied_frontier: Frontier,
     ) -> Result<(), Violation> {
         let now = self.now;
-        let client = &mut self.groups[group].clients[client_index];
+        let client = &mut self.run.groups[group].clients[client_index];
         if let Some(history_index) = client.pipelined_attempts.remove(&attempt) {
             if let Ok(reply) = result {
                 let entry = &mut client.history[history_index];
@@ -220,7 +220,7 @@ impl World<'_> {
         match result {
             Ok(_) if pending.opening_session.is_some() => {
                 let session = pending.opening_session.take();
-                let client = &mut self.groups[group].clients[client_index];
+                let client = &mut self.run.groups[group].clients[client_index];
                 (client.session, client.session_start) = (session, client.history.len() - 1);
                 self.send_attempt(group, client_index);
             }
@@ -229,7 +229,7 @@ impl World<'_> {
             Err(Refused::NoSession) => {
                 let is_in_doubt = pending.is_in_doubt;
                 self.coverage.insert("session lost");
-                self.groups[group].clients[client_index].session = None;
+                self.run.groups[group].clients[client_index].session = None;
                 if is_in_doubt { self.abandon_operation(group, client_index) } else { self.schedule_retry(group, client_index) }
             }
             Err(Refused::NeedsQuery | Refused::TooLarge) => {
@@ -246,7 +246,7 @@ impl World<'_> {
     }
 
     pub(crate) fn handle_client_timeout(&mut self, group: usize, client_index: usize, attempt: u32) -> Result<(), Violation> {
-        if self.groups[group].clients[client_index].pending_op.as_ref().is_some_and(|pending| pending.attempt == attempt) {
+        if self.run.groups[group].clients[client_index].pending_op.as_ref().is_some_and(|pending| pending.attempt == attempt) {
             self.coverage.insert("client timeout");
             self.handle_unknown_outcome(group, client_index);
         }
@@ -255,7 +255,7 @@ impl World<'_> {
 
     /// Handles an attempt that may have been applied, or may still be.
     fn handle_unknown_outcome(&mut self, group: usize, client_index: usize) {
-        let client = &mut self.groups[group].clients[client_index];
+        let client = &mut self.run.groups[group].clients[client_index];
         let pending = client.pending_op.as_mut().expect("an unknown outcome belongs to a pending operation");
         if pending.opening_session.is_some() || pending.command.is_none() {
             return self.schedule_retry(group, client_index);
@@ -272,7 +272,7 @@ impl World<'_> {
     /// Abandons the current operation, leaving its outcome unknown.
     fn abandon_operation(&mut self, group: usize, client_index: usize) {
         self.coverage.insert("outcome unknown");
-        let client = &mut self.groups[group].clients[client_index];
+        let client = &mut self.run.groups[group].clients[client_index];
         client.pending_op = None;
         // The command may still be applied in the session, so its sequence number cannot be reused.
         client.next_sequence_number += 1;
@@ -280,12 +280,12 @@ impl World<'_> {
     }
 
     fn schedule_retry(&mut self, group: usize, client_index: usize) {
-        let pending = self.groups[group].clients[client_index].pending_op.as_mut().expect("a retry belongs to a pending operation");
+        let pending = self.run.groups[group].clients[client_index].pending_op.as_mut().expect("a retry belongs to a pending operation");
         pending.failure_count += 1;
         // Ignore any late reply to this attempt.
-        self.groups[group].clients[client_index].attempt_count += 1;
-        let attempt = self.groups[group].clients[client_index].attempt_count;
-        let pending = self.groups[group].clients[client_index].pending_op.as_mut().expect("a retry belongs to a pending operation");
+        self.run.groups[group].clients[client_index].attempt_count += 1;
+        let attempt = self.run.groups[group].clients[client_index].attempt_count;
+        let pending = self.run.groups[group].clients[client_index].pending_op.as_mut().expect("a retry belongs to a pending operation");
         pending.attempt = attempt;
         let failure_count = pending.failure_count.min(5);
         self.switch_node(group, client_index);
@@ -296,7 +296,7 @@ impl World<'_> {
 
     fn complete_operation(&mut self, group: usize, client_index: usize, reply: Bytes, applied_frontier: Frontier) {
         let now = self.now;
-        let client = &mut self.groups[group].clients[client_index];
+        let client = &mut self.run.groups[group].clients[client_index];
         let pending = client.pending_op.take().expect("a reply belongs to a pending operation");
         client.workload.record_reply(&pending.operation, &reply);
         let position = Position { cluster: CLUSTER_ID, group: GroupId(group as u64), history: Epoch(0), applied: applied_frontier };
@@ -311,7 +311,7 @@ impl World<'_> {
     }
 
     fn schedule_next_operation(&mut self, group: usize, client_index: usize) {
-        let client = &self.groups[group].clients[client_index];
+        let client = &self.run.groups[group].clients[client_index];
         let Some(operation) = client.operations.get(client.next_operation) else { return };
         let speedup = if self.is_healed { 8 } else { 1 };
         self.schedule_after(operation.think / speedup, Event::AdvanceClient { group, client: client_index });

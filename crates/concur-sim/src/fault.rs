@@ -200,6 +200,13 @@ pub struct Episode {
     pub strength: u32,
 }
 
+impl Episode {
+    /// The first of the affected nodes.
+    pub(crate) fn first_node(&self) -> usize {
+        self.nodes.iter().next().map_or(0, |id| usize::from(id.0))
+    }
+}
+
 impl fmt::Display for Episode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start.as_millis(), (self.start + self.lasts).as_millis());

@@ -226,7 +226,7 @@ fn measure_schedule(schedule: &Schedule, sites: &[usize]) -> LatencyMeasurement 
     let mut world = World::new(&StoreKind, schedule, true);
     let leader = run_to_end(&mut world);
     let first_entry = |client: &Client| client.history[0].clone();
-    let history_entries: Vec<_> = world.groups[0].clients.iter().map(first_entry).collect();
+    let history_entries: Vec<_> = world.run.groups[0].clients.iter().map(first_entry).collect();
     let response_latencies =
         history_entries.iter().map(|entry| entry.returned_at.expect("every write gets a reply").since(entry.invoked_at)).collect();
     let slow_path_at = |site: usize, after: Time| {
@@ -270,11 +270,11 @@ pub fn measure_uncontended(
 
 fn measure_closed_loop_clients(schedule: &Schedule, write_count: usize) -> (Option<ReplicaId>, Vec<WriteLatencies>) {
     let mut world = World::new(&StoreKind, schedule, false);
-    world.commit_times = Some(Vec::new());
+    world.run.commit_times = Some(Vec::new());
     let leader = run_to_end(&mut world);
-    let commits = world.commit_times.take().unwrap_or_default();
+    let commits = world.run.commit_times.take().unwrap_or_default();
     let latencies = |(client, spec): (&Client, &schedule::Client)| client_latencies(&client.history[..write_count], spec.home, &commits);
-    (leader, world.groups[0].clients.iter().zip(&schedule.clients).map(latencies).collect())
+    (leader, world.run.groups[0].clients.iter().zip(&schedule.clients).map(latencies).collect())
 }
 
 /// The latencies of a replica's only client. The replica makes one batch for each of its writes, in order.
@@ -297,7 +297,7 @@ fn run_to_end(world: &mut World) -> Option<ReplicaId> {
     assert_eq!(world.run_events(), Ok(()), "a run without faults has no violation");
     world.nodes.iter().filter_map(|node| node.driver(0)).find_map(|driver| {
         let inspection = driver.replica.inspect();
-        (inspection.role == "leader").then(|| driver.replica.settings().config.me)
+        inspection.is_leader().then(|| driver.replica.settings().config.me)
     })
 }
 

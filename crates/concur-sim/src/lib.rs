@@ -29,8 +29,9 @@
 //!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
 //!
-//! Internally, `schedule` and `fault` describe a run, and `world` holds its state and event queue. `nodes` (which drives the replicas),
-//! `injection`, `operator`, `clients` and `checkers` act on that state. `run` is the event loop. `store` is the key-value store's kind.
+//! Internally, `cluster` has the machines, links, faults and event loop of all these runs. `schedule` and `fault` describe a run. `world`
+//! holds the state of an ordinary run, on which `nodes`, `injection`, `operator`, `clients` and `checkers` act. `store` is the key-value
+//! store's kind. `script` and `suite` describe, sweep and shrink the runs of namespaces and trees.
 //!
 //! A seed gives the same trace on any machine: a run never iterates a hash map, reads a real clock or shares state with another run.
 //!
@@ -42,6 +43,7 @@ mod aliases;
 mod check;
 mod checkers;
 mod clients;
+mod cluster;
 mod coverage;
 pub mod examination;
 mod fault;
@@ -64,24 +66,26 @@ mod report;
 mod run;
 pub mod scenario;
 mod schedule;
+mod script;
 mod scripted_run;
 mod shrink;
 mod simulator;
 mod store;
+mod suite;
 mod sweep;
-mod tracing;
 pub mod tree;
 mod world;
 
 pub use aliases::*;
-pub use check::check;
+pub use check::{CheckMode, check};
 pub use checkers::ledger::Violation;
+pub use cluster::trace::Trace;
 pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
-pub use observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
+pub use observation::{MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaView};
 pub use outcome::{Outcome, Verdict};
 pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};
-pub use recording::{RecordedOutcome, record};
+pub use recording::record;
 pub use report::Report;
 pub use run::{run, run_traced};
 pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
@@ -89,4 +93,3 @@ pub use scripted_run::ScriptedRun;
 pub use shrink::{ShrinkResult, shrink};
 pub use simulator::Simulator;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
-pub use world::trace::Trace;

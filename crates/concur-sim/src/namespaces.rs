@@ -11,22 +11,21 @@
 //! assert_eq!(outcome.verdict, Verdict::Valid);
 //! ```
 //!
-//! These runs have a world of their own, because an ordinary run's groups and members are known in advance. `ledger` checks safety at every
-//! step, `residency` checks where the data goes and what the audit log says about it, and `convergence` checks liveness after the faults have ended. The log is a list of records, and a namespace's state is a list of
-//! writes; ordinary runs cover the log's codec, the key-value store and reads. Of the handshake between nodes, only the region
-//! and the disk that a node declares are simulated.
+//! The machines, links and disks are those of every run, and the namespaces are real stores and trees. `ledger` checks safety at every
+//! step, `residency` checks where the data goes and what the audit log says about it, and `convergence` checks liveness after the faults
+//! have ended. Clients only write; the other modes check reads. Of the handshake between nodes, only the region and the disk that a node
+//! declares are simulated.
 
 mod agent;
 mod capacity;
 mod clients;
 mod convergence;
 mod driver;
-mod engine;
 mod faults;
+mod host;
 mod ledger;
 mod machine;
 mod network;
-mod node;
 mod operator;
 mod process;
 mod report;
@@ -35,5 +34,5 @@ mod run;
 mod world;
 
 pub use capacity::write_capacity;
-pub use report::{report, report_seed};
-pub use run::run;
+pub(crate) use report::SUITE;
+pub use report::{report, report_seed, run};

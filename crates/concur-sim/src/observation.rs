@@ -1,5 +1,7 @@
 //! Structured events of a recorded run. Replicas are named by their machine, since member ids change with configurations.
 
+use crate::outcome::Outcome;
+use crate::schedule::Schedule;
 use concur_core::{Epoch, Frontier, Instance, Run};
 use std::time::Duration;
 
@@ -145,4 +147,36 @@ pub enum MachineStatus {
     Paused,
     /// It crashed or was stopped.
     Down,
+}
+
+/// The result of [`record`](crate::record).
+#[derive(Debug, Clone)]
+pub struct RecordedOutcome {
+    /// The same outcome that [`run`](crate::run()) gives.
+    pub outcome: Outcome,
+    /// Whether a violation stopped the run at its last observation. Other violations are found afterwards, in the clients' histories.
+    pub is_interrupted: bool,
+}
+
+/// The result of [`CheckMode::record`](crate::CheckMode::record).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RecordedRun {
+    /// How the run ended.
+    pub result: RecordedOutcome,
+    /// Its machines, clients and faults, as text.
+    pub description: String,
+    /// The number of machines.
+    pub machine_count: usize,
+    /// A title for each [group](Observation::group). It is empty for the only group, and for one that was never created.
+    pub group_titles: Vec<String>,
+}
+
+impl RecordedRun {
+    /// Describes the recorded run of an ordinary schedule.
+    pub fn new(schedule: &Schedule, result: RecordedOutcome) -> Self {
+        let title = |group| if schedule.others.is_empty() { String::new() } else { format!("Group {group}") };
+        let group_titles = (0..=schedule.others.len()).map(title).collect();
+        Self { result, description: schedule.to_string(), machine_count: schedule.machine_count(), group_titles }
+    }
 }

@@ -10,10 +10,10 @@
 mod members;
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::Requester;
 use crate::plan::{ChangeKind, ChangeRecipient, PlannedChange, VOTERS_MAX};
 use crate::world::World;
 use crate::world::events::Event;
-use crate::world::local_group::Requester;
 use crate::world::membership_history::machine_name;
 use crate::world::operator::PendingChange;
 use concur_core::{ReplicaId, Wire};
@@ -29,14 +29,14 @@ const MEMBERS_MAX: usize = 9;
 impl World<'_> {
     /// Whether the operator has no request in flight.
     pub(crate) fn is_operator_idle(&self, group: usize) -> bool {
-        self.groups[group].operator.tasks.iter().all(|task_index| !task_index.is_awaiting_reply)
+        self.run.groups[group].operator.tasks.iter().all(|task_index| !task_index.is_awaiting_reply)
     }
 
     /// Whether a change with an unknown outcome may be in progress.
     pub(crate) fn has_pending_change(&self, group: usize) -> bool {
-        let latest = self.groups[group].membership.latest().epoch;
+        let latest = self.run.groups[group].membership.latest().epoch;
         let mut running = self.nodes.iter().filter_map(|node| node.driver(group));
-        self.groups[group]
+        self.run.groups[group]
             .operator
             .pending_changes
             .values()
@@ -46,20 +46,20 @@ impl World<'_> {
 
     /// Requests a planned change that is due, or postpones it.
     pub(crate) fn try_planned_change(&mut self, group: usize, task_index: usize) -> Result<(), Violation> {
-        let planned_change = self.groups[group].spec.wishes[task_index];
+        let planned_change = self.run.groups[group].spec.wishes[task_index];
         if self.is_healed
-            || self.groups[group].operator.tasks[task_index].is_awaiting_reply
-            || self.groups[group].operator.tasks[task_index].is_finished
+            || self.run.groups[group].operator.tasks[task_index].is_awaiting_reply
+            || self.run.groups[group].operator.tasks[task_index].is_finished
         {
-            self.groups[group].operator.tasks[task_index].is_finished |= self.is_healed;
+            self.run.groups[group].operator.tasks[task_index].is_finished |= self.is_healed;
             return Ok(());
         }
-        if planned_change.waits && task_index > 0 && !self.groups[group].operator.tasks[task_index - 1].is_finished {
+        if planned_change.waits && task_index > 0 && !self.run.groups[group].operator.tasks[task_index - 1].is_finished {
             self.schedule_after(self.schedule.tuning.election / 4, Event::ChangeDue { group, task: task_index });
             return Ok(());
         }
         if self.is_new_machine_a_member(group, task_index) {
-            self.groups[group].operator.tasks[task_index].is_finished = true;
+            self.run.groups[group].operator.tasks[task_index].is_finished = true;
             return Ok(());
         }
         match self.resolve_change(group, task_index, &planned_change) {
@@ -74,27 +74,27 @@ impl World<'_> {
 
     /// Whether the machine that a planned change adds is already a member.
     fn is_new_machine_a_member(&self, group: usize, task_index: usize) -> bool {
-        let newcomer = self.groups[group].operator.tasks[task_index].new_machine;
-        newcomer.is_some_and(|machine| self.groups[group].membership.latest().member_by_name(&machine_name(machine)).is_some())
+        let newcomer = self.run.groups[group].operator.tasks[task_index].new_machine;
+        newcomer.is_some_and(|machine| self.run.groups[group].membership.latest().member_by_name(&machine_name(machine)).is_some())
     }
 
     /// Whether the change would leave enough undamaged members.
     fn is_change_safe(&self, group: usize, change: &Change) -> bool {
-        let next = self.groups[group].membership.latest().next(change, |name| Some(self.groups[group].membership.strategy(name)));
+        let next = self.run.groups[group].membership.latest().next(change, |name| Some(self.run.groups[group].membership.strategy(name)));
         next.is_ok_and(|next| self.has_healthy_quorum(group, &next, |_| true))
             || !self.nodes.iter().any(|node| node.has_lost_state_in(group))
     }
 
     /// Resolves a planned change against the current configuration.
     fn resolve_change(&mut self, group: usize, task_index: usize, planned_change: &PlannedChange) -> Option<(Change, Option<ReplicaId>)> {
-        let latest = self.groups[group].membership.latest().clone();
+        let latest = self.run.groups[group].membership.latest().clone();
         let voters: Vec<ReplicaId> = latest.voters().iter().collect();
         let non_voters: Vec<ReplicaId> = latest.replica_ids().minus(latest.voters()).iter().collect();
         let choice = planned_change.pick as usize;
         let pick = |ids: &[ReplicaId]| ids.get(choice % ids.len().max(1)).copied();
         let leader = self.current_leader(group).filter(|&id| latest.voters().contains(id)).or(pick(&voters));
         let can_remove_voter = voters.len() > 2 || (voters.len() == 2 && planned_change.pick.is_multiple_of(4));
-        let has_leader = self.groups[group].membership.strategy(&latest.strategy).traits.has_leader;
+        let has_leader = self.run.groups[group].membership.strategy(&latest.strategy).traits.has_leader;
         let target_member = match planned_change.kind {
             ChangeKind::AddVoter if voters.len() + non_voters.len() >= VOTERS_MAX => return None,
             ChangeKind::AddVoter | ChangeKind::AddObserver => {
@@ -114,7 +114,7 @@ impl World<'_> {
         let change = match planned_change.kind {
             ChangeKind::Replace => Change::Replace { id: target_member, newcomer: self.pick_new_member(group, task_index)? },
             ChangeKind::Promote => {
-                let machine = self.groups[group].membership.machine_of(target_member)?;
+                let machine = self.run.groups[group].membership.machine_of(target_member)?;
                 Change::Promote { id: target_member, incarnation: self.nodes[machine].disk_boot.incarnation }
             }
             ChangeKind::Rebuild => Change::Rebuild { id: target_member },
@@ -138,7 +138,7 @@ impl World<'_> {
 
     /// A switch to another strategy. The group's initial strategy must be resolvable by name, so that the group can switch back.
     fn switch_change(&self, group: usize, latest: &Configuration, choice: usize) -> Option<Change> {
-        let initial_name = (self.schedule.strategies)(self.groups[group].spec.strategy.traits.name)?.traits.name;
+        let initial_name = (self.schedule.strategies)(self.run.groups[group].spec.strategy.traits.name)?.traits.name;
         let unregistered = concur_decision::find(initial_name).is_none().then_some(initial_name);
         let names = concur_decision::registry().iter().map(|strategy| strategy.traits.name).chain(unregistered);
         let other_names: Vec<&str> = names.filter(|name| *name != latest.strategy).collect();
@@ -149,18 +149,18 @@ impl World<'_> {
     /// Picks a spare machine that no other task has reserved, as a new member.
     fn pick_new_member(&mut self, group: usize, task_index: usize) -> Option<Newcomer> {
         let is_spare = |machine: usize| self.nodes[machine].groups[group].id.is_none();
-        let tasks = self.groups[group].operator.tasks.iter().enumerate();
+        let tasks = self.run.groups[group].operator.tasks.iter().enumerate();
         let reserved_machines: Vec<usize> = tasks
             .filter(|(other, state)| *other != task_index && (!state.is_finished || state.keeps_reservation))
             .filter_map(|(_, state)| state.new_machine)
             .collect();
-        if self.groups[group].membership.latest().members.len() >= MEMBERS_MAX {
+        if self.run.groups[group].membership.latest().members.len() >= MEMBERS_MAX {
             return None;
         }
-        let previous_machine = self.groups[group].operator.tasks[task_index].new_machine.filter(|&machine| is_spare(machine));
+        let previous_machine = self.run.groups[group].operator.tasks[task_index].new_machine.filter(|&machine| is_spare(machine));
         let free_machine = (0..self.nodes.len()).find(|machine| is_spare(*machine) && !reserved_machines.contains(machine));
         let machine = previous_machine.or(free_machine)?;
-        self.groups[group].operator.tasks[task_index].new_machine = Some(machine);
+        self.run.groups[group].operator.tasks[task_index].new_machine = Some(machine);
         let name = machine_name(machine);
         Some(Newcomer {
             peer: self.unique_address(group, task_index, &name),
@@ -172,16 +172,16 @@ impl World<'_> {
 
     /// An address that no other change introduces.
     fn unique_address(&self, group: usize, task_index: usize, name: &str) -> String {
-        format!("{name}:{task_index}.{}", self.groups[group].operator.tasks[task_index].attempt + 1)
+        format!("{name}:{task_index}.{}", self.run.groups[group].operator.tasks[task_index].attempt + 1)
     }
 
     /// The leader of the latest epoch.
     pub(crate) fn current_leader(&self, group: usize) -> Option<ReplicaId> {
         let running = self.nodes.iter().filter_map(|node| Some((node.groups[group].id?, node.driver(group)?)));
-        let latest = self.groups[group].membership.latest().epoch;
+        let latest = self.run.groups[group].membership.latest().epoch;
         let in_epoch = running.filter(|(_, running)| running.replica.settings().config.epoch == latest);
         let leader_inspections =
-            in_epoch.map(|(id, running)| (id, running.replica.inspect())).filter(|(_, inspection)| inspection.role == "leader");
+            in_epoch.map(|(id, running)| (id, running.replica.inspect())).filter(|(_, inspection)| inspection.is_leader());
         leader_inspections.max_by_key(|(_, inspection)| inspection.ballot).map(|(id, _)| id)
     }
 
@@ -193,7 +193,7 @@ impl World<'_> {
         planned_change: &PlannedChange,
         target_member: Option<ReplicaId>,
     ) -> usize {
-        let members: Vec<ReplicaId> = self.groups[group].membership.latest().replica_ids().iter().collect();
+        let members: Vec<ReplicaId> = self.run.groups[group].membership.latest().replica_ids().iter().collect();
         let member = |choice: u32| members[choice as usize % members.len()];
         let id = match planned_change.asked {
             ChangeRecipient::Anybody(choice) => return choice as usize % self.nodes.len(),
@@ -202,8 +202,8 @@ impl World<'_> {
             ChangeRecipient::Member(choice) => member(choice),
         };
         // After a few tries, the operator picks a random member.
-        let id = if self.groups[group].operator.tasks[task_index].try_count < 3 { id } else { member(self.rng.below(64) as u32) };
-        self.groups[group].membership.machine_of(id).unwrap_or(0)
+        let id = if self.run.groups[group].operator.tasks[task_index].try_count < 3 { id } else { member(self.rng.below(64) as u32) };
+        self.run.groups[group].membership.machine_of(id).unwrap_or(0)
     }
 
     fn request_change(&mut self, group: usize, task_index: usize, node: usize, change: Change) {
@@ -214,11 +214,11 @@ impl World<'_> {
             Change::Move { peer, .. } => Some(peer.clone()),
             _ => None,
         };
-        let state = &mut self.groups[group].operator.tasks[task_index];
+        let state = &mut self.run.groups[group].operator.tasks[task_index];
         state.attempt += 1;
         (state.is_awaiting_reply, state.try_count) = (true, state.try_count + 1);
         let attempt = state.attempt;
-        self.groups[group].operator.pending_changes.insert((task_index, attempt), PendingChange { address, delivery_epoch: None });
+        self.run.groups[group].operator.pending_changes.insert((task_index, attempt), PendingChange { address, delivery_epoch: None });
         self.trace_note(node, || format!("is asked to {change}"));
         let request = Request::Change { change, timeout };
         let inflight = crate::world::client::InflightRequest {
@@ -240,15 +240,15 @@ impl World<'_> {
     /// Records that a request reached no replica.
     pub(crate) fn mark_undelivered(&mut self, group: usize, requester: Requester, attempt: u32) {
         if let Requester::Operator(task_index) = requester {
-            self.groups[group].operator.pending_changes.remove(&(task_index, attempt));
+            self.run.groups[group].operator.pending_changes.remove(&(task_index, attempt));
         }
     }
 
     /// Records that a request reached a replica.
     pub(crate) fn mark_delivered(&mut self, group: usize, requester: Requester, attempt: u32) {
-        let latest = self.groups[group].membership.latest().epoch;
+        let latest = self.run.groups[group].membership.latest().epoch;
         if let Requester::Operator(task_index) = requester
-            && let Some(pending_change) = self.groups[group].operator.pending_changes.get_mut(&(task_index, attempt))
+            && let Some(pending_change) = self.run.groups[group].operator.pending_changes.get_mut(&(task_index, attempt))
         {
             pending_change.delivery_epoch = Some(latest);
         }
@@ -276,13 +276,16 @@ impl World<'_> {
                 Err(error) => return Err(Violation::new("reply", format!("r{node_index} sent an undecodable reply to a change: {error}"))),
             },
         };
-        let address =
-            self.groups[group].operator.pending_changes.remove(&(task_index, attempt)).and_then(|pending_change| pending_change.address);
+        let address = self.run.groups[group]
+            .operator
+            .pending_changes
+            .remove(&(task_index, attempt))
+            .and_then(|pending_change| pending_change.address);
         match (new_configuration, address) {
-            (None, Some(address)) => self.groups[group].membership.record_rejected(&address),
+            (None, Some(address)) => self.run.groups[group].membership.record_rejected(&address),
             (None, None) => Ok(()),
             (Some(new_configuration), address) => {
-                let known = self.groups[group]
+                let known = self.run.groups[group]
                     .membership
                     .configuration_of(new_configuration.epoch)
                     .is_some_and(|known| **known == new_configuration);
@@ -302,26 +305,26 @@ impl World<'_> {
         attempt: u32,
         result: Result<Reply, Refused>,
     ) -> Result<(), Violation> {
-        if self.groups[group].operator.tasks[task_index].attempt != attempt
-            || !self.groups[group].operator.tasks[task_index].is_awaiting_reply
+        if self.run.groups[group].operator.tasks[task_index].attempt != attempt
+            || !self.run.groups[group].operator.tasks[task_index].is_awaiting_reply
         {
             return Ok(());
         }
-        self.groups[group].operator.tasks[task_index].is_awaiting_reply = false;
+        self.run.groups[group].operator.tasks[task_index].is_awaiting_reply = false;
         if self.is_repair_task(group, task_index) {
             return Ok(());
         }
         match result.ok().and_then(|reply| Outcome::from_bytes(&reply.body).ok()) {
             Some(Outcome::Done(_)) => self.complete_change(group, task_index),
-            Some(Outcome::Refused(error)) if is_permanent(&error) => self.groups[group].operator.tasks[task_index].is_finished = true,
+            Some(Outcome::Refused(error)) if is_permanent(&error) => self.run.groups[group].operator.tasks[task_index].is_finished = true,
             _ => self.retry_change(group, task_index),
         }
         Ok(())
     }
 
     fn complete_change(&mut self, group: usize, task_index: usize) {
-        self.groups[group].operator.tasks[task_index].is_finished = true;
-        match self.groups[group].spec.wishes[task_index].kind {
+        self.run.groups[group].operator.tasks[task_index].is_finished = true;
+        match self.run.groups[group].spec.wishes[task_index].kind {
             ChangeKind::RemoveLeader => self.coverage.insert("leader removed"),
             ChangeKind::Lead => self.coverage.insert("another made to lead"),
             _ => true,
@@ -330,10 +333,10 @@ impl World<'_> {
 
     /// Handles the timeout of an operator's request.
     pub(crate) fn handle_operator_timeout(&mut self, group: usize, task_index: usize, attempt: u32) -> Result<(), Violation> {
-        if self.groups[group].operator.tasks[task_index].attempt == attempt
-            && self.groups[group].operator.tasks[task_index].is_awaiting_reply
+        if self.run.groups[group].operator.tasks[task_index].attempt == attempt
+            && self.run.groups[group].operator.tasks[task_index].is_awaiting_reply
         {
-            self.groups[group].operator.tasks[task_index].is_awaiting_reply = false;
+            self.run.groups[group].operator.tasks[task_index].is_awaiting_reply = false;
             if !self.is_repair_task(group, task_index) {
                 self.retry_change(group, task_index);
             }
@@ -343,12 +346,12 @@ impl World<'_> {
 
     /// Whether a task repairs a machine, as opposed to making a planned change.
     fn is_repair_task(&self, group: usize, task_index: usize) -> bool {
-        task_index >= self.groups[group].spec.wishes.len()
+        task_index >= self.run.groups[group].spec.wishes.len()
     }
 
     fn retry_change(&mut self, group: usize, task_index: usize) {
-        let is_in_doubt = self.groups[group].operator.pending_changes.keys().any(|&(owner, _)| owner == task_index);
-        let state = &mut self.groups[group].operator.tasks[task_index];
+        let is_in_doubt = self.run.groups[group].operator.pending_changes.keys().any(|&(owner, _)| owner == task_index);
+        let state = &mut self.run.groups[group].operator.tasks[task_index];
         state.try_count += 1;
         if state.try_count > CHANGE_TRIES_MAX {
             // The machine that the change adds may still become a member, so it stays reserved.

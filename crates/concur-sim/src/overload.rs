@@ -32,5 +32,6 @@ pub(crate) mod schedule;
 
 pub use measurements::Measurements;
 pub use report::{report, report_seed};
+pub(crate) use run::new_world;
 pub use run::run;
 pub use schedule::{ClosedLoop, Degradation, Flood, OverloadSchedule, Scope};

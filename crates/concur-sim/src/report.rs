@@ -1,6 +1,7 @@
 //! The core of `concur check`: runs a sweep or replays a seed, and reports the result as text.
 
 use crate::checkers::ledger::Violation;
+use crate::coverage::CoverageRow;
 use crate::fault::Fault;
 use crate::kind::{Kind, Ordering, StoreKind};
 use crate::outcome::Verdict;
@@ -11,7 +12,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 /// The time allowed for shrinking a failure.
-const SHRINK_BUDGET: Duration = Duration::from_secs(30);
+pub(crate) const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
 /// The most lines of a trace that are printed.
 pub(crate) const TRACE_LINES_MAX: usize = 160;
@@ -64,16 +65,17 @@ impl Simulator<'_> {
     pub fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
         let sweep = self.sweep(config, progress);
         let mut text = String::new();
-        write_summary(&mut text, config, &sweep);
         let options = &config.options;
-        let missing_coverage = sweep.coverage.missing(&options.strategy, &options.faults);
+        let rows = sweep.coverage.lines(&options.strategy, &options.faults);
+        let lacks_coverage = write_coverage(&mut text, &sweep, rows.iter().map(|row| (row.name, row.least)));
+        write_totals(&mut text, config, &sweep);
         for failure in sweep.failures.iter().skip(1) {
             let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
         }
         if let Some(failure) = sweep.failures.first() {
             write_shrunk_failure(*self, &mut text, options, failure);
         }
-        Report::conclude(sweep, !missing_coverage.is_empty(), text)
+        Report::conclude(sweep, lacks_coverage, text)
     }
 
     /// Like [`Report::of_seed`], for this simulator's kind of state machine.
@@ -106,13 +108,13 @@ impl Simulator<'_> {
     }
 }
 
-fn write_summary(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
-    let options = &config.options;
+/// Writes how many seeds covered each name. Returns whether that is fewer than required for any.
+pub(crate) fn write_coverage(text: &mut String, sweep: &Sweep, required: impl Iterator<Item = (&'static str, u64)>) -> bool {
+    let row = |(name, least)| CoverageRow { name, seeds: sweep.coverage.met.get(name).copied().unwrap_or(0), least };
+    let rows: Vec<_> = required.map(row).collect();
     let _ = writeln!(text, "coverage: in how many of {} seeds", sweep.coverage.seeds);
-    for line in sweep.coverage.lines(&options.strategy, &options.faults) {
-        let _ = writeln!(text, "{line}");
-    }
-    write_totals(text, config, sweep);
+    text.extend(rows.iter().map(|row| format!("{row}\n")));
+    rows.iter().any(|row| row.seeds < row.least)
 }
 
 /// Writes the size and the speed of a sweep.

@@ -1,11 +1,11 @@
-//! The event loop, which turns a schedule into an outcome. It always processes the earliest event of a single queue, with ties in insertion
-//! order. A run is therefore a function of its [`Schedule`] alone, which [`Outcome::fingerprint`], a hash of all events, lets tests verify.
+//! An ordinary run, which turns a [`Schedule`] into an [`Outcome`].
 //!
 //! Faults are injected for a while and then all healed. After that, every client must make progress within a bounded number of election
 //! timeouts and finish, and all replicas must converge. Any panic, such as a protocol's failed assertion, is also a violation.
 
 use crate::checkers::ledger::Violation;
-use crate::hash::{mix, mix_u64};
+use crate::cluster::local_group::Requester;
+use crate::cluster::trace::Trace;
 use crate::kind::{ClientHistory, History};
 use crate::outcome::RetentionSample;
 use crate::panic_guard::catch_panic;
@@ -15,9 +15,7 @@ use crate::world::World;
 use crate::world::client::Client;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::Requester;
 use crate::world::overload_state::OverloadState;
-use crate::world::trace::Trace;
 use crate::{Outcome, Verdict};
 use concur_core::Freshness;
 
@@ -50,9 +48,9 @@ const EVENTS_MAX: u64 = 3_000_000;
 impl World<'_> {
     /// Runs to the end, and returns samples of the protocols' retention.
     pub(crate) fn run_sampled(mut self) -> (Outcome, Vec<RetentionSample>) {
-        self.retention_samples = Some(Vec::new());
+        self.run.retention_samples = Some(Vec::new());
         let outcome = self.finish();
-        (outcome, self.retention_samples.unwrap_or_default())
+        (outcome, self.run.retention_samples.unwrap_or_default())
     }
 
     /// Runs to the end.
@@ -66,25 +64,23 @@ impl World<'_> {
 
     /// Lets `drive` run the world, then checks the clients' histories.
     pub(crate) fn finish_with(&mut self, drive: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Outcome {
-        let started_at = self.now;
-        let verdict = match crate::run::catch_panic(|| drive(self)) {
+        let verdict = match catch_panic(|| drive(self)) {
             Ok(Ok(())) => {
                 let world = &*self;
-                crate::run::catch_panic(|| world.check_histories())
+                catch_panic(|| world.check_histories())
             }
             Ok(Err(violation)) => Ok(Verdict::Violated(violation)),
             Err(panic) => Err(panic),
         };
         let verdict = verdict.unwrap_or_else(Verdict::Violated);
-        let completed_count = self.groups.iter().flat_map(|group| &group.clients).map(Client::completed_count).sum();
-        let (fingerprint, events, duration) = (self.fingerprint, self.event_count, self.now.since(started_at));
-        Outcome { verdict, fingerprint, met: std::mem::take(&mut self.coverage), completed: completed_count, events, lasted: duration }
+        let completed_count = self.run.groups.iter().flat_map(|group| &group.clients).map(Client::completed_count).sum();
+        self.take_outcome(verdict, completed_count)
     }
 
     /// Checks the clients' complete histories, group by group.
     fn check_histories(&self) -> Verdict {
         let mut verdict = Verdict::Valid;
-        for group in 0..self.groups.len() {
+        for group in 0..self.run.groups.len() {
             match self.check_history(group) {
                 Verdict::Valid => {}
                 Verdict::Violated(violation) => return Verdict::Violated(self.add_group_prefix(group, violation)),
@@ -96,11 +92,11 @@ impl World<'_> {
 
     /// Checks the apply order itself, then passes the history to the kind's checker.
     fn check_history(&self, group: usize) -> Verdict {
-        let Group { ledger, clients, checker, .. } = &self.groups[group];
+        let Group { ledger, clients, checker, .. } = &self.run.groups[group];
         if let Err(violation) = ledger.decisions.check_conflicts_ordered().and_then(|()| ledger.check_arrival_order()) {
             return Verdict::Violated(violation);
         }
-        let open_loop_entries = self.overload.as_ref().map(OverloadState::history);
+        let open_loop_entries = self.run.overload.as_ref().map(OverloadState::history);
         let open_loop_client = open_loop_entries.iter().map(|entries| ClientHistory { weak_read_level: Freshness::Eventual, entries });
         let clients = clients.iter().map(|client| ClientHistory { weak_read_level: client.weak_read_level, entries: &client.history });
         let (clients, is_searchable) = (clients.chain(open_loop_client).collect(), open_loop_entries.is_none());
@@ -115,34 +111,26 @@ impl World<'_> {
 
     /// Processes the next event. Returns whether the run continues.
     pub(crate) fn process_next_event(&mut self) -> Result<bool, Violation> {
-        let Some((at, event)) = self.queue.pop() else { return Ok(false) };
-        self.now = at;
-        self.event_count += 1;
-        if self.event_count > EVENTS_MAX {
+        if self.event_count >= EVENTS_MAX {
             return Err(Violation::new("liveness", format!("the run did not end within {EVENTS_MAX} events")));
         }
-        self.update_fingerprint(&event);
-        self.handle_event(event)?;
-        Ok(!self.is_done)
+        Ok(self.handle_next_event()? && !self.run.is_done)
     }
 
     pub(crate) fn start_run(&mut self) -> Result<(), Violation> {
         for node in 0..self.schedule.replicas {
             self.start_process(node)?;
         }
-        for group in 0..self.groups.len() {
-            for client in 0..self.groups[group].clients.len() {
-                let think_time = self.groups[group].clients[client].first_think_time();
+        for group in 0..self.run.groups.len() {
+            for client in 0..self.run.groups[group].clients.len() {
+                let think_time = self.run.groups[group].clients[client].first_think_time();
                 self.schedule_after(think_time, Event::AdvanceClient { group, client });
             }
         }
-        for (index, episode) in self.schedule.episodes.iter().enumerate() {
-            self.schedule_after(episode.start, Event::BeginEpisode(index));
-            self.schedule_after(episode.start + episode.lasts, Event::EndEpisode(index));
-        }
-        for group in 0..self.groups.len() {
-            for task in 0..self.groups[group].spec.wishes.len() {
-                let at = self.groups[group].spec.wishes[task].at;
+        self.schedule_episodes();
+        for group in 0..self.run.groups.len() {
+            for task in 0..self.run.groups[group].spec.wishes.len() {
+                let at = self.run.groups[group].spec.wishes[task].at;
                 self.schedule_after(at, Event::ChangeDue { group, task });
             }
             if self.schedule.operated {
@@ -154,21 +142,8 @@ impl World<'_> {
         Ok(())
     }
 
-    fn handle_event(&mut self, event: Event) -> Result<(), Violation> {
-        if let Some(node) = event.node()
-            && self.nodes[node].is_paused
-        {
-            self.held_events.push((node, event));
-            return Ok(());
-        }
+    pub(crate) fn handle_event(&mut self, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Message { node, message } => self.handle_message(node, message),
-            Event::Step { node, boot } => self.handle_step(node, boot),
-            Event::Wake { node, boot } => self.handle_wake(node, boot),
-            Event::Synced { node, boot } => self.handle_synced(node, boot),
-            Event::RetryWrite { node, boot } => self.retry_write(node, boot),
-            Event::Stored { node, boot } => self.handle_stored(node, boot),
-            Event::ViewRead { group, node, boot, view } => self.handle_view_read(group, node, boot, view),
             Event::Request { node, inflight } => self.handle_request(node, *inflight),
             Event::Reply { group, to: Requester::Client(client), attempt, result, applied_frontier } => {
                 self.handle_client_reply(group, client, attempt, result, applied_frontier)
@@ -186,47 +161,17 @@ impl World<'_> {
             Event::ReplaceDisk { node } => self.replace_disk(node),
             Event::ReconfigCrash { node, boot } => self.crash_during_reconfig(node, boot),
             Event::AdvanceClient { group, client } => self.advance_client(group, client),
-            Event::BeginEpisode(index) => self.begin_episode(index),
             Event::Strike { node, strike } => self.perform_strike(node, strike),
             Event::EndStrike { strike_number } => {
                 self.end_strike(strike_number);
                 Ok(())
             }
             Event::RepeatEpisode(index) => self.repeat_episode(index),
-            Event::EndEpisode(index) => self.end_episode(index),
-            Event::Restart { node } => self.restart_node(node),
-            Event::Exit { node, boot } => self.finish_shutdown(node, boot),
-            Event::PeerHint { node, peer, health } => self.handle_peer_hint(node, peer, health),
             Event::Heal => self.heal_all_faults(),
             Event::PeriodicCheck => self.run_periodic_checks(),
             Event::PacketSent { node, boot } => self.handle_packet_sent(node, boot),
             Event::QuotaRefilled { node, boot } => self.handle_quota_refilled(node, boot),
             Event::Overload(event) => self.handle_overload_event(event),
         }
-    }
-
-    fn update_fingerprint(&mut self, event: &Event) {
-        let mut hash = mix_u64(self.fingerprint, self.now.0);
-        hash = match event {
-            Event::Message { node, message } => mix(hash, &message.bytes) ^ ((*node as u64) << 8 | message.sender as u64),
-            Event::Reply { group, to, attempt, result, .. } => {
-                let body = result.as_ref().map_or(&[][..], |reply| &reply.body[..]);
-                let to = match to {
-                    Requester::Client(client) => *client as u64,
-                    Requester::Operator(task) => 1 << 16 | *task as u64,
-                    Requester::OpenLoop(index) => 1 << 17 | *index as u64,
-                } | (*group as u64) << 20;
-                mix(mix_u64(hash, to << 32 | u64::from(*attempt)), body)
-            }
-            other => mix_u64(hash, other.node().map_or(99, |node| node as u64)),
-        };
-        self.fingerprint = hash;
-    }
-
-    /// Marks all faults as healed. From now on the liveness bounds apply to the clients' remaining operations.
-    pub(crate) fn start_liveness_checks(&mut self) {
-        self.is_healed = true;
-        let now = self.now;
-        self.groups.iter_mut().flat_map(|group| &mut group.clients).for_each(|client| client.reset_progress_timer(now));
     }
 }

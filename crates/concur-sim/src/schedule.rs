@@ -247,6 +247,12 @@ impl Schedule {
         if has_upgrade { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
     }
 
+    /// The protocol of that name. The schedule's own need not be registered.
+    pub(crate) fn strategy_named(&self, name: &str) -> Strategy {
+        let other = (self.strategies)(name).or_else(|| concur_decision::find(name));
+        other.filter(|_| name != self.strategy.traits.name).unwrap_or(self.strategy)
+    }
+
     /// The number of machines, including spares.
     pub fn machine_count(&self) -> usize {
         self.replicas + self.spares

@@ -3,12 +3,12 @@
 //! It always runs the key-value store.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::START_TIME;
 use crate::fault::split_episode;
 use crate::kind::OpId;
 use crate::observation::Observation;
 use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
-use crate::recording::START_TIME;
 use crate::schedule::{self, Operation, OperationKind, Options, Schedule};
 use crate::store::{Ordering, StoreKind};
 use crate::world::World;
@@ -108,12 +108,12 @@ impl<'a> ScriptedRun<'a> {
 
     /// Adds a client without a session, and returns its number.
     pub fn add_client(&mut self) -> usize {
-        let (election_timeout, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
+        let (election_timeout, group) = (self.world.schedule.tuning.election, &mut self.world.run.groups[0]);
         let idle_client = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
         let mut client = Client::new(
             group.clients.len(),
             &idle_client,
-            self.world.kind.workload(&group.spec),
+            self.world.run.kind.workload(&group.spec),
             group.spec.keys,
             election_timeout,
             Freshness::Eventual,
@@ -192,7 +192,7 @@ impl<'a> ScriptedRun<'a> {
     fn request(&mut self, client_index: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<String, Violation> {
         // A reply that a replica has just sent may still be in the queue.
         self.run_for(self.world.schedule.network.client)?;
-        let client = &mut self.world.groups[0].clients[client_index];
+        let client = &mut self.world.run.groups[0].clients[client_index];
         if !client.is_done() {
             return Err(Violation::new("script", format!("client c{client_index} still waits for its previous operation")));
         }

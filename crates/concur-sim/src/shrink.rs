@@ -1,9 +1,10 @@
-//! Shrinks a failing run: removes episodes, groups, planned changes, clients and operations as long as the same violation occurs.
+//! Shrinks a failing run: removes episodes, groups, planned changes, clients, operations and turns as long as the same violation occurs.
 
+use crate::cluster::trace::Trace;
 use crate::outcome::{Outcome, Verdict};
 use crate::schedule::Schedule;
+use crate::script::Script;
 use crate::simulator::Simulator;
-use crate::world::trace::Trace;
 use std::time::{Duration, Instant};
 
 /// A reduced run that fails in the same way as the original.
@@ -27,31 +28,40 @@ pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
 impl Simulator<'_> {
     /// Like [`shrink`], for this simulator's kind of state machine.
     pub fn shrink(&self, schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
-        let kind = failure_kind(&self.run(schedule))?;
-        let mut shrinker = Shrinker {
-            simulator: *self,
-            smallest_schedule: schedule.clone(),
-            failure_kind: kind,
-            deadline: Instant::now() + budget,
-            run_count: 1,
-        };
+        let run = |schedule: &Schedule| self.run(schedule);
+        let mut shrinker = Shrinker::new(schedule.clone(), &run, budget)?;
         shrinker.truncate_clients();
         loop {
-            let size_before = schedule_size(&shrinker.smallest_schedule);
-            shrinker.remove_episodes();
-            shrinker.remove_groups();
-            for group in 0..=shrinker.smallest_schedule.others.len() {
-                shrinker.remove_changes(group);
-                shrinker.remove_clients(group);
-                shrinker.remove_operations(group);
+            let size_before = schedule_size(&shrinker.smallest);
+            shrinker.remove_ranges(1, 0, |schedule| &mut schedule.episodes);
+            shrinker.remove_ranges(1, 0, |schedule| &mut schedule.others);
+            for group in 0..=shrinker.smallest.others.len() {
+                shrinker.remove_ranges(1, 0, |schedule| schedule.planned_changes_mut(group));
+                shrinker.remove_ranges(1, 1, |schedule| schedule.clients_mut(group));
+                for client in 0..shrinker.smallest.clients_mut(group).len() {
+                    shrinker.remove_ranges(usize::MAX, 0, |schedule| &mut schedule.clients_mut(group)[client].operations);
+                }
             }
             shrinker.simplify_environment();
-            if schedule_size(&shrinker.smallest_schedule) == size_before || shrinker.is_out_of_time() {
+            if schedule_size(&shrinker.smallest) == size_before || shrinker.is_out_of_time() {
                 break;
             }
         }
-        let (outcome, trace) = self.run_traced(&shrinker.smallest_schedule);
-        Some(ShrinkResult { schedule: shrinker.smallest_schedule, outcome, trace, runs: shrinker.run_count })
+        let (outcome, trace) = self.run_traced(&shrinker.smallest);
+        Some(ShrinkResult { schedule: shrinker.smallest, outcome, trace, runs: shrinker.run_count })
+    }
+}
+
+/// Like [`shrink`], for a script. Also returns the number of runs.
+pub(crate) fn shrink_script(script: Script, run: &dyn Fn(&Script) -> Outcome, budget: Duration) -> Option<(Script, u64)> {
+    let (mut shrinker, size) = (Shrinker::new(script, run, budget)?, |script: &Script| script.schedule.episodes.len() + script.turns.len());
+    loop {
+        let size_before = size(&shrinker.smallest);
+        shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.schedule.episodes);
+        shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.turns);
+        if size(&shrinker.smallest) == size_before {
+            return Some((shrinker.smallest, shrinker.run_count));
+        }
     }
 }
 
@@ -70,107 +80,66 @@ fn schedule_size(schedule: &Schedule) -> (usize, usize, usize, usize) {
     (schedule.episodes.len(), groups.len() + changes, clients, schedule.operation_count())
 }
 
-struct Shrinker<'a> {
-    simulator: Simulator<'a>,
-    smallest_schedule: Schedule,
+struct Shrinker<'a, T> {
+    run: &'a dyn Fn(&T) -> Outcome,
+    smallest: T,
     failure_kind: &'static str,
     deadline: Instant,
     run_count: u64,
 }
 
-impl Shrinker<'_> {
+impl<'a, T: Clone> Shrinker<'a, T> {
+    /// `None` if the run does not fail.
+    fn new(failing: T, run: &'a dyn Fn(&T) -> Outcome, budget: Duration) -> Option<Self> {
+        Some(Self { failure_kind: failure_kind(&run(&failing))?, run, smallest: failing, deadline: Instant::now() + budget, run_count: 1 })
+    }
+
     fn is_out_of_time(&self) -> bool {
         Instant::now() >= self.deadline
     }
 
     /// Keeps a smaller schedule if it fails in the same way.
-    fn try_candidate(&mut self, candidate: Schedule) -> bool {
+    fn try_candidate(&mut self, candidate: T) -> bool {
         if self.is_out_of_time() {
             return false;
         }
         self.run_count += 1;
-        let fails_alike = failure_kind(&self.simulator.run(&candidate)) == Some(self.failure_kind);
+        let fails_alike = failure_kind(&(self.run)(&candidate)) == Some(self.failure_kind);
         if fails_alike {
-            self.smallest_schedule = candidate;
+            self.smallest = candidate;
         }
         fails_alike
     }
 
+    /// Removes ranges of a list, halving their length each time, while it has more than `kept_min` items.
+    fn remove_ranges<Item>(&mut self, length_max: usize, kept_min: usize, list: impl Fn(&mut T) -> &mut Vec<Item>) {
+        let mut length = list(&mut self.smallest).len().min(length_max);
+        while length > 0 && !self.is_out_of_time() {
+            let mut start = 0;
+            while start.max(kept_min) < list(&mut self.smallest).len() {
+                let mut candidate = self.smallest.clone();
+                let items = list(&mut candidate);
+                items.drain(start..(start + length).min(items.len()));
+                if !self.try_candidate(candidate) {
+                    start += length;
+                }
+            }
+            length /= 2;
+        }
+    }
+}
+
+impl Shrinker<'_, Schedule> {
     /// Keeps only the first operations of every client. Without this, the other passes may trade an early failure for a late one that
     /// depends on the timing of all operations before it.
     fn truncate_clients(&mut self) {
         for kept_count in (0..).map(|exponent| 1 << exponent) {
-            let mut candidate = self.smallest_schedule.clone();
+            let mut candidate = self.smallest.clone();
             for group in 0..=candidate.others.len() {
                 candidate.clients_mut(group).iter_mut().for_each(|client| client.operations.truncate(kept_count));
             }
-            if schedule_size(&candidate) == schedule_size(&self.smallest_schedule) || self.try_candidate(candidate) {
+            if schedule_size(&candidate) == schedule_size(&self.smallest) || self.try_candidate(candidate) {
                 return;
-            }
-        }
-    }
-
-    fn remove_episodes(&mut self) {
-        let mut index = 0;
-        while index < self.smallest_schedule.episodes.len() {
-            let mut candidate = self.smallest_schedule.clone();
-            candidate.episodes.remove(index);
-            if !self.try_candidate(candidate) {
-                index += 1;
-            }
-        }
-    }
-
-    /// Removes groups other than the first.
-    fn remove_groups(&mut self) {
-        let mut index = 0;
-        while index < self.smallest_schedule.others.len() {
-            let mut candidate = self.smallest_schedule.clone();
-            candidate.others.remove(index);
-            if !self.try_candidate(candidate) {
-                index += 1;
-            }
-        }
-    }
-
-    fn remove_changes(&mut self, group: usize) {
-        let mut index = 0;
-        while index < self.smallest_schedule.planned_changes_mut(group).len() {
-            let mut candidate = self.smallest_schedule.clone();
-            candidate.planned_changes_mut(group).remove(index);
-            if !self.try_candidate(candidate) {
-                index += 1;
-            }
-        }
-    }
-
-    fn remove_clients(&mut self, group: usize) {
-        let mut index = 0;
-        while index < self.smallest_schedule.clients_mut(group).len() && self.smallest_schedule.clients_mut(group).len() > 1 {
-            let mut candidate = self.smallest_schedule.clone();
-            candidate.clients_mut(group).remove(index);
-            if !self.try_candidate(candidate) {
-                index += 1;
-            }
-        }
-    }
-
-    /// Removes ranges of operations, halving their length each time.
-    fn remove_operations(&mut self, group: usize) {
-        for client in 0..self.smallest_schedule.clients_mut(group).len() {
-            let mut length = self.smallest_schedule.clients_mut(group)[client].operations.len();
-            while length > 0 && !self.is_out_of_time() {
-                let mut start = 0;
-                while start < self.smallest_schedule.clients_mut(group)[client].operations.len() {
-                    let mut candidate = self.smallest_schedule.clone();
-                    let operations = &mut candidate.clients_mut(group)[client].operations;
-                    let end = (start + length).min(operations.len());
-                    operations.drain(start..end);
-                    if !self.try_candidate(candidate) {
-                        start += length;
-                    }
-                }
-                length /= 2;
             }
         }
     }
@@ -188,7 +157,7 @@ impl Shrinker<'_> {
             |schedule| schedule.tuning.absence_max = None,
         ];
         for simplify in simplifications {
-            let mut candidate = self.smallest_schedule.clone();
+            let mut candidate = self.smallest.clone();
             simplify(&mut candidate);
             self.try_candidate(candidate);
         }

@@ -9,23 +9,20 @@
 //! assert_eq!(outcome.verdict, Verdict::Valid);
 //! ```
 //!
-//! These runs have a world of their own, because their clients have connections and their group can be restored. The checker takes only
-//! the order of transactions from the replicas (`ledger`). `model` computes the state after each transaction, and `ordering` and `watches`
-//! compare every response and event with it. Those modules use the tree's plain data types, and none of its logic. The log is a list of
-//! records; ordinary runs cover its codec and the faults of disks.
+//! The machines, links and disks are those of every run. The checker takes only the order of transactions from the replicas (`ledger`).
+//! `model` computes the state after each transaction, and `ordering` and `watches` compare every response and event with it. Those modules
+//! use the tree's plain data types, and none of its logic.
 
 mod client;
 mod client_state;
 mod connection;
 mod driver;
-mod engine;
 mod faults;
 mod frontend;
 mod ledger;
 mod machine;
 mod model;
 mod network;
-mod node;
 mod ordering;
 mod report;
 mod request;
@@ -35,5 +32,5 @@ mod wire;
 mod workload;
 mod world;
 
-pub use report::{report, report_seed};
-pub use run::run;
+pub(crate) use report::SUITE;
+pub use report::{report, report_seed, run};

@@ -3,8 +3,8 @@
 
 use crate::checkers::chains::ChainId;
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::Requester;
 use crate::world::World;
-use crate::world::local_group::Requester;
 use concur_core::{ReplicaId, ReplicaSet};
 use concur_replica::RequestId;
 
@@ -20,7 +20,7 @@ impl World<'_> {
         let driver = self.nodes[node_index].driver(group).expect("only a running replica replies");
         let Some(request) = driver.pending_requests.get(&token.0) else { return Ok(()) };
         let Requester::Client(client) = request.requester else { return Ok(()) };
-        let state = &self.groups[group];
+        let state = &self.run.groups[group];
         let Some(command) = state.clients[client].command_of(request.attempt).and_then(|op| state.ledger.applied_command(op)).cloned()
         else {
             return Ok(());
@@ -28,7 +28,7 @@ impl World<'_> {
         let confirmed_members = driver.replica.settings().configuration.replica_ids().minus(unconfirmed);
         let machines: Vec<usize> = confirmed_members.iter().filter_map(|id| state.membership.machine_of(id)).collect();
         for machine in machines {
-            let ledger = &mut self.groups[group].ledger;
+            let ledger = &mut self.run.groups[group].ledger;
             // A machine that has restarted since may have lost the command, and must recover it before it serves a read.
             let has_restarted = ledger.start_time(ReplicaId(machine as u8)) >= command.at;
             let confirmed_chains = ledger.confirmed_chains.entry(machine).or_default();
@@ -46,7 +46,7 @@ impl World<'_> {
 
     /// Checks that a machine that serves a local read has applied every command that it was reported to have.
     pub(crate) fn check_local_read(&self, group: usize, machine: usize) -> Result<(), Violation> {
-        let ledger = &self.groups[group].ledger;
+        let ledger = &self.run.groups[group].ledger;
         let Some(confirmed_chains) = ledger.confirmed_chains.get(&machine).filter(|_| !ledger.is_quorumless_step()) else { return Ok(()) };
         match self.first_missing_chain(group, machine, confirmed_chains.iter().map(|(&chain, &length)| (chain, length))) {
             Some((chain, length)) => {

@@ -29,14 +29,13 @@ pub(crate) struct InstrumentedMachine {
 impl InstrumentedMachine {
     pub(crate) fn new(kind: &dyn Kind, spec: &Group, reports_full_state: bool) -> Self {
         let chain_keys = (spec.ordering == Ordering::PerKey).then(|| (0..=spec.keys).map(|number| kind.key(number)).collect());
-        let inner = kind.machine(spec);
-        Self { inner, chain_keys, chains: BTreeMap::new(), dirty_chains: Vec::new(), reports_full_state, records: RefCell::default() }
+        Self { reports_full_state, ..Self::wrap(kind.machine(spec), chain_keys) }
     }
 
-    /// Wraps a machine that has no [`Kind`], under a total order.
-    pub(crate) fn totally_ordered(inner: Box<dyn Machine>) -> Self {
+    /// Wraps a machine that has no [`Kind`]. Without `chain_keys` it has a total order.
+    pub(crate) fn wrap(inner: Box<dyn Machine>, chain_keys: Option<Vec<Bytes>>) -> Self {
         let (chains, dirty_chains, records) = Default::default();
-        Self { inner, chain_keys: None, chains, dirty_chains, reports_full_state: false, records }
+        Self { inner, chain_keys, chains, dirty_chains, reports_full_state: false, records }
     }
 
     /// Moves the records since the last call to `destination`.

@@ -6,11 +6,11 @@
 //! have seen a higher ballot when that period began. From then on the majority rejects every candidate, because it hears from its leader.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::links::Links;
+use crate::cluster::node::Node;
 use crate::fault::{Episode, Fault};
-use crate::world::World;
-use crate::world::links::Links;
-use crate::world::node::Node;
 use crate::world::stable_leader::StableLeader;
+use crate::world::{OrdinaryRun, World};
 use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Time};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(10);
 impl World<'_> {
     /// Updates the nodes that each stable leader reaches, after links may have been cut.
     pub(crate) fn update_leader_reachability(&mut self) {
-        let Self { groups, links, .. } = self;
+        let Self { run: OrdinaryRun { groups, .. }, links, .. } = self;
         for stable_leader in groups.iter_mut().filter_map(|group| group.stable_leader.as_mut()) {
             let leader = stable_leader.leader;
             stable_leader.connected_nodes =
@@ -33,26 +33,26 @@ impl World<'_> {
 
     /// Checks that a stable leader still leads.
     pub(crate) fn check_leader_stability(&mut self, group: usize) -> Result<(), Violation> {
-        let latest_epoch = self.groups[group].membership.latest().epoch;
-        if !self.groups[group].membership.strategy_of(latest_epoch).traits.has_leader || !self.has_only_partitions(group) {
-            self.groups[group].stable_leader = None;
+        let latest_epoch = self.run.groups[group].membership.latest().epoch;
+        if !self.run.groups[group].membership.strategy_of(latest_epoch).traits.has_leader || !self.has_only_partitions(group) {
+            self.run.groups[group].stable_leader = None;
             return Ok(());
         }
         let boot_counts: Vec<u64> = self.nodes.iter().map(|node| node.boot_count).collect();
-        let previous = std::mem::take(&mut self.groups[group].stable_leader);
+        let previous = std::mem::take(&mut self.run.groups[group].stable_leader);
         let Some(mut stable_leader) =
             previous.filter(|stable_leader| self.is_still_stable(group, stable_leader, latest_epoch, &boot_counts))
         else {
-            self.groups[group].stable_leader = self.find_stable_leader(group, boot_counts);
+            self.run.groups[group].stable_leader = self.find_stable_leader(group, boot_counts);
             return Ok(());
         };
         stable_leader.check_count += 1;
         // A disk fault may have stopped the leader, and it may not have restarted yet.
         let Some(driver) = self.nodes[usize::from(stable_leader.leader.0)].driver(group) else { return Ok(()) };
         let inspection = driver.replica.inspect();
-        if inspection.role == "leader" && inspection.ballot == stable_leader.ballot {
+        if inspection.is_leader() && inspection.ballot == stable_leader.ballot {
             self.coverage.extend((stable_leader.check_count >= CHECKS_MIN).then_some("a leader with a quorum kept on"));
-            self.groups[group].stable_leader = Some(stable_leader);
+            self.run.groups[group].stable_leader = Some(stable_leader);
             return Ok(());
         }
         if stable_leader.check_count < CHECKS_MIN {
@@ -71,9 +71,9 @@ impl World<'_> {
     }
 
     fn is_majority(&self, group: usize, machines: ReplicaSet) -> bool {
-        let latest = self.groups[group].membership.latest();
+        let latest = self.run.groups[group].membership.latest();
         let ids: ReplicaSet = machines.iter().filter_map(|machine| self.nodes[usize::from(machine.0)].groups[group].id).collect();
-        latest.quorums(&self.groups[group].membership.strategy(&latest.strategy)).is_quorum(Phase::Accept, ids)
+        latest.quorums(&self.run.groups[group].membership.strategy(&latest.strategy)).is_quorum(Phase::Accept, ids)
     }
 
     /// Whether partitions are the only active faults, and no earlier fault has left messages in flight.
@@ -86,7 +86,7 @@ impl World<'_> {
         };
         // The effects of a late message outlast its arrival.
         let grace_period = self.schedule.tuning.election * 2;
-        let has_no_late_messages = self.last_delayed_arrival == Time(0) || self.now > self.last_delayed_arrival + grace_period;
+        let has_no_late_messages = self.run.last_delayed_arrival == Time(0) || self.now > self.run.last_delayed_arrival + grace_period;
         has_no_late_messages
             && (self.is_healed || self.schedule.network.loss_per_million == 0)
             && self.schedule.episodes.iter().all(is_harmless)
@@ -94,19 +94,19 @@ impl World<'_> {
     }
 
     fn voting_machines(&self, group: usize) -> impl Iterator<Item = &Node> {
-        let membership = &self.groups[group].membership;
+        let membership = &self.run.groups[group].membership;
         membership.latest().voters().iter().filter_map(|id| membership.machine_of(id)).map(|machine| &self.nodes[machine])
     }
 
     /// A leader that a majority follows, provided that no replica has seen a higher ballot.
     fn find_stable_leader(&self, group: usize, boot_counts: Vec<u64>) -> Option<StableLeader> {
-        let epoch = self.groups[group].membership.latest().epoch;
+        let epoch = self.run.groups[group].membership.latest().epoch;
         let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((ReplicaId(index as u8), node.driver(group)?)));
         let in_epoch = running.filter(|(_, running)| running.replica.settings().config.epoch == epoch);
         let inspections: Vec<_> = in_epoch.map(|(machine, running)| (machine, running.replica.inspect())).collect();
         let (leader, ballot) = inspections
             .iter()
-            .filter(|(_, inspection)| inspection.role == "leader")
+            .filter(|(_, inspection)| inspection.is_leader())
             .map(|&(machine, ref inspection)| (machine, inspection.ballot))
             .max_by_key(|inspection| inspection.1)?;
         if inspections.iter().any(|(_, inspection)| inspection.ballot > ballot) {

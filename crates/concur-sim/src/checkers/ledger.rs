@@ -4,7 +4,7 @@
 //! These checks run during the simulation, so a violation is reported where it happens. The kind's [`Checker`](crate::kind::Checker) checks
 //! the complete client histories.
 
-use crate::checkers::chains::{ApplyRecord, Chain, ChainId, QueryRecord};
+use crate::checkers::chains::{ApplyRecord, Chain, ChainHistory, ChainId, QueryRecord};
 use crate::checkers::decisions::Decisions;
 use crate::kind::workload::OpId;
 use bytes::Bytes;
@@ -27,6 +27,11 @@ impl Violation {
     /// Creates a violation of the invariant named `kind`.
     pub fn new(kind: &'static str, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
+    }
+
+    /// A replica's chain differs from the history at this position.
+    pub(crate) fn divergence((id, count): (ChainId, u64)) -> Self {
+        Self::new("agreement", format!("command {count} of chain {id}, or its reply, differs from that of another replica"))
     }
 
     /// Prefixes the message with the group's number.
@@ -68,7 +73,7 @@ type ProcessId = (ReplicaId, u64);
 /// The record that all replicas must match.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    chains: BTreeMap<ChainId, Vec<u64>>,
+    chains: ChainHistory,
     /// The commands in the order of their first application.
     pub(crate) applied_commands: Vec<AppliedCommand>,
     op_by_command: BTreeMap<Bytes, OpId>,
@@ -168,32 +173,13 @@ impl Ledger {
 
     /// Records that a replica applied a command, and checks its chains against the other replicas'.
     pub(crate) fn record_applied_command(&mut self, (replica, at): (ReplicaId, Time), record: ApplyRecord) -> Result<(), Violation> {
-        let mut extended_count = 0;
-        for &(id, Chain { count, hash }) in &record.chains {
-            let known_hashes = self.chains.entry(id).or_default();
-            match known_hashes.get(count as usize - 1) {
-                Some(&first) if first == hash => {}
-                Some(_) => {
-                    let first = self.applied_commands.iter().find(|command| command.positions.contains(&(id, count)));
-                    let first = first.map_or("?".to_owned(), |command| command.op.to_string());
-                    let local_op = self.op_by_command.get(&record.body).map_or("?".to_owned(), OpId::to_string);
-                    let message = format!("command {count} of chain {id} differs: it is {first} elsewhere and {local_op} at {replica}");
-                    return Err(Violation::new("order", message));
-                }
-                None if known_hashes.len() as u64 + 1 == count => {
-                    known_hashes.push(hash);
-                    extended_count += 1;
-                }
-                None => return Err(Violation::new("order", format!("{replica} applied command {count} of chain {id} after a gap"))),
-            }
-        }
-        if extended_count == 0 && !record.chains.is_empty() {
-            return Ok(());
-        }
-        if extended_count != record.chains.len() {
-            return Err(Violation::new("order", format!("{replica} applied a command that extends only some of its chains")));
-        }
-        self.record_first_apply((replica, at), record)
+        let is_first = self.chains.record(&record).map_err(|(id, count)| {
+            let first = self.applied_commands.iter().find(|command| command.positions.contains(&(id, count)));
+            let first = first.map_or("?".to_owned(), |command| command.op.to_string());
+            let local_op = self.op_by_command.get(&record.body).map_or("?".to_owned(), OpId::to_string);
+            Violation::new("order", format!("command {count} of chain {id} differs: it is {first} elsewhere and {local_op} at {replica}"))
+        })?;
+        if is_first { self.record_first_apply((replica, at), record) } else { Ok(()) }
     }
 
     fn record_first_apply(&mut self, (replica, at): (ReplicaId, Time), record: ApplyRecord) -> Result<(), Violation> {
@@ -296,19 +282,13 @@ impl Ledger {
 
     /// Whether these chains are as long as any replica's.
     pub(crate) fn is_caught_up(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
-        self.chains.iter().all(|(id, known_hashes)| chains.get(id).is_some_and(|chain| chain.count == known_hashes.len() as u64))
+        self.chains.is_caught_up(chains)
     }
 
     /// Checks that chains loaded from a snapshot or from disk match the applied history.
     pub(crate) fn check_chains(&self, replica: ReplicaId, chains: &BTreeMap<ChainId, Chain>) -> Result<(), Violation> {
-        for (id, chain) in chains.iter().filter(|(_, chain)| chain.count > 0) {
-            let known_hashes = self.chains.get(id).and_then(|known_hashes| known_hashes.get(chain.count as usize - 1));
-            if known_hashes != Some(&chain.hash) {
-                let message =
-                    format!("{replica} holds state for {} commands of chain {id} that does not match the applied history", chain.count);
-                return Err(Violation::new("state", message));
-            }
-        }
-        Ok(())
+        let Some((id, count)) = self.chains.find_divergence(chains) else { return Ok(()) };
+        let message = format!("{replica} holds state for {count} commands of chain {id} that does not match the applied history");
+        Err(Violation::new("state", message))
     }
 }

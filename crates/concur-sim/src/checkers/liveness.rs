@@ -2,9 +2,9 @@
 //! converge.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::node::LOW_TRAFFIC_CHECKPOINT_FACTOR;
 use crate::world::World;
 use crate::world::events::Event;
-use crate::world::node::LOW_TRAFFIC_CHECKPOINT_FACTOR;
 use concur_peers::Role;
 use concur_replica::MemberState;
 use std::time::Duration;
@@ -18,33 +18,33 @@ impl World<'_> {
         for node in 0..self.nodes.len() {
             self.check_node(node)?;
         }
-        (0..self.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
+        (0..self.run.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
         self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
         if !self.is_healed || self.awaits_recovery() {
             return Ok(());
         }
-        (0..self.groups.len())
+        (0..self.run.groups.len())
             .try_for_each(|group| self.check_client_progress(group).map_err(|violation| self.add_group_prefix(group, violation)))?;
-        if self.groups.iter().flat_map(|group| &group.clients).any(|client| !client.is_done()) {
+        if self.run.groups.iter().flat_map(|group| &group.clients).any(|client| !client.is_done()) {
             return Ok(());
         }
-        let finished_at = *self.finished_at.get_or_insert(self.now);
-        let lagging_group = (0..self.groups.len()).find(|&group| !self.has_converged(group));
+        let finished_at = *self.run.finished_at.get_or_insert(self.now);
+        let lagging_group = (0..self.run.groups.len()).find(|&group| !self.has_converged(group));
         let Some(group) = lagging_group else {
             if !self.check_preferred_leaders()? {
                 return Ok(());
             }
-            self.is_done = true;
+            self.run.is_done = true;
             self.check_log_sizes()?;
-            let mut groups = 0..self.groups.len();
+            let mut groups = 0..self.run.groups.len();
             return groups.try_for_each(|group| {
                 let result = self.check_converged_machines(group).and_then(|()| self.check_states_equal(group));
                 result.map_err(|violation| self.add_group_prefix(group, violation))
             });
         };
-        self.converged_since = None;
+        self.run.converged_since = None;
         // A member that the last change added also gets the full timeout.
-        let changed_at = self.groups.iter().map(|group| group.operator.changed_at).max().unwrap_or_default();
+        let changed_at = self.run.groups.iter().map(|group| group.operator.changed_at).max().unwrap_or_default();
         if self.now.since(finished_at.max(changed_at)) > self.liveness_timeout() {
             return Err(self.add_group_prefix(group, Violation::new("convergence", self.describe_lagging_replicas(group))));
         }
@@ -52,7 +52,7 @@ impl World<'_> {
     }
 
     fn check_client_progress(&self, group: usize) -> Result<(), Violation> {
-        for client in &self.groups[group].clients {
+        for client in &self.run.groups[group].clients {
             if let Some((since, activity)) = client.stalled_since()
                 && self.now.since(since) > self.liveness_timeout()
             {
@@ -75,7 +75,7 @@ impl World<'_> {
     /// Why a member of the latest configuration has not converged yet.
     fn lag_reason(&self, group: usize, node_index: usize) -> Option<&'static str> {
         let node = &self.nodes[node_index];
-        let latest = self.groups[group].membership.latest();
+        let latest = self.run.groups[group].membership.latest();
         let member = latest.member(node.groups[group].id?)?;
         if !self.schedule.operated && node.is_damaged {
             return None;
@@ -91,14 +91,14 @@ impl World<'_> {
             (node.has_lost_state_in(group) && self.schedule.operated, "was not rebuilt"),
             (status.configuration.epoch != latest.epoch, "is in an earlier epoch"),
             (status.role != expected_role, "does not have its configured role"),
-            (!self.groups[group].ledger.is_caught_up(driver.replica.machine().chains()), "has not applied every command"),
+            (!self.run.groups[group].ledger.is_caught_up(driver.replica.machine().chains()), "has not applied every command"),
         ];
         lag_conditions.into_iter().find(|(lag_conditions, _)| *lag_conditions).map(|(_, reason)| reason)
     }
 
     /// Describes the state of every machine of the group in one line.
     pub(crate) fn describe_replicas(&self, group: usize) -> String {
-        let latest = self.groups[group].membership.latest();
+        let latest = self.run.groups[group].membership.latest();
         let mut text = format!(" the latest epoch is {} ({});", latest.epoch.0, latest.strategy);
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.groups[group].id.is_some()) {
             text += &match node.driver(group) {
@@ -122,7 +122,7 @@ impl World<'_> {
     }
 
     fn describe_lagging_replicas(&self, group: usize) -> String {
-        let latest = self.groups[group].membership.latest();
+        let latest = self.run.groups[group].membership.latest();
         let mut text = format!("replicas have not converged in epoch {} ({}):", latest.epoch.0, latest.strategy);
         for (index, reason) in (0..self.nodes.len()).filter_map(|index| Some((index, self.lag_reason(group, index)?))) {
             text += &format!(" r{index} {reason}");
@@ -140,7 +140,7 @@ impl World<'_> {
         let tuning = &self.schedule.tuning;
         for (index, process) in self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.process.as_ref()?))) {
             // A quiet group that shares the log is checkpointed less often.
-            let interval_count = 1 + if self.groups.len() > 1 { LOW_TRAFFIC_CHECKPOINT_FACTOR } else { 1 };
+            let interval_count = 1 + if self.run.groups.len() > 1 { LOW_TRAFFIC_CHECKPOINT_FACTOR } else { 1 };
             let checkpoint_bytes: u64 = process.running_drivers().map(|(_, driver)| driver.checkpoint_bytes_max).sum();
             let limit_bytes = interval_count * tuning.checkpoint_bytes + 8 * tuning.segment_bytes + 6 * checkpoint_bytes;
             if process.log.bytes_in_use() > limit_bytes {
@@ -158,13 +158,14 @@ impl World<'_> {
     fn check_converged_machines(&mut self, group: usize) -> Result<(), Violation> {
         let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.driver(group)?)));
         let machines: Vec<_> = running.map(|(index, running)| (index, running.replica.machine().inner())).collect();
-        self.groups[group].checker.check_converged(&machines)
+        self.run.groups[group].checker.check_converged(&machines)
     }
 
     /// Checks that replicas with equal frontiers have equal states, including their sessions. A joining replica without a state reports
     /// the start of its epoch, although it has applied nothing.
-    fn check_states_equal(&self, group: usize) -> Result<(), Violation> {
+    fn check_states_equal(&mut self, group: usize) -> Result<(), Violation> {
         let replicas = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, &node.driver(group)?.replica)));
+        self.coverage.extend(replicas.clone().any(|(_, replica)| !replica.has_state()).then_some("replica without a state at the end"));
         let states: Vec<_> = replicas
             .filter(|(_, replica)| replica.has_state())
             .map(|(index, replica)| (index, replica.status().applied_frontier, replica.digest()))

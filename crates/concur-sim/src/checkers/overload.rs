@@ -1,9 +1,9 @@
 //! Checks an overload run: its lease stays alive, its group recovers, and its [`Measurements`] are within their limits.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::START_TIME;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::{Degradation, Scope};
-use crate::recording::START_TIME;
 use crate::store::is_lease_due;
 use crate::world::World;
 use crate::world::overload_state::{OpenLoopRequest, transfer_time};
@@ -22,7 +22,7 @@ const QUIET_SUCCESS_PERCENT_MIN: u64 = 90;
 impl World<'_> {
     /// Whether this is an overload run whose group has not recovered yet.
     pub(crate) fn awaits_recovery(&self) -> bool {
-        self.overload.as_ref().is_some_and(|overload| overload.measurements.recovery_time.is_none())
+        self.run.overload.as_ref().is_some_and(|overload| overload.measurements.recovery_time.is_none())
     }
 
     /// Checks that the lease is not past its deadline on any replica. A late renewal does not revive it.

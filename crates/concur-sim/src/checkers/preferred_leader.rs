@@ -20,11 +20,12 @@ impl World<'_> {
     /// Returns whether every group has its preferred leader, once all replicas have caught up. It is a violation if another leader stays
     /// too long.
     pub(crate) fn check_preferred_leaders(&mut self) -> Result<bool, Violation> {
-        let Some((group, preferred_leader)) = (0..self.groups.len()).find_map(|group| Some((group, self.overdue_preferred_leader(group)?)))
+        let Some((group, preferred_leader)) =
+            (0..self.run.groups.len()).find_map(|group| Some((group, self.overdue_preferred_leader(group)?)))
         else {
             return Ok(true);
         };
-        let (converged_at, tuning) = (*self.converged_since.get_or_insert(self.now), &self.schedule.tuning);
+        let (converged_at, tuning) = (*self.run.converged_since.get_or_insert(self.now), &self.schedule.tuning);
         let delay_max = self.schedule.network.one_way.iter().flatten().max().copied().unwrap_or_default();
         let limit = tuning.lead_calm * HOLD_DOWN_FACTOR_MAX
             + tuning.election * TRANSFER_ELECTIONS_MAX
@@ -35,7 +36,7 @@ impl World<'_> {
         }
         let leader = self.current_leader(group);
         let wait_reason =
-            leader.and_then(|id| self.groups[group].membership.machine_of(id)).and_then(|machine| self.nodes[machine].driver(group));
+            leader.and_then(|id| self.run.groups[group].membership.machine_of(id)).and_then(|machine| self.nodes[machine].driver(group));
         let wait_reason = wait_reason.and_then(|driver| driver.replica.status().pending_leader_transfer);
         let message =
             format!("after {limit:?} without a fault, {leader:?} leads instead of the preferred voter {preferred_leader}: {wait_reason:?}");
@@ -44,7 +45,7 @@ impl World<'_> {
 
     /// The preferred voter of a group, if it should lead but does not.
     fn overdue_preferred_leader(&self, group: usize) -> Option<ReplicaId> {
-        let membership = &self.groups[group].membership;
+        let membership = &self.run.groups[group].membership;
         let latest = membership.latest();
         let preferred_members = self.schedule.tuning.lead.iter().filter_map(|&machine| latest.member_by_name(&machine_name(machine)));
         let preferred_leader = preferred_members.filter(|member| member.role.votes()).map(|member| member.id).next()?;

@@ -8,6 +8,7 @@
 //! clients can still reach it.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::events::MachineEvent;
 use crate::fault::{Episode, split_episode};
 use crate::world::World;
 use crate::world::chase::{Chase, Strike};
@@ -22,10 +23,10 @@ const RECONFIG_CRASHES_MAX: u32 = 12;
 impl World<'_> {
     /// Begins or ends a chase episode.
     pub(crate) fn set_chase_active(&mut self, is_active: bool) {
-        self.chase.strikes_twice = self.rng.chance(500_000) && !self.schedule.strategy.traits.has_leader;
-        self.chase.active_episode_count =
-            if is_active { self.chase.active_episode_count + 1 } else { self.chase.active_episode_count.saturating_sub(1) };
-        if self.chase.active_episode_count == 0 {
+        self.run.chase.strikes_twice = self.rng.chance(500_000) && !self.schedule.strategy.traits.has_leader;
+        self.run.chase.active_episode_count =
+            if is_active { self.run.chase.active_episode_count + 1 } else { self.run.chase.active_episode_count.saturating_sub(1) };
+        if self.run.chase.active_episode_count == 0 {
             self.reconnect_isolated_node();
         }
     }
@@ -33,13 +34,13 @@ impl World<'_> {
     /// Ends the chase when all faults are healed.
     pub(crate) fn end_chase(&mut self) {
         self.reconnect_isolated_node();
-        self.chase = Chase::default();
+        self.run.chase = Chase::default();
     }
 
     /// Plans a strike on a node that leads at a new highest ballot.
     pub(crate) fn maybe_strike_leader(&mut self, group: usize, node: usize, epoch: Epoch, ballot: u64) {
-        let highest_term = self.chase.highest_ballots.entry(group).or_default();
-        if self.chase.active_episode_count > 0 && (epoch, ballot) > *highest_term {
+        let highest_term = self.run.chase.highest_ballots.entry(group).or_default();
+        if self.run.chase.active_episode_count > 0 && (epoch, ballot) > *highest_term {
             *highest_term = (epoch, ballot);
             self.plan_strike(node);
         }
@@ -48,27 +49,30 @@ impl World<'_> {
     /// Considers a strike after a node's transition: the rarer the transition, the likelier the strike. With a leader-based protocol,
     /// becoming leader is the main trigger.
     pub(crate) fn maybe_strike_after_transition(&mut self, group: usize, node: usize, name: &'static str) {
-        if self.chase.active_episode_count == 0 {
+        if self.run.chase.active_episode_count == 0 {
             return;
         }
-        let count = self.chase.transition_counts.entry(name).or_default();
+        let count = self.run.chase.transition_counts.entry(name).or_default();
         *count += 1;
         let count = *count;
-        self.chase.transitions_total += 1;
-        let is_repeat_target = self.chase.repeat_target == Some(node);
-        let one_in = match (reconfig_crash_probability(name), self.groups[group].spec.strategy.traits.has_leader, self.chase.strikes_twice)
-        {
+        self.run.chase.transitions_total += 1;
+        let is_repeat_target = self.run.chase.repeat_target == Some(node);
+        let one_in = match (
+            reconfig_crash_probability(name),
+            self.run.groups[group].spec.strategy.traits.has_leader,
+            self.run.chase.strikes_twice,
+        ) {
             // Transitions of an epoch change are rare, and matter most.
             (Some(_), ..) => 1 + count / 4,
             (None, true, _) => count * 8,
             (None, false, false) => count.min(4),
             // The probability depends on the transition's share of all transitions. A second strike rarely follows a common transition.
-            (None, false, true) => 1 + count * (if is_repeat_target { 64 } else { 8 }) / self.chase.transitions_total,
+            (None, false, true) => 1 + count * (if is_repeat_target { 64 } else { 8 }) / self.run.chase.transitions_total,
         };
-        if (is_repeat_target || self.now >= self.chase.cooldown_until) && self.rng.below(one_in) == 0 {
-            let (elections_min, elections_max) = if self.chase.strikes_twice { (2, 4) } else { (0, 1) };
+        if (is_repeat_target || self.now >= self.run.chase.cooldown_until) && self.rng.below(one_in) == 0 {
+            let (elections_min, elections_max) = if self.run.chase.strikes_twice { (2, 4) } else { (0, 1) };
             let election_ns = self.schedule.tuning.election.as_nanos() as u64;
-            self.chase.cooldown_until =
+            self.run.chase.cooldown_until =
                 self.now + Duration::from_nanos(self.rng.between(elections_min * election_ns, elections_max * election_ns));
             self.plan_strike(node);
         }
@@ -77,10 +81,10 @@ impl World<'_> {
     fn plan_strike(&mut self, node: usize) {
         let mut strike =
             [Strike::PowerLoss, Strike::Isolate, Strike::Isolate, Strike::CrashOthers, Strike::CrashOthers][self.rng.below(5) as usize];
-        if self.chase.strikes_twice {
+        if self.run.chase.strikes_twice {
             // A node that lost power is struck again while it recovers, and then stays isolated for a long time.
-            strike = if self.chase.repeat_target.take() == Some(node) { Strike::IsolateUntilNext } else { Strike::PowerLoss };
-            self.chase.repeat_target = (strike == Strike::PowerLoss).then_some(node);
+            strike = if self.run.chase.repeat_target.take() == Some(node) { Strike::IsolateUntilNext } else { Strike::PowerLoss };
+            self.run.chase.repeat_target = (strike == Strike::PowerLoss).then_some(node);
         }
         let delay_max = self.delay_max_from(node);
         let strike_delay_max = match self.rng.below(3) {
@@ -90,7 +94,7 @@ impl World<'_> {
             0 if strike != Strike::IsolateUntilNext => delay_max / 2,
             1 => delay_max * 6 + self.schedule.tuning.sync.1 * 2,
             _ => {
-                self.chase.strike_after_syncs = Some((node, self.rng.between(1, 3), strike));
+                self.run.chase.strike_after_syncs = Some((node, self.rng.between(1, 3), strike));
                 return;
             }
         };
@@ -100,9 +104,9 @@ impl World<'_> {
 
     /// Counts a node's completed sync. If the node is struck now, the messages that waited for the sync are lost.
     pub(crate) fn maybe_strike_after_sync(&mut self, node: usize) {
-        let Some((target, syncs_left, strike)) = self.chase.strike_after_syncs.take_if(|(target, ..)| *target == node) else { return };
+        let Some((target, syncs_left, strike)) = self.run.chase.strike_after_syncs.take_if(|(target, ..)| *target == node) else { return };
         if syncs_left > 1 {
-            self.chase.strike_after_syncs = Some((target, syncs_left - 1, strike));
+            self.run.chase.strike_after_syncs = Some((target, syncs_left - 1, strike));
         } else {
             self.schedule_after(Duration::ZERO, Event::Strike { node, strike });
         }
@@ -113,13 +117,13 @@ impl World<'_> {
     }
 
     pub(crate) fn perform_strike(&mut self, node: usize, strike: Strike) -> Result<(), Violation> {
-        if self.chase.active_episode_count == 0 {
+        if self.run.chase.active_episode_count == 0 {
             return Ok(());
         }
         self.reconnect_isolated_node();
         self.trace_note(node, || "is isolated".to_owned());
-        self.chase.strike_count += 1;
-        self.chase.isolated_node = Some((node, self.chase.strike_count));
+        self.run.chase.strike_count += 1;
+        self.run.chase.isolated_node = Some((node, self.run.chase.strike_count));
         self.links.set_partition(&isolation_episode(node), &self.identity_positions(), true);
         self.notify_peers(node, Health::Down, 1_000_000);
         let election_timeout = self.schedule.tuning.election;
@@ -144,7 +148,7 @@ impl World<'_> {
             let duration_min = self.delay_max_from(node) + Duration::from_millis(1);
             let duration_max = if self.rng.chance(500_000) { duration_min * 2 } else { duration_min + election_timeout * 2 };
             let delay = Duration::from_nanos(self.rng.between(duration_min.as_nanos() as u64, duration_max.as_nanos() as u64));
-            self.schedule_after(delay, Event::EndStrike { strike_number: self.chase.strike_count });
+            self.schedule_after(delay, Event::EndStrike { strike_number: self.run.chase.strike_count });
         }
         Ok(())
     }
@@ -156,17 +160,17 @@ impl World<'_> {
 
     /// May schedule a power loss for a node that is changing epoch or catching up, or for the node that it catches up from.
     pub(crate) fn maybe_plan_reconfig_crash(&mut self, group: usize, node: usize, name: &'static str) {
-        if !self.schedule.harassed || self.is_healed || self.chase.reconfig_crash_count >= RECONFIG_CRASHES_MAX {
+        if !self.schedule.harassed || self.is_healed || self.run.chase.reconfig_crash_count >= RECONFIG_CRASHES_MAX {
             return;
         }
         let Some(per_million) = reconfig_crash_probability(name) else { return };
         if !self.rng.chance(per_million) {
             return;
         }
-        self.chase.reconfig_crash_count += 1;
+        self.run.chase.reconfig_crash_count += 1;
         let driver = self.nodes[node].driver(group);
         let source =
-            driver.and_then(|driver| driver.replica.status().feed_source).and_then(|id| self.groups[group].membership.machine_of(id));
+            driver.and_then(|driver| driver.replica.status().feed_source).and_then(|id| self.run.groups[group].membership.machine_of(id));
         let node = source.filter(|_| self.rng.chance(400_000)).unwrap_or(node);
         let tuning = &self.schedule.tuning;
         let delay_max = [Duration::from_millis(1), tuning.sync.1 * 2, tuning.engine.1 * 2, tuning.election / 2];
@@ -192,18 +196,18 @@ impl World<'_> {
     fn power_cycle(&mut self, node: usize, downtime_max: Duration) {
         let restart_at = self.now + Duration::from_nanos(self.rng.between(1_000_000, downtime_max.as_nanos() as u64));
         self.cut_power(node, restart_at);
-        self.schedule_at(restart_at, Event::Restart { node });
+        self.schedule_at(restart_at, MachineEvent::Restart { node });
     }
 
     /// Reconnects the node that this strike isolated, unless a later strike has superseded it.
     pub(crate) fn end_strike(&mut self, strike: u64) {
-        if self.chase.isolated_node.is_some_and(|(_, strike_number)| strike_number == strike) {
+        if self.run.chase.isolated_node.is_some_and(|(_, strike_number)| strike_number == strike) {
             self.reconnect_isolated_node();
         }
     }
 
     fn reconnect_isolated_node(&mut self) {
-        if let Some((node, _)) = self.chase.isolated_node.take() {
+        if let Some((node, _)) = self.run.chase.isolated_node.take() {
             self.links.set_partition(&isolation_episode(node), &self.identity_positions(), false);
         }
     }

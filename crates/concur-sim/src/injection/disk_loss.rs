@@ -13,12 +13,14 @@
 //! because nothing can protect against that.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::Mode;
+use crate::cluster::events::MachineEvent;
+use crate::cluster::local_group::ReplicaDriver;
+use crate::cluster::node::{DiskBoot, DiskCopy};
 use crate::fault::{Episode, Fault, is_targeted, split_episode};
 use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::ReplicaDriver;
-use crate::world::node::{DiskBoot, DiskCopy};
 use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
 use concur_peers::{Change, Configuration, DiskReport, Role};
 use concur_replica::MemberState;
@@ -26,20 +28,16 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 impl World<'_> {
-    /// Whether a node may lose its durable state, because every group has enough other healthy members.
-    pub(crate) fn can_damage(&self, node_index: usize) -> bool {
-        (0..self.groups.len()).all(|group| self.can_damage_in(group, node_index))
-    }
-
-    fn can_damage_in(&self, group: usize, node_index: usize) -> bool {
+    /// Whether a node may lose its durable state, because the group has enough other healthy members.
+    pub(crate) fn can_damage_in(&self, group: usize, node_index: usize) -> bool {
         if !self.schedule.operated {
-            let membership = &self.groups[group].membership;
+            let membership = &self.run.groups[group].membership;
             return membership.is_quorum(membership.latest(), self.healthy_members(group, |node| node != node_index));
         }
-        let latest = self.groups[group].membership.latest();
+        let latest = self.run.groups[group].membership.latest();
         let has_entered_epoch = |node: usize| self.nodes[node].groups[group].stored_epoch >= latest.epoch;
         !self.has_pending_change(group)
-            && self.groups[group]
+            && self.run.groups[group]
                 .membership
                 .is_quorum(latest, self.healthy_members(group, |node| node != node_index && has_entered_epoch(node)))
             && self.has_healthy_quorum(group, latest, |node| node != node_index)
@@ -56,9 +54,9 @@ impl World<'_> {
             for (_, &id) in learners.iter().enumerate().filter(|(position, _)| subset & 1 << position != 0) {
                 let change = Change::Promote { id, incarnation: 1 };
                 // A member that one learner replaces cannot be replaced by another.
-                next = next.next(&change, |name| Some(self.groups[group].membership.strategy(name))).unwrap_or(next);
+                next = next.next(&change, |name| Some(self.run.groups[group].membership.strategy(name))).unwrap_or(next);
             }
-            self.groups[group].membership.is_quorum(&next, healthy_set)
+            self.run.groups[group].membership.is_quorum(&next, healthy_set)
         })
     }
 
@@ -69,16 +67,10 @@ impl World<'_> {
 
     /// Whether a quorum has stored the start of the latest epoch, so that no removed member is still needed.
     pub(crate) fn has_quorum_entered_epoch(&self, group: usize) -> bool {
-        let latest = self.groups[group].membership.latest();
-        self.groups[group]
+        let latest = self.run.groups[group].membership.latest();
+        self.run.groups[group]
             .membership
             .is_quorum(latest, self.healthy_members(group, |node| self.nodes[node].groups[group].stored_epoch >= latest.epoch))
-    }
-
-    /// Allocates an incarnation that no disk has had.
-    pub(crate) fn next_incarnation(&mut self) -> u64 {
-        self.incarnation_count += 1;
-        1_000 + self.incarnation_count
     }
 
     /// Destroys a disk as soon as that is safe.
@@ -88,14 +80,14 @@ impl World<'_> {
             return;
         }
         let election_timeout = self.schedule.tuning.election;
-        if is_targeted(episode) && !self.disk_loss_partitions.contains_key(&episode_index) {
+        if is_targeted(episode) && !self.run.disk_loss_partitions.contains_key(&episode_index) {
             let lagging_nodes = self.random_minority(node);
             self.set_partition(episode_index, lagging_nodes);
             let delay =
                 Duration::from_nanos(self.rng.between(election_timeout.as_nanos() as u64 / 4, election_timeout.as_nanos() as u64 * 2));
             return self.schedule_after(delay, Event::RepeatEpisode(episode_index));
         }
-        if !self.can_damage(node) {
+        if !Mode::can_damage(self, node) {
             let delay = Duration::from_micros(self.rng.between(5_000, 50_000));
             return self.schedule_after(delay, Event::RepeatEpisode(episode_index));
         }
@@ -103,7 +95,7 @@ impl World<'_> {
         self.trace_note(node, || "loses its disk".to_owned());
         self.cut_power(node, self.now);
         self.nodes[node].is_damaged = true;
-        match self.disk_loss_partitions.get(&episode_index).copied() {
+        match self.run.disk_loss_partitions.get(&episode_index).copied() {
             None => self.plan_disk_replacement(node),
             Some(lagging_nodes) => {
                 self.coverage.insert("disk lost by one that knew to those that did not");
@@ -127,13 +119,13 @@ impl World<'_> {
     fn set_partition(&mut self, episode_index: usize, machines: ReplicaSet) {
         self.heal_partition(episode_index);
         self.links.set_partition(&split_episode(machines), &self.identity_positions(), true);
-        self.disk_loss_partitions.insert(episode_index, machines);
+        self.run.disk_loss_partitions.insert(episode_index, machines);
         self.update_leader_reachability();
     }
 
     /// Heals the partition of a lost-disk episode.
     pub(crate) fn heal_partition(&mut self, episode_index: usize) {
-        if let Some(machines) = self.disk_loss_partitions.remove(&episode_index) {
+        if let Some(machines) = self.run.disk_loss_partitions.remove(&episode_index) {
             self.links.set_partition(&split_episode(machines), &self.identity_positions(), false);
         }
     }
@@ -149,12 +141,11 @@ impl World<'_> {
         if !(self.nodes[node].is_damaged || self.nodes[node].has_old_disk) {
             return Ok(());
         }
-        self.drop_held_requests(node);
         self.stop_process(node);
-        let incarnation = self.next_incarnation();
+        let incarnation = self.next_id();
         self.nodes[node].wipe(incarnation);
         self.nodes[node].is_paused = false;
-        for (local, group) in self.nodes[node].groups.iter_mut().zip(&self.groups) {
+        for (local, group) in self.nodes[node].groups.iter_mut().zip(&self.run.groups) {
             if local.id.is_some_and(|id| group.membership.latest().member(id).is_some()) {
                 local.is_rebuilding = true;
             } else {
@@ -194,7 +185,7 @@ impl World<'_> {
                     nonce: self.nodes[node].boot_count + 1,
                     log_end: Some(copy.log_end),
                 };
-                if self.is_rejected_by_all_voters(node, &report) && self.can_damage(node) {
+                if self.is_rejected_by_all_voters(node, &report) && Mode::can_damage(self, node) {
                     self.coverage.insert(episode.fault.name());
                     return self.restore_disk_copy(node);
                 }
@@ -212,6 +203,7 @@ impl World<'_> {
         };
         let epochs: Vec<_> = node.process.iter().flat_map(|process| process.running_drivers().map(epoch_range)).collect();
         if self.is_sole_quorum(node_index, &epochs) {
+            self.coverage.insert("disk of a sole quorum not copied");
             return;
         }
         let node = &mut self.nodes[node_index];
@@ -251,7 +243,7 @@ impl World<'_> {
     fn is_sole_quorum(&self, node_index: usize, epochs: &[(usize, RangeInclusive<Epoch>)]) -> bool {
         epochs.iter().any(|(group, epochs)| {
             let (membership, own_set) =
-                (&self.groups[*group].membership, ReplicaSet::one(self.nodes[node_index].groups[*group].id.unwrap_or_default()));
+                (&self.run.groups[*group].membership, ReplicaSet::one(self.nodes[node_index].groups[*group].id.unwrap_or_default()));
             membership
                 .latest_first()
                 .any(|configuration| epochs.contains(&configuration.epoch) && membership.is_quorum_for_any_phase(configuration, own_set))
@@ -262,7 +254,7 @@ impl World<'_> {
         if self.nodes[node].process.is_some() {
             let restart_at = self.now + Duration::from_micros(self.rng.between(1_000, 20_000));
             self.kill_process(node, restart_at);
-            self.schedule_at(restart_at, Event::Restart { node });
+            self.schedule_at(restart_at, MachineEvent::Restart { node });
         }
     }
 
@@ -270,7 +262,7 @@ impl World<'_> {
         let rejects = |machine: Option<usize>| {
             machine.is_some_and(|other| self.nodes[other].peer_disks.get(&node).is_some_and(|record| record.verify(report).is_err()))
         };
-        let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
+        let mut groups = self.nodes[node].groups.iter().zip(&self.run.groups);
         let all_reject = groups.all(|(local, Group { membership, .. })| {
             local.id.is_none_or(|id| membership.latest().voters().without(id).iter().all(|other| rejects(membership.machine_of(other))))
         });
@@ -289,7 +281,7 @@ impl World<'_> {
         node.groups.iter_mut().zip(stored_states).for_each(|(local, state)| drop(local.replace_state(state)));
         (node.has_old_disk, node.down_until, node.is_paused, node.is_disk_full) = (true, restart_at, false, false);
         self.trace_note(node_index, || format!("has its disk replaced by an old copy from run {}", disk_boot.boot_count));
-        self.schedule_at(restart_at, Event::Restart { node: node_index });
+        self.schedule_at(restart_at, MachineEvent::Restart { node: node_index });
         let delay = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64)) + Duration::from_millis(30);
         self.schedule_after(delay, Event::ReplaceDisk { node: node_index });
     }

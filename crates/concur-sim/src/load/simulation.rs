@@ -1,11 +1,11 @@
 //! The state and event loop of a load simulation.
 
+use crate::cluster::events::Queue;
 use crate::load::clients::{ClientPool, LoadGenerator};
 use crate::load::machine::Machine;
 use crate::load::model::{Load, LoadError, LoadFault, LoadResult};
 use crate::load::node::Node;
 use crate::load::validation::validate;
-use crate::world::events::Queue;
 use bytes::Bytes;
 use concur_core::{Rng, Time};
 use concur_peers::Configuration;

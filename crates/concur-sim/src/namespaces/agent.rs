@@ -1,63 +1,69 @@
-//! Runs the product's [`Agent`](concur_directory::Agent) on each node, and performs the operations of its jobs one at a time. A node may
+//! Runs the product's [`Agent`] on each node, and performs the operations of its jobs one at a time. A node may
 //! pause or crash before any of them.
 
+use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::group_index;
+use crate::cluster::node::{node_index, node_name};
 use crate::fault::Fault;
-use crate::namespaces::node::{DIRECTORY_ID, DirectoryReader, JobKey, LocalReplica, Node, Process, RunningJob, Waiter, node_index};
+use crate::namespaces::host::{DIRECTORY_ID, DirectoryReader, Host, HostedReplica, JobKey, RunningJob, Waiter};
 use crate::namespaces::residency::{REGIONS, Trace};
-use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World};
+use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
-use concur_core::{Footprint, GroupId, Phase, ReplicaSet, Wire};
-use concur_directory::{Command, HostingState, Job, JobId, LocalNode, Operation, RunningGroup};
+use concur_core::{Footprint, GroupId, Health, Phase, ReplicaId, ReplicaSet, Wire};
+use concur_directory::{Agent, Command, Directory, HostedRecord, HostingState, Job, JobId, LocalNode, Operation, RunningGroup};
 use concur_execution::Consistency;
-use concur_peers::{Change, Outcome};
-use concur_replica::{MemberState, Request};
+use concur_peers::{Change, Member, Outcome};
+use concur_replica::{MemberState, Replica, Request, Settings};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// The timers of a real node's agent.
-const PASS_INTERVAL_MAX: Duration = Duration::from_secs(1);
-const PASS_INTERVAL_MIN: Duration = Duration::from_millis(20);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The interval at which an erasure checks whether the log has synced.
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The rates of faults between two operations.
 const PAUSES_PER_MILLION: u32 = 80_000;
 const CRASHES_PER_MILLION: u32 = 40_000;
 /// The rate of crashes during a scrub.
 const SCRUB_CRASHES_PER_MILLION: u32 = 300_000;
 
-impl World {
+impl World<'_> {
     pub(super) fn request_pass(&mut self, node: usize) {
-        self.schedule_pass(node, PASS_INTERVAL_MIN);
+        self.schedule_pass(node, Agent::PASS_INTERVAL_MIN);
     }
 
     fn schedule_pass(&mut self, node: usize, delay: Duration) {
-        let at = self.now + delay;
-        if let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.pass_at.is_none_or(|planned_at| at < planned_at))
-        {
-            process.pass_at = Some(at);
-            self.queue.push(at, Event::Pass { node });
+        let (at, host) = (self.now + delay, &mut self.run.hosts[node]);
+        if host.pass_at.is_none_or(|planned_at| at < planned_at) {
+            host.pass_at = Some(at);
+            self.schedule_at(at, Event::Pass { node });
         }
     }
 
     pub(super) fn handle_pass(&mut self, node: usize) -> Result<(), Violation> {
         let now = self.now;
-        if self.nodes[node].process.as_mut().and_then(|process| process.pass_at.take_if(|at| *at == now)).is_none() {
+        if self.run.hosts[node].pass_at.take_if(|at| *at == now).is_none() {
             return Ok(());
         }
-        self.schedule_pass(node, PASS_INTERVAL_MAX);
-        let local_node = self.nodes[node].view();
-        let Node { disk: Some(disk), process: Some(Process { replicas, agent, .. }), .. } = &mut self.nodes[node] else { return Ok(()) };
-        let (hosting, jobs) = match replicas.get(&DIRECTORY_ID).and_then(LocalReplica::directory) {
+        self.schedule_pass(node, Agent::PASS_INTERVAL_MAX);
+        let local_node = self.view(node);
+        let Host { hosting: Some(hosting), replicas, agent, .. } = &mut self.run.hosts[node] else { return Ok(()) };
+        let agent = agent.get_or_insert_with(|| Agent::new(DIRECTORY_ID, self.run.absence_timeout));
+        let (hosting, jobs) = match directory_of(&self.nodes[node]) {
             Some(directory) => {
-                let pass = agent.plan_pass(directory, &local_node, &disk.hosting, now);
+                self.coverage.extend(rare_situations(directory, &local_node));
+                let pass = agent.plan_pass(directory, &local_node, hosting, now);
                 for (group, configuration) in &pass.newer_configurations {
                     replicas.get_mut(group).into_iter().for_each(|local| local.learn_members(configuration));
                 }
                 for (&group, local) in replicas.iter_mut().filter(|(group, _)| **group != DIRECTORY_ID) {
                     local.is_hidden &= !pass.hosting.may_reveal(group);
+                    if !local.is_hidden && self.run.ledger.groups[&group].awaits_initial_command() {
+                        return Err(self.locate(node, group, Violation::new("not empty", "it serves clients before its initial command")));
+                    }
                 }
                 (pass.hosting, pass.jobs)
             }
-            None => match agent.plan_directory(&local_node, None, &disk.hosting) {
+            None => match agent.plan_directory(&local_node, None, hosting) {
                 Some(hosting) => (hosting, vec![(JobId::Host(DIRECTORY_ID), Job::Perform(vec![Operation::Start(DIRECTORY_ID)]))]),
                 None => return Ok(()),
             },
@@ -67,7 +73,7 @@ impl World {
             let job = match (job, id) {
                 (Job::Perform(operations), _) => RunningJob { duties: [operations.into()].into(), ..RunningJob::default() },
                 (Job::Lead(view), id) => {
-                    let replica = if let JobId::Lead(group) = id { self.nodes[node].replica(group) } else { None };
+                    let replica = if let JobId::Lead(group) = id { self.run.hosts[node].replicas.get(&group) } else { None };
                     RunningJob {
                         reader: Some(DirectoryReader::Leader(view)),
                         replica_run: replica.map(|local| local.run),
@@ -81,29 +87,39 @@ impl World {
     }
 
     /// Makes a pass's state durable. From then on, a group that it no longer lists does not survive a crash.
-    fn store_hosting(&mut self, node: usize, hosting: HostingState) -> Result<(), Violation> {
-        let disk = self.nodes[node].disk.as_mut().expect("a running node has a disk");
-        let dropped: Vec<GroupId> = disk.hosting.groups.keys().filter(|group| !hosting.groups.contains_key(group)).copied().collect();
-        let added: Vec<GroupId> = hosting.groups.keys().filter(|group| !disk.hosting.groups.contains_key(group)).copied().collect();
-        if added.iter().any(|group| hosting.tombstones.contains_key(group)) {
-            self.coverage.insert("leaver added again");
+    pub(super) fn store_hosting(&mut self, node: usize, hosting: HostingState) -> Result<(), Violation> {
+        let (previous, disk) = (self.run.hosts[node].hosting.take().unwrap_or_default(), self.incarnation(node));
+        let added = hosting.groups.iter().filter(|(group, _)| !previous.groups.contains_key(group));
+        let added = Vec::from_iter(added.map(|(&group, record)| (group, record.clone())));
+        for &group in previous.groups.keys().filter(|group| !hosting.groups.contains_key(group)) {
+            let (strategy, is_running) = (self.strategy_of(group), self.replica(node, group).is_some());
+            let history = self.run.ledger.group_mut(group);
+            self.coverage.extend((is_running && history.awaits_initial_command()).then_some("removed during creation"));
+            history.record_erasure(disk, &strategy).map_err(|violation| self.locate(node, group, violation))?;
+            self.nodes[node].groups[group_index(group)].may_start = false;
         }
-        let incarnation = disk.incarnation;
-        disk.hosting = hosting;
-        for group in dropped {
-            let strategy = self.strategy_of(group);
-            self.ledger.group_mut(group).record_erasure(incarnation, &strategy).map_err(|violation| self.locate(node, group, violation))?;
+        self.run.hosts[node].hosting = Some(hosting);
+        for (group, HostedRecord { name, configuration, has_joined, .. }) in added {
+            let (history, configuration) = (self.run.ledger.group_mut(group), Arc::new(configuration));
+            (history.name, history.kind) = (name, configuration.kind.clone());
+            self.coverage.extend(previous.tombstones.contains_key(&group).then_some("leaver added again"));
+            let result = self.check_configuration(node, group, &configuration).and_then(|()| self.check_name_is_free(group));
+            result.map_err(|violation| self.locate(node, group, violation))?;
+            self.nodes[node].groups[group_index(group)].host(&node_name(node), configuration, has_joined);
         }
-        added.into_iter().try_for_each(|group| self.check_name_is_free(group).map_err(|violation| self.locate(node, group, violation)))
+        Ok(())
     }
 
     /// Checks that no node has a copy of an earlier namespace with this group's name, unless that was removed by force.
     fn check_name_is_free(&mut self, group: GroupId) -> Result<(), Violation> {
-        let Some(namespace) = self.ledger.directory.namespaces.get(&group).filter(|namespace| namespace.is_live()) else { return Ok(()) };
-        for (&other, history) in self.ledger.groups.iter().filter(|(other, history)| **other != group && history.name == namespace.name) {
+        let Some(namespace) = self.run.ledger.directory.namespaces.get(&group).filter(|namespace| namespace.is_live()) else {
+            return Ok(());
+        };
+        for (&other, history) in self.run.ledger.groups.iter().filter(|(other, history)| **other != group && history.name == namespace.name)
+        {
             self.coverage.insert("name used again");
-            let has_copy = |node: &&Node| !node.is_retired && node.disk.iter().any(|disk| disk.hosting.groups.contains_key(&other));
-            match self.nodes.iter().find(has_copy) {
+            let has_copy = |host: &&Host| !host.is_retired && host.hosting.iter().any(|hosting| hosting.groups.contains_key(&other));
+            match self.run.hosts.iter().find(has_copy) {
                 Some(_) if history.is_removal_forced => drop(self.coverage.insert("name used again while a node has the old copy")),
                 Some(holder) => {
                     return Err(Violation::new("name", format!("{} still hosts {}", holder.identity.name, self.describe(other))));
@@ -115,25 +131,18 @@ impl World {
     }
 
     pub(super) fn start_job(&mut self, node: usize, key: JobKey, job: RunningJob) {
-        let Some(process) = &mut self.nodes[node].process else { return };
-        process.jobs.insert(key, job);
-        self.schedule_advance(node, key);
-    }
-
-    fn schedule_advance(&mut self, node: usize, job: JobKey) {
-        let run = self.nodes[node].process.as_ref().expect("the process is running").run;
-        let delay = if self.strikes(Fault::Pause, PAUSES_PER_MILLION) { self.random_millis(100, 3000) } else { self.random_millis(0, 2) };
-        self.schedule(delay, Event::Advance { node, run, job });
+        self.run.hosts[node].jobs.insert(key, job);
+        let delay =
+            if self.strikes(node, Fault::Pause, PAUSES_PER_MILLION) { self.random_millis(100, 3000) } else { self.random_millis(0, 2) };
+        self.schedule_after(delay, Event::Advance { node, boot: self.nodes[node].boot_count, job: key });
     }
 
     pub(super) fn advance_job(&mut self, node: usize, key: JobKey) -> Result<(), Violation> {
-        if self.strikes(Fault::Chase, CRASHES_PER_MILLION) {
-            let duration = self.random_millis(20, 1000);
-            self.crash(node, duration);
+        if self.strikes(node, Fault::Chase, CRASHES_PER_MILLION) {
+            self.crash(node, 20, 1000);
             return Ok(());
         }
-        let process = self.nodes[node].process.as_mut().expect("the process is running");
-        let (run, job) = (process.run, process.jobs.get_mut(&key).expect("the job is running"));
+        let (boot, job) = (self.nodes[node].boot_count, self.run.hosts[node].jobs.get_mut(&key).expect("the job is running"));
         if job.reader.is_some() {
             self.submit(node, DIRECTORY_ID, Waiter::Job(key), strong_read(Footprint::Everything));
             return Ok(());
@@ -141,8 +150,8 @@ impl World {
         job.duties.retain(|duty| !duty.is_empty());
         job.current_operation = job.duties.front_mut().and_then(|duty| duty.pop_front());
         let Some(operation) = job.current_operation.clone() else {
-            let delay = if job.has_failed { RETRY_DELAY } else { Duration::ZERO };
-            self.schedule(delay, Event::EndJob { node, run, job: key });
+            let delay = if let (JobKey::Agent(id), true) = (key, job.has_failed) { id.retry_delay() } else { Duration::ZERO };
+            self.schedule_after(delay, Event::EndJob { node, boot, job: key });
             return Ok(());
         };
         let (fingerprint, replica_run, waiter, timeout) = (job.fingerprint, job.replica_run, Waiter::Job(key), REQUEST_TIMEOUT);
@@ -154,41 +163,57 @@ impl World {
             Operation::ProbeQuorum(group) => (group, strong_read(Footprint::read(Bytes::from_static(b"health")))),
             Operation::Change(group, epoch, change) => (group, Request::ChangeInEpoch { epoch, change, timeout }),
             Operation::Start(_) | Operation::Stop(_) | Operation::Erase(_) | Operation::Scrub => {
-                let body = self.perform_on_node(node, &operation)?.then(Bytes::new);
+                let body = self.perform_on_node(node, key, &operation)?.then(Bytes::new);
                 let is_scrub = matches!(operation, Operation::Scrub);
                 let duration = self.random_millis(1, if is_scrub { 1000 } else { 30 });
-                if is_scrub && self.strikes(Fault::Chase, SCRUB_CRASHES_PER_MILLION) {
-                    self.schedule(duration / 2, Event::Crash { node });
+                if is_scrub && self.strikes(node, Fault::Chase, SCRUB_CRASHES_PER_MILLION) {
+                    self.schedule_after(duration / 2, Event::Crash { node, boot });
                     self.coverage.insert("scrub interrupted");
                 }
-                self.schedule(duration, Event::Reply { node, run, waiter, body });
+                self.schedule_after(duration, Event::Reply { node, boot, waiter, body });
                 return Ok(());
             }
         };
-        if group == DIRECTORY_ID || self.nodes[node].replica(group).map(|local| local.run) == replica_run {
+        if group == DIRECTORY_ID || self.run.hosts[node].replicas.get(&group).map(|local| local.run) == replica_run {
             self.submit(node, group, waiter, request);
         } else {
-            self.schedule(Duration::ZERO, Event::Reply { node, run, waiter, body: None });
+            self.schedule_after(Duration::ZERO, Event::Reply { node, boot, waiter, body: None });
         }
         Ok(())
     }
 
     /// Begins an operation that needs no other node. Returns whether it succeeds.
-    fn perform_on_node(&mut self, node: usize, operation: &Operation) -> Result<bool, Violation> {
-        let Node { disk: Some(disk), process: Some(process), .. } = &mut self.nodes[node] else { return Ok(false) };
+    fn perform_on_node(&mut self, node: usize, key: JobKey, operation: &Operation) -> Result<bool, Violation> {
+        let disk = self.incarnation(node);
+        let Host { hosting: Some(hosting), replicas, jobs, .. } = &mut self.run.hosts[node] else { return Ok(false) };
         match *operation {
             Operation::Start(group) => {
-                let is_startable = |name: &String| process.replicas.values().all(|local| local.name != *name);
-                if !disk.hosting.groups.get(&group).is_some_and(|record| is_startable(&record.name)) {
+                if !hosting.groups.get(&group).is_some_and(|record| replicas.values().all(|local| local.name != record.name)) {
                     return Ok(false);
                 }
-                self.start_replica(node, group)?;
+                self.start_additional_replica(group_index(group), node)?;
+                for peer in Vec::from_iter((0..self.nodes.len()).filter(|&peer| self.nodes[node].reaches(peer))) {
+                    self.report_connection(node, group, peer, Health::Up);
+                }
             }
-            Operation::Stop(group) => self.stop_replica(node, group),
-            // The log and the engine are erased separately, and a crash may come in between.
-            Operation::Erase(group) if self.rng.chance(500_000) => drop(disk.records.remove(&group)),
-            Operation::Erase(group) => drop(disk.states.remove(&group)),
-            Operation::Scrub => self.ledger.copies.advance(disk.incarnation, None, Trace::Deleted, Trace::Scrubbing),
+            Operation::Stop(group) => {
+                for waiter in replicas.remove(&group).into_iter().flat_map(|local| local.waiters.into_values()) {
+                    self.schedule_reply(Duration::ZERO, node, waiter, None);
+                }
+                self.stop_replica(group_index(group), node);
+            }
+            Operation::Erase(group) => {
+                let process = self.nodes[node].process.as_mut().expect("the process is running");
+                process.idle_records.remove(&group);
+                process.log.remove_group(group);
+                jobs.entry(key).and_modify(|job| job.awaited_log_end = process.log.written_position().0 + 1);
+                // The log and the engine are erased separately, in either order, and a crash may come in between.
+                if self.rng.chance(500_000) {
+                    self.nodes[node].groups[group_index(group)].wipe();
+                }
+                self.write_log(node)?;
+            }
+            Operation::Scrub => self.run.ledger.copies.advance(disk, None, Trace::Deleted, Trace::Scrubbing),
             _ => unreachable!("{operation:?} is a request to a group"),
         }
         Ok(true)
@@ -196,12 +221,15 @@ impl World {
 
     /// Ends a job's read or operation. `body` is the reply, if there was one.
     pub(super) fn finish_operation(&mut self, node: usize, key: JobKey, body: Option<Bytes>) {
-        let Some(mut job) = self.nodes[node].process.as_mut().and_then(|process| process.jobs.remove(&key)) else { return };
+        if self.nodes[node].synced_end < self.run.hosts[node].jobs[&key].awaited_log_end {
+            return self.schedule_reply(SYNC_POLL_INTERVAL, node, Waiter::Job(key), body);
+        }
+        let mut job = self.run.hosts[node].jobs.remove(&key).expect("the job is running");
         let has_succeeded = match (body, job.reader.take(), job.current_operation.take()) {
             (None, ..) => false,
             (Some(_), Some(DirectoryReader::Leader(view)), _) => {
                 job.duties =
-                    self.nodes[node].directory().into_iter().flat_map(|directory| view.duties(directory)).map(Into::into).collect();
+                    directory_of(&self.nodes[node]).into_iter().flat_map(|directory| view.duties(directory)).map(Into::into).collect();
                 true
             }
             (Some(_), Some(DirectoryReader::Operator(request)), _) => {
@@ -235,7 +263,9 @@ impl World {
                     (_, Change::Rebuild { .. }) => Some("voter rebuilt"),
                     (true, Change::Promote { .. } | Change::Demote { .. }) => Some("directory's voters changed"),
                     (false, Change::AllowRegions { .. }) => Some("rule changed"),
-                    (false, Change::Add { newcomer, .. }) if newcomer.region != self.nodes[node_index(&newcomer.name)].identity.region => {
+                    (false, Change::Add { newcomer, .. })
+                        if newcomer.region != self.run.hosts[node_index(&newcomer.name)].identity.region =>
+                    {
                         Some("mislabelled member added")
                     }
                     (false, Change::Replace { .. }) => Some("member replaced"),
@@ -245,15 +275,12 @@ impl World {
                 },
             ),
             Operation::Erase(group) => {
-                let disk = self.nodes[node].disk.as_mut().expect("a running node has a disk");
-                disk.records.remove(group);
-                disk.states.remove(group);
-                self.ledger.copies.advance(disk.incarnation, Some(*group), Trace::Live, Trace::Deleted);
+                self.nodes[node].groups[group_index(*group)].wipe();
+                self.run.ledger.copies.advance(self.incarnation(node), Some(*group), Trace::Live, Trace::Deleted);
                 (true, Some("copy erased"))
             }
             Operation::Scrub => {
-                let disk = self.nodes[node].disk.as_ref().expect("a running node has a disk");
-                self.ledger.copies.advance(disk.incarnation, None, Trace::Scrubbing, Trace::Scrubbed);
+                self.run.ledger.copies.advance(self.incarnation(node), None, Trace::Scrubbing, Trace::Scrubbed);
                 (true, Some("files scrubbed"))
             }
             _ => (true, None),
@@ -263,7 +290,7 @@ impl World {
     }
 
     pub(super) fn end_job(&mut self, node: usize, key: JobKey) {
-        self.nodes[node].process.as_mut().expect("the process is running").jobs.remove(&key);
+        self.run.hosts[node].jobs.remove(&key);
         self.request_pass(node);
     }
 
@@ -290,46 +317,57 @@ impl World {
             },
         }
     }
-}
 
-impl Node {
-    /// The running node, as its agent sees it.
-    pub(super) fn view(&self) -> LocalNode {
-        let Self { identity, disk: Some(disk), process: Some(process), .. } = self else { return LocalNode::default() };
-        let running_group = |local: &LocalReplica| RunningGroup {
+    /// A running node, as its agent sees it.
+    pub(super) fn view(&self, node: usize) -> LocalNode {
+        let Host { identity, replicas, jobs, .. } = &self.run.hosts[node];
+        let reaches = |peer: usize| peer == node || self.nodes[node].reaches(peer);
+        let running_group = |local: &HostedReplica, replica: &Replica<InstrumentedMachine>| RunningGroup {
             name: local.name.clone(),
-            is_per_key: local.is_per_key,
-            configuration: local.configuration().clone(),
-            is_leader: local.is_leader(&process.connections),
-            is_removed: local.replica.is_removed(),
+            is_per_key: replica.settings().order == concur_core::Ordering::Partial,
+            configuration: replica.settings().configuration.clone(),
+            is_leader: is_leader(replica, |id| reaches(local.nodes_by_id[id])),
+            is_removed: replica.is_removed(),
         };
-        let names = self.directory().into_iter().flat_map(|directory| directory.nodes.keys());
-        let regions = REGIONS.into_iter().filter(|_| !identity.region.is_empty());
+        let names = directory_of(&self.nodes[node]).into_iter().flat_map(|directory| directory.nodes.keys());
+        let regions = REGIONS.into_iter().filter(|_| self.has_regions());
         LocalNode {
             identity: identity.clone(),
-            incarnation: disk.incarnation,
-            groups: process.replicas.iter().map(|(&group, local)| (group, running_group(local))).collect(),
-            unreachable: names.filter(|name| !process.connections[node_index(name)]).cloned().collect(),
-            running_jobs: process.jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
+            incarnation: self.incarnation(node),
+            groups: replicas.iter().filter_map(|(&group, local)| Some((group, running_group(local, self.replica(node, group)?)))).collect(),
+            unreachable: names.filter(|name| !reaches(node_index(name))).cloned().collect(),
+            running_jobs: jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
             regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
         }
     }
 }
 
-impl LocalReplica {
-    /// Whether it leads or, in a leaderless group, is the first responsive voter of a quorum that it reaches.
-    fn is_leader(&self, connections: &[bool]) -> bool {
-        let (settings, config) = (self.replica.settings(), &self.replica.settings().config);
-        if self.replica.role() != MemberState::Voter {
-            return false;
-        }
-        if settings.strategy.traits.has_leader {
-            return self.replica.inspect().leader == Some(config.me);
-        }
-        let reachable: ReplicaSet = config.voters().iter().filter(|id| connections[self.nodes_by_id[id]]).collect();
-        config.quorums.is_quorum(Phase::Accept, reachable)
-            && reachable.minus(self.replica.unresponsive_members()).iter().next() == Some(config.me)
+/// Whether a replica leads or, in a leaderless group, is the first responsive voter of a quorum that it reaches.
+fn is_leader(replica: &Replica<InstrumentedMachine>, reaches: impl Fn(&ReplicaId) -> bool) -> bool {
+    let Settings { config, strategy, .. } = replica.settings();
+    if replica.role() != MemberState::Voter {
+        return false;
     }
+    if strategy.traits.has_leader {
+        return replica.inspect().leader == Some(config.me);
+    }
+    let reachable: ReplicaSet = config.voters().iter().filter(reaches).collect();
+    config.quorums.is_quorum(Phase::Accept, reachable) && reachable.minus(replica.unresponsive_members()).iter().next() == Some(config.me)
+}
+
+/// The coverage of a pass in which a node knows too little about one of its namespaces.
+fn rare_situations(directory: &Directory, node: &LocalNode) -> impl Iterator<Item = &'static str> {
+    let name = &node.identity.name;
+    let is_registered = directory.nodes.get(name).is_some_and(|listed| listed.incarnation == node.incarnation);
+    directory.live_namespaces().filter_map(move |(id, namespace)| {
+        let (reported, own) = (&namespace.configuration, namespace.configuration.member_by_name(name)?);
+        let Some(RunningGroup { configuration: known, .. }) = node.groups.get(&id) else {
+            return (!is_registered && !own.role.votes()).then_some("member on an unregistered disk");
+        };
+        let is_unknown = |member: &Member| member.id == own.id || known.member(member.id).is_none();
+        let is_left_behind = reported.epoch > known.epoch && reported.members.len() > 1 && reported.members.iter().all(is_unknown);
+        is_left_behind.then_some("all other members unknown")
+    })
 }
 
 fn strong_read(footprint: Footprint) -> Request {

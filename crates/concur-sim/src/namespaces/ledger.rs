@@ -1,15 +1,19 @@
 //! `Ledger` holds the one true history of the directory and of each namespace, and checks every replica against it as the run proceeds.
 
+use crate::checkers::chains::{ApplyRecord, ChainHistory, MachineRecords};
 use crate::checkers::decisions::Decisions;
 use crate::checkers::ledger::Violation;
-use crate::namespaces::machine::{KEY_COUNT, WriteId};
+use crate::cluster::local_group::group_index;
+use crate::cluster::node::Node;
+use crate::namespaces::host::DIRECTORY_ID;
+use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::Copies;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Strategy, Value, Wire};
-use concur_directory::{Command, Directory, Placement};
+use concur_directory::{Command, Directory, HostedRecord, Placement};
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};
-use concur_replica::Decision;
+use concur_replica::{Decision, MemberState, Output, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -17,8 +21,7 @@ use std::sync::Arc;
 pub(super) struct Ledger {
     /// The latest directory that any replica has.
     pub(super) directory: Directory,
-    /// The command that led to each of its versions.
-    directory_commands: Vec<Bytes>,
+    pub(super) coverage: BTreeSet<&'static str>,
     pub(super) groups: BTreeMap<GroupId, GroupHistory>,
     pub(super) copies: Copies,
     writes: Vec<Write>,
@@ -29,9 +32,13 @@ pub(super) struct Ledger {
 #[derive(Default)]
 pub(super) struct GroupHistory {
     pub(super) name: String,
+    /// Empty for a store.
+    pub(super) kind: String,
     pub(super) configurations: BTreeMap<Epoch, Arc<Configuration>>,
     pub(super) decisions: Decisions,
-    pub(super) lists: [Vec<WriteId>; KEY_COUNT],
+    pub(super) chains: ChainHistory,
+    /// The write that was first applied most recently.
+    pub(super) last_applied: Option<WriteId>,
     /// The last acknowledged write.
     pub(super) last_acknowledged: Option<WriteId>,
     /// For each disk, the latest epoch whose start it has stored.
@@ -44,8 +51,8 @@ pub(super) struct GroupHistory {
     pub(super) intruders: BTreeSet<String>,
     is_removed: bool,
     has_initial_command: bool,
-    /// For each disk, the lowest epoch and ballot at which it may still vote.
-    promises: BTreeMap<u64, (Epoch, u64)>,
+    /// For each disk, the lowest epoch in which it may still vote.
+    promises: BTreeMap<u64, Epoch>,
     /// For each disk, the last epoch whose votes it has given up.
     erased_epochs: BTreeMap<u64, Epoch>,
     /// The targets that the directory had while it listed each epoch.
@@ -89,16 +96,56 @@ impl Ledger {
             .ok_or_else(|| Violation::new("durability", format!("write {} was acknowledged but never applied", write.0)))
     }
 
-    /// Records the command that took a replica of the directory to this version.
-    pub(super) fn record_directory_command(&mut self, version: u64, time_ms: u64, command: &Bytes) -> Result<(), Violation> {
-        match self.directory_commands.get(version as usize - 1) {
-            Some(first) if first == command => return Ok(()),
-            Some(_) => return Err(Violation::new("agreement", format!("two commands lead to version {version} of the directory"))),
-            None => self.directory_commands.push(command.clone()),
+    /// Checks a replica's votes, decisions and state after its start or a step. Returns the number of commands that it has applied.
+    pub(super) fn record_step(&mut self, id: GroupId, node: &Node, out: &Output, is_start: bool) -> Result<u64, Violation> {
+        let (replica, local) = (node.replica(group_index(id)).expect("only a running replica steps"), &node.groups[group_index(id)]);
+        let (Settings { config, incarnation, .. }, mut records) = (replica.settings(), MachineRecords::default());
+        out.decisions.iter().try_for_each(|decision| self.record_decision(id, config.me, decision))?;
+        replica.machine().take_records(&mut records);
+        for record in &records.applied_commands {
+            if self.group_mut(id).chains.record(record).map_err(Violation::divergence)? {
+                if id == DIRECTORY_ID { self.record_directory_command(record)? } else { self.record_write(id, record)? }
+            }
         }
-        self.directory.apply(command, &ApplyContext { time_ms });
-        if self.directory.version != version {
-            return Err(Violation::new("agreement", format!("version {version} of the directory does not follow from its history")));
+        self.coverage.extend(out.installed_snapshot.is_some().then_some("snapshot installed"));
+        let history = self.group_mut(id);
+        if is_start || out.installed_snapshot.is_some() {
+            history.chains.find_divergence(replica.machine().chains()).map_or(Ok(()), |position| Err(Violation::divergence(position)))?;
+        }
+        if !local.stored_state.is_empty() {
+            history.stored_epochs.insert(*incarnation, local.stored_epoch);
+        }
+        if replica.role() == MemberState::Voter {
+            history.record_vote(*incarnation, config.epoch)?;
+        }
+        Ok(records.applied_commands.len() as u64)
+    }
+
+    /// Checks a write that no replica has applied before.
+    fn record_write(&mut self, id: GroupId, applied: &ApplyRecord) -> Result<(), Violation> {
+        let (write, history) =
+            (WriteId::find_all(&applied.body).next().expect("a namespace gets only writes"), self.groups.entry(id).or_default());
+        let violation = |kind, problem: &str| Err(Violation::new(kind, format!("write {} {problem}", write.0)));
+        let is_too_early = history.awaits_initial_command();
+        history.last_applied = Some(write);
+        let Some(record) = self.writes.get_mut(write.0 as usize) else { return Ok(()) };
+        self.coverage.insert(if history.kind.is_empty() { "store written" } else { "tree written" });
+        match std::mem::replace(&mut record.is_applied, true) {
+            _ if record.group != id => violation("not empty", "was sent to another namespace"),
+            true => violation("duplicate", "was applied before"),
+            false if is_too_early => violation("not empty", "precedes the namespace's initial command"),
+            false => Ok(()),
+        }
+    }
+
+    /// Applies a command of the directory that no replica has applied before.
+    fn record_directory_command(&mut self, ApplyRecord { body: command, reply, time_ms, .. }: &ApplyRecord) -> Result<(), Violation> {
+        let version = self.directory.version;
+        if self.directory.apply(command, &ApplyContext { time_ms: *time_ms }) != reply {
+            return Err(Violation::new("agreement", format!("a reply at version {version} does not follow from the directory's history")));
+        }
+        if self.directory.version == version {
+            return Ok(());
         }
         if let (_, _, Command::Update { id, target, .. }) = <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied") {
             self.group_mut(id).pinned_members = target;
@@ -114,44 +161,21 @@ impl Ledger {
             }
             history.name.clone_from(&namespace.name);
             (history.is_removed, history.has_initial_command) = (!namespace.is_live(), namespace.first_configuration.is_some());
-            history.targets.entry(namespace.configuration.epoch).or_default().extend(namespace.target.clone());
+            let targets = history.targets.entry(namespace.configuration.epoch).or_default();
+            targets.extend(namespace.target.clone());
+            self.coverage.extend((targets.len() > 1).then_some("target replaced during a move"));
         }
         Ok(())
     }
 
     /// Checks a replica's decision against those of the others.
-    pub(super) fn record_decision(&mut self, id: GroupId, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
+    fn record_decision(&mut self, id: GroupId, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
         if let Value::Batch(batch) = &decision.value {
             for write in WriteId::find_all(&batch.commands) {
                 self.writes.get_mut(write.0 as usize).into_iter().for_each(|write| _ = write.decided_in.get_or_insert(decision.epoch));
             }
         }
         self.group_mut(id).decisions.record(replica, decision)
-    }
-
-    /// Checks a replica's writes of one key from position `start` on.
-    pub(super) fn record_writes(&mut self, id: GroupId, key: usize, list: &[WriteId], start: usize) -> Result<(), Violation> {
-        let history = self.groups.entry(id).or_default();
-        for (position, &write) in list.iter().enumerate().skip(start) {
-            let violation =
-                |kind, problem: &str| Err(Violation::new(kind, format!("write {} at {position} of key {key} {problem}", write.0)));
-            match history.lists[key].get(position) {
-                Some(first) if *first == write => continue,
-                Some(first) => return violation("agreement", &format!("is write {} on another replica", first.0)),
-                None => history.lists[key].push(write),
-            }
-            let Some(record) = self.writes.get_mut(write.0 as usize) else { continue };
-            if record.group != id {
-                return violation("not empty", "was sent to another namespace");
-            }
-            if std::mem::replace(&mut record.is_applied, true) {
-                return violation("duplicate", "was applied before");
-            }
-            if position == 0 && history.has_initial_command {
-                return violation("not empty", "precedes the namespace's initial command");
-            }
-        }
-        Ok(())
     }
 
     /// Checks a message from a replica in `epoch`. A node that has left gets no write of a later epoch.
@@ -217,18 +241,25 @@ impl GroupHistory {
     }
 
     /// Records that a replica starts. It must not vote in an epoch whose votes its disk has given up.
-    pub(super) fn record_start(&mut self, disk: u64) {
-        self.promises.extend(self.erased_epochs.remove(&disk).map(|epoch| (disk, (Epoch(epoch.0 + 1), 0))));
+    pub(super) fn record_start(&mut self, disk: u64, record: &HostedRecord) {
+        self.promises.extend(self.erased_epochs.remove(&disk).map(|epoch| (disk, Epoch(epoch.0 + 1))));
+        // A founder needs nothing but its record to start the first epoch.
+        if !record.has_joined {
+            self.stored_epochs.entry(disk).or_insert(record.configuration.epoch);
+        }
     }
 
-    /// Records that a disk votes in this epoch. `ballot` is its durable ballot, if it is known.
-    pub(super) fn record_vote(&mut self, disk: u64, epoch: Epoch, ballot: Option<u64>) -> Result<(), Violation> {
-        let promise = self.promises.entry(disk).or_default();
-        if (epoch, ballot.unwrap_or(u64::MAX)) < *promise {
-            return Err(Violation::new("persistence", format!("it had promised {promise:?}, but votes at {:?}", (epoch, ballot))));
+    /// Records that a disk votes in this epoch. The cluster checks its ballots.
+    fn record_vote(&mut self, disk: u64, epoch: Epoch) -> Result<(), Violation> {
+        match self.promises.insert(disk, epoch).filter(|promise| epoch < *promise) {
+            Some(promise) => Err(Violation::new("persistence", format!("it had promised {promise:?}, but votes in {epoch:?}"))),
+            None => Ok(()),
         }
-        *promise = (*promise).max((epoch, ballot.unwrap_or(0)));
-        Ok(())
+    }
+
+    /// Whether it is a new store that no replica has initialised.
+    pub(super) fn awaits_initial_command(&self) -> bool {
+        self.has_initial_command && self.kind.is_empty() && self.last_applied.is_none()
     }
 
     /// Records that a disk gives up its copy. Unless the namespace is removed, a quorum must have stored an epoch after its last as a voter.

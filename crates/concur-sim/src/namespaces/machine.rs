@@ -1,12 +1,16 @@
-//! The state machines of a run: the real directory, and for namespaces the lists of applied writes.
+//! The state machines of a run: the real directory, stores and trees, and the writes that clients send to them.
 
+use crate::checkers::instrumented_machine::InstrumentedMachine;
+use crate::kind::Kind;
+use crate::store::{Ordering, StoreKind, new_store, put_all};
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
-use concur_directory::Directory;
-use std::cell::RefCell;
+use concur_core::Wire;
+use concur_directory::{DIRECTORY_NAME, Directory, HostedRecord};
+use concur_store::log::SECTOR_BYTES;
+use concur_tree::{Acl, Command, NodeKind, Operation, Tree, Write};
 
-/// The number of keys in a namespace. Writes to different keys do not conflict.
-pub(super) const KEY_COUNT: usize = 4;
+/// The number of keys in a store. Writes to different keys do not conflict.
+const KEY_COUNT: u8 = 4;
 /// Precedes the id in every copy of a write, so that the checkers can find payloads in any message.
 const PAYLOAD_MARKER: &[u8] = b"\xfepayload";
 
@@ -14,27 +18,21 @@ const PAYLOAD_MARKER: &[u8] = b"\xfepayload";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WriteId(pub(super) u32);
 
-/// The state machine of any group.
-pub(super) enum Machine {
-    Directory {
-        state: Directory,
-        /// The commands that have changed it since the checkers last looked, each with the version after it and its date.
-        unchecked_commands: RefCell<Vec<(u64, u64, Bytes)>>,
-    },
-    Namespace {
-        /// The applied writes of each key, in order.
-        lists: [Vec<WriteId>; KEY_COUNT],
-        /// The lengths of the lists that the engine has been given.
-        flushed_lengths: [usize; KEY_COUNT],
-    },
-}
-
 impl WriteId {
-    /// The initial command of a new namespace. It writes every key.
+    /// The initial command of a new store. It writes every key.
     pub(super) const INITIAL: Self = Self(u32::MAX);
 
-    pub(super) fn payload(self) -> Bytes {
-        [PAYLOAD_MARKER, &self.0.to_be_bytes()].concat().into()
+    /// Its command for a namespace of this kind: a put, or the creation of a node.
+    pub(super) fn command(self, kind: &str) -> Bytes {
+        // Only a write of several sectors can tear.
+        let padding = vec![b'.'; if self.0 % 7 == 1 { SECTOR_BYTES } else { 0 }];
+        let (payload, key) = ([PAYLOAD_MARKER, &self.0.to_be_bytes(), &padding].concat().into(), self.0 as u8 % KEY_COUNT);
+        if kind != concur_tree::KIND {
+            return put_all(if self == Self::INITIAL { 0..KEY_COUNT } else { key..key + 1 }, &payload);
+        }
+        let (path, data, kind) = (format!("/{}", self.0), Some(payload), NodeKind::Persistent);
+        let create = Write::Create { path, data, acl: Acl::open(), kind, is_sequential: false, is_hidden: false };
+        Command::Native { identities: Vec::new(), operation: Operation::Write(create) }.to_bytes()
     }
 
     /// The writes whose payloads occur in these bytes.
@@ -45,92 +43,14 @@ impl WriteId {
     fn of_payload(payload: &[u8]) -> Option<Self> {
         Some(Self(u32::from_be_bytes(payload.strip_prefix(PAYLOAD_MARKER)?.try_into().ok()?)))
     }
-
-    fn key(self) -> usize {
-        self.0 as usize % KEY_COUNT
-    }
 }
 
-impl Machine {
-    pub(super) fn new(is_directory: bool) -> Self {
-        match is_directory {
-            true => Self::Directory { state: Directory::default(), unchecked_commands: RefCell::default() },
-            false => Self::Namespace { lists: Default::default(), flushed_lengths: [0; KEY_COUNT] },
-        }
+/// The empty state machine of a hosted group.
+pub(super) fn new_machine(record: &HostedRecord) -> InstrumentedMachine {
+    let keys = record.is_per_key.then(|| (0..KEY_COUNT).map(|number| StoreKind.key(number)).collect());
+    match record.configuration.kind.as_str() {
+        _ if record.name == DIRECTORY_NAME => InstrumentedMachine::wrap(Box::<Directory>::default(), None),
+        concur_tree::KIND => InstrumentedMachine::wrap(Box::<Tree>::default(), None),
+        _ => InstrumentedMachine::wrap(new_store(if record.is_per_key { Ordering::PerKey } else { Ordering::Total }), keys),
     }
-}
-
-impl StateMachine for Machine {
-    fn footprint(&self, command: &[u8]) -> Footprint {
-        match WriteId::of_payload(command) {
-            Some(write) if write != WriteId::INITIAL => Footprint::write(vec![write.key() as u8].into()),
-            _ => Footprint::Everything,
-        }
-    }
-
-    fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
-        match self {
-            Self::Directory { state, unchecked_commands } => {
-                let (version, reply) = (state.version, state.apply(command, context));
-                unchecked_commands.get_mut().extend((state.version != version).then(|| (state.version, context.time_ms, command.clone())));
-                reply
-            }
-            Self::Namespace { lists, .. } => {
-                match WriteId::of_payload(command).expect("a namespace gets only writes") {
-                    WriteId::INITIAL => lists.iter_mut().for_each(|list| list.push(WriteId::INITIAL)),
-                    write => lists[write.key()].push(write),
-                }
-                Bytes::new()
-            }
-        }
-    }
-
-    /// Reads carry no query: the driver reads the machine itself.
-    fn query(&self, _query: &[u8]) -> Bytes {
-        Bytes::new()
-    }
-
-    fn digest(&self) -> u64 {
-        self.image().fold(0, |digest, (key, value)| crate::hash::mix(crate::hash::mix(digest, &key), &value))
-    }
-
-    fn changes(&mut self) -> Vec<Change> {
-        match self {
-            Self::Directory { state, .. } => state.changes(),
-            Self::Namespace { lists, flushed_lengths } => {
-                let starts = std::mem::replace(flushed_lengths, lists.each_ref().map(Vec::len));
-                entries_from(lists, starts).map(|(key, value)| Change { key, value: Some(value) }).collect()
-            }
-        }
-    }
-
-    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
-        match self {
-            Self::Directory { state, .. } => state.image(),
-            Self::Namespace { lists, .. } => Box::new(entries_from(lists, [0; KEY_COUNT])),
-        }
-    }
-
-    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        let (lists, flushed_lengths) = match self {
-            Self::Directory { state, .. } => return state.load(entries),
-            Self::Namespace { lists, flushed_lengths } => (lists, flushed_lengths),
-        };
-        lists.iter_mut().for_each(Vec::clear);
-        for (key, value) in entries {
-            let list = key.first().and_then(|key| lists.get_mut(usize::from(*key)));
-            let (list, write) = list.zip(WriteId::of_payload(&value)).ok_or_else(|| Corrupt::new("an entry is not a write"))?;
-            list.push(write);
-        }
-        *flushed_lengths = lists.each_ref().map(Vec::len);
-        Ok(())
-    }
-}
-
-/// The state entries of the lists from these positions on, in key order.
-fn entries_from(lists: &[Vec<WriteId>; KEY_COUNT], starts: [usize; KEY_COUNT]) -> impl Iterator<Item = (Bytes, Bytes)> {
-    (0..KEY_COUNT).flat_map(move |key| {
-        let entry_key = move |position: usize| Bytes::from([&[key as u8][..], &position.to_be_bytes()].concat());
-        (starts[key]..lists[key].len()).map(move |position| (entry_key(position), lists[key][position].payload()))
-    })
 }

@@ -1,10 +1,12 @@
 //! The operator sends requests to random nodes, which validate and execute them as a real node does. It does not wait for replies, so its
 //! requests overlap with each other and with the moves that they cause.
 
+use crate::cluster::local_group::group_id;
+use crate::cluster::node::node_index;
+use crate::namespaces::host::{DIRECTORY_ID, DirectoryReader, JobKey, RunningJob};
 use crate::namespaces::machine::WriteId;
-use crate::namespaces::node::{DirectoryReader, JobKey, RunningJob, node_index};
 use crate::namespaces::residency::{REGIONS, is_inside};
-use crate::namespaces::world::{PRIMARY_ID, World};
+use crate::namespaces::world::{Event, PRIMARY_ID, World, directory_of};
 use concur_core::GroupId;
 use concur_directory::{
     AdminRequest, Availability, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
@@ -16,28 +18,28 @@ pub(super) const NAMES: [&str; 2] = ["a", "b"];
 /// The operator drains and removes nodes only while more than this many are active.
 const ACTIVE_NODES_MIN: usize = 3;
 
-impl World {
+impl World<'_> {
     pub(super) fn send_request(&mut self, request: AdminRequest) {
-        let Some(node) = self.choose_node(|node| node.directory().is_some()) else { return };
+        let Some(node) = self.choose_node(|world, node| directory_of(&world.nodes[node]).is_some()) else { return };
         let key = JobKey::Operator(self.next_id());
         self.start_job(node, key, RunningJob { reader: Some(DirectoryReader::Operator(request)), ..RunningJob::default() });
     }
 
     /// Validates a request against the directory that a node has just read, and gives the job its command.
     pub(super) fn prepare_request(&mut self, node: usize, request: AdminRequest, job: &mut RunningJob) {
-        let Some(directory) = self.nodes[node].directory() else { return };
+        let Some(directory) = directory_of(&self.nodes[node]) else { return };
         let environment = Environment {
-            find_strategy: self.parameters.find_strategy,
-            availability: Availability { unreachable: self.nodes[node].view().unreachable, ..Availability::default() },
+            find_strategy: self.schedule.strategies,
+            availability: Availability { unreachable: self.view(node).unreachable, ..Availability::default() },
             cluster_id: 0,
             feature_level: concur_peers::FEATURE_LEVEL,
             primary_group: PRIMARY_ID,
-            initial_commands: vec![WriteId::INITIAL.payload()],
+            initial_commands: vec![WriteId::INITIAL.command("")],
         };
         if let AdminRequest::RemoveNamespace { name, force: true } = &request
             && let Some((group, _)) = directory.namespace(name)
         {
-            self.ledger.group_mut(group).is_removal_forced = true;
+            self.run.ledger.group_mut(group).is_removal_forced = true;
         }
         if let Ok(Some(command)) = directory.prepare(request, &environment) {
             job.duties = [[Operation::Execute(Box::new(command))].into()].into();
@@ -47,14 +49,14 @@ impl World {
 
     /// A request that is likely to be valid now.
     pub(super) fn random_request(&mut self) -> Option<AdminRequest> {
-        let directory = &self.ledger.directory;
+        let directory = &self.run.ledger.directory;
         let nodes_in = |state| Vec::from_iter(directory.nodes.iter().filter(|(_, node)| node.state == state).map(|(name, _)| name.clone()));
         let (active_nodes, draining_nodes) = (nodes_in(NodeState::Active), nodes_in(NodeState::Draining));
         let namespaces: Vec<String> = directory.live_namespaces().map(|(_, namespace)| namespace.name.clone()).collect();
         let free_names: Vec<&str> = NAMES.into_iter().filter(|name| !namespaces.iter().any(|taken| taken == name)).collect();
-        let new_node = self.nodes.iter().position(|node| !node.was_listed);
+        let new_node = self.run.hosts.iter().position(|node| !node.was_listed);
         let has_spare_node = active_nodes.len() > ACTIVE_NODES_MIN;
-        if !self.parameters.regions.is_empty() && self.rng.chance(200_000) {
+        if self.has_regions() && self.rng.chance(200_000) {
             let name = self.choose(&namespaces)?;
             let (rule, replicas) = self.random_rule(&active_nodes);
             return Some(update(name, |update| {
@@ -68,7 +70,7 @@ impl World {
                 self.restricted_creation(name, replicas, rule)
             }
             0..3 => AdminRequest::RemoveNamespace { name: self.choose(&NAMES)?.into(), force: self.rng.chance(300_000) },
-            3..5 => self.choose(&self.creations.clone())?,
+            3..5 => self.choose(&self.run.creations.clone())?,
             5..9 => {
                 let replicas = self.random_replica_count(active_nodes.len());
                 update(self.choose(&namespaces)?, |update| {
@@ -77,13 +79,16 @@ impl World {
             }
             9..13 => {
                 let (name, mut members) = (self.choose(&namespaces)?, active_nodes);
-                let directory = &self.ledger.directory;
+                let directory = &self.run.ledger.directory;
                 members.retain(|node| {
                     directory.namespace(&name).is_some_and(|(_, namespace)| directory.allows_node(&namespace.spec.regions, node))
                 });
                 let count = self.random_replica_count(members.len()) as usize;
                 while members.len() > count {
                     members.remove(self.rng.below(members.len() as u64) as usize);
+                }
+                if self.rng.chance(400_000) {
+                    self.interrupt_move(&name, members.len());
                 }
                 update(name, |update| update.members = Some(members))
             }
@@ -92,15 +97,37 @@ impl World {
             17 if !draining_nodes.is_empty() => AdminRequest::RemoveNode { name: self.choose(&draining_nodes)?, force: false },
             18 if !draining_nodes.is_empty() => {
                 let name = self.choose(&draining_nodes)?;
-                AdminRequest::AddNode(self.nodes[node_index(&name)].identity.clone())
+                AdminRequest::AddNode(self.run.hosts[node_index(&name)].identity.clone())
             }
             _ => self.addition(new_node?),
         })
     }
 
+    /// Schedules a request that arrives while a move is under way: it restores the present voters, or changes the rule.
+    fn interrupt_move(&mut self, name: &str, target_count: usize) {
+        let voters = self.run.ledger.directory.namespace(name).map(|(_, namespace)| Vec::from_iter(namespace.voters()));
+        let (delay, (rule, _)) = (self.random_millis(20, 150), self.random_rule(&[]));
+        let request = update(name.into(), |update| match target_count {
+            1 => (update.regions, update.placement) = (Some(rule), Some(Placement::Planned { replicas: 1, survive: Survival::Node })),
+            _ => update.members = voters,
+        });
+        self.schedule_after(delay, Event::Request(Box::new(request)));
+    }
+
+    /// Sometimes adds a node that has just left: by a request, or by a change of the directory's members that an earlier leader began.
+    pub(super) fn maybe_add_again(&mut self, leaver: usize) -> Option<()> {
+        let (newcomer, node) = (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed)?);
+        match self.rng.below(4) {
+            0 => self.send_request(AdminRequest::AddNode(newcomer)),
+            1 => self.request_change(node, DIRECTORY_ID, Change::Add { newcomer, votes: false })?,
+            _ => {}
+        }
+        Some(())
+    }
+
     /// A request to add a node, sometimes under a wrong region.
     pub(super) fn addition(&mut self, node: usize) -> AdminRequest {
-        let mut newcomer = self.nodes[node].identity.clone();
+        let mut newcomer = self.run.hosts[node].identity.clone();
         if !newcomer.region.is_empty() && self.rng.chance(300_000) {
             newcomer.region = self.choose(&REGIONS).map_or(newcomer.region, |(region, _)| region.into());
         }
@@ -110,33 +137,33 @@ impl World {
     /// Tries to add a node outside a namespace's rule as `concur member add` does, under its true region, a false one or none. Or removes a
     /// learner that was added like that.
     pub(super) fn change_members_by_hand(&mut self) -> Option<()> {
-        let replicas = self.nodes.iter().enumerate().flat_map(|(node, machine)| {
-            machine
-                .process
-                .iter()
-                .flat_map(|process| &process.replicas)
-                .map(move |(&group, local)| (node, group, local.run, local.configuration().clone()))
-        });
+        let replicas =
+            (0..self.run.hosts.len()).flat_map(|node| self.configurations(node).map(move |(group, own)| (node, group, own.clone())));
         let restricted: Vec<_> = replicas.filter(|(.., configuration)| configuration.allowed_regions.is_some()).collect();
-        let (node, group, run, configuration) = self.choose(&restricted)?;
+        let (node, group, configuration) = self.choose(&restricted)?;
         let is_candidate = |name: &String| {
-            self.ledger.directory.nodes.get(name).is_some_and(|listed| listed.has_disk() && listed.state == NodeState::Active)
+            self.run.ledger.directory.nodes.get(name).is_some_and(|listed| listed.has_disk() && listed.state == NodeState::Active)
         };
-        let identities = self.nodes.iter().map(|machine| machine.identity.clone());
+        let identities = self.run.hosts.iter().map(|machine| machine.identity.clone());
         let outsiders: Vec<_> =
             identities.filter(|identity| is_candidate(&identity.name) && !is_inside(&configuration, &identity.region)).collect();
         let outsider = self.choose(&outsiders)?;
         let change = match configuration.member_by_name(&outsider.name) {
-            Some(member) if member.role.votes() || !self.ledger.groups[&group].intruders.contains(&member.name) => return None,
+            Some(member) if member.role.votes() || !self.run.ledger.groups[&group].intruders.contains(&member.name) => return None,
             Some(member) => Change::Remove { id: member.id },
             None => {
                 let allowed_region = self.choose(configuration.allowed_regions.as_deref()?)?;
                 let region = self.choose(&[allowed_region.clone(), allowed_region, outsider.region.clone(), String::new()])?;
-                self.ledger.group_mut(group).intruders.insert(outsider.name.clone());
+                self.run.ledger.group_mut(group).intruders.insert(outsider.name.clone());
                 Change::Add { newcomer: Newcomer { region, ..outsider }, votes: self.rng.chance(700_000) }
             }
         };
-        let (key, duties) = (JobKey::Operator(self.next_id()), [[Operation::Change(group, configuration.epoch, change)].into()].into());
+        self.request_change(node, group, change)
+    }
+
+    fn request_change(&mut self, node: usize, group: GroupId, change: Change) -> Option<()> {
+        let (epoch, run) = (self.replica(node, group)?.settings().configuration.epoch, self.run.hosts[node].replicas[&group].run);
+        let (key, duties) = (JobKey::Operator(self.next_id()), [[Operation::Change(group, epoch, change)].into()].into());
         self.start_job(node, key, RunningJob { duties, replica_run: Some(run), ..RunningJob::default() });
         Some(())
     }
@@ -145,8 +172,8 @@ impl World {
     fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
         let jurisdiction = |name: &str| RegionRule::Jurisdiction(name.into());
         let rules = [RegionRule::Anywhere, jurisdiction("eu"), jurisdiction("us"), RegionRule::Regions(vec!["fra".into(), "nyc".into()])];
-        let rule = self.choose(&rules).filter(|_| !self.parameters.regions.is_empty()).unwrap_or_default();
-        let allowed_count = nodes.iter().filter(|name| self.ledger.directory.allows_node(&rule, name)).count();
+        let rule = self.choose(&rules).filter(|_| self.has_regions()).unwrap_or_default();
+        let allowed_count = nodes.iter().filter(|name| self.run.ledger.directory.allows_node(&rule, name)).count();
         (rule, self.random_replica_count(allowed_count))
     }
 
@@ -159,17 +186,11 @@ impl World {
         let mut spec = NamespaceSpec::default();
         spec.regions = rule;
         spec.placement = Placement::Planned { replicas, survive: Survival::Node };
-        let (strategy, is_per_key) = (self.parameters.strategy.traits.name.into(), self.parameters.is_per_key);
-        let request = AdminRequest::CreateNamespace {
-            id: GroupId(self.next_id()),
-            name: name.into(),
-            kind: String::new(),
-            strategy,
-            is_per_key,
-            spec,
-            members: Vec::new(),
-        };
-        self.creations.push(request.clone());
+        let kind = if self.run.cost.is_none() && self.rng.chance(300_000) { concur_tree::KIND.into() } else { String::new() };
+        let (strategy, is_per_key) = (self.schedule.strategy.traits.name.into(), self.is_per_key() && kind.is_empty());
+        let (id, name) = (group_id(self.add_group()), name.into());
+        let request = AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members: Vec::new() };
+        self.run.creations.push(request.clone());
         request
     }
 

@@ -3,8 +3,9 @@
 //! They judge by each node's true region, whatever an operator has listed. A disk that got its copy under an earlier rule may keep it.
 
 use crate::checkers::ledger::Violation;
-use crate::namespaces::machine::{Machine, WriteId};
-use crate::namespaces::node::{DIRECTORY_ID, Node};
+use crate::cluster::local_group::group_index;
+use crate::namespaces::host::{DIRECTORY_ID, Host};
+use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::{Epoch, GroupId};
 use concur_directory::{CopyState, History};
@@ -51,10 +52,10 @@ pub(super) fn is_inside(configuration: &Configuration, region: &str) -> bool {
     configuration.allowed_regions.as_ref().is_none_or(|regions| regions.iter().any(|allowed| allowed == region))
 }
 
-impl World {
+impl World<'_> {
     /// Checks that a new configuration adds no member that it lists outside the previous one's rule.
     pub(super) fn check_newcomers(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
-        let Some(previous) = next.epoch.0.checked_sub(1).and_then(|epoch| self.ledger.groups[&group].configurations.get(&Epoch(epoch)))
+        let Some(previous) = next.epoch.0.checked_sub(1).and_then(|epoch| self.run.ledger.groups[&group].configurations.get(&Epoch(epoch)))
         else {
             return Ok(());
         };
@@ -69,19 +70,22 @@ impl World {
 
     /// Checks what a step gives its disk. A new copy needs an epoch, since the node joined, whose rule allows the node.
     pub(super) fn check_stored_payloads(&mut self, node: usize, group: GroupId, out: &Output) -> Result<(), Violation> {
-        let Node { identity, disk: Some(disk), .. } = &self.nodes[node] else { return Ok(()) };
-        let (key, copies) = ((group, disk.incarnation), &mut self.ledger.copies);
+        let Host { identity, hosting: Some(hosting), .. } = &self.run.hosts[node] else { return Ok(()) };
+        let (key, copies) = ((group, self.incarnation(node)), &mut self.run.ledger.copies);
         // A replica that is being erased has no record.
-        let (Some(local), Some(record)) = (self.nodes[node].replica(group), disk.hosting.groups.get(&group)) else { return Ok(()) };
+        let (Some(replica), Some(record)) = (self.nodes[node].replica(group_index(group)), hosting.groups.get(&group)) else {
+            return Ok(());
+        };
         if copies.admitted.contains(&key) && copies.stored.get(&key).is_some_and(|(_, trace)| *trace == Trace::Live) {
             return Ok(());
         }
         let allows_node = |configuration: &Configuration| {
             configuration.member_by_name(&identity.name).is_some() && is_inside(configuration, &identity.region)
         };
-        let is_allowed = self.ledger.groups[&group].configurations.range(record.configuration.epoch..).any(|(_, later)| allows_node(later));
-        copies.admitted.extend((is_allowed && local.replica.has_state()).then_some(key));
-        let has_writes = matches!(local.replica.machine(), Machine::Namespace { lists, .. } if lists.iter().any(|list| !list.is_empty()));
+        let is_allowed =
+            self.run.ledger.groups[&group].configurations.range(record.configuration.epoch..).any(|(_, later)| allows_node(later));
+        copies.admitted.extend((is_allowed && replica.has_state()).then_some(key));
+        let has_writes = !replica.machine().chains().is_empty();
         let staged_values = out.snapshot_chunks.iter().flat_map(|chunk| chunk.entries.iter()).map(|(_, value)| value);
         let mut written = out.records.iter().map(|record| &record[..]).chain(staged_values);
         if !has_writes && !written.any(has_payload) {
@@ -95,19 +99,18 @@ impl World {
 
     /// Checks the messages of a step that began in `first_epoch`. A node that has never had the state needs a rule of the sender that allows it.
     pub(super) fn check_sent_payloads(&self, node: usize, group: GroupId, first_epoch: Epoch, out: &Output) -> Result<(), Violation> {
-        let Some(local) = self.nodes[node].replica(group).filter(|local| local.configuration().allowed_regions.is_some()) else {
-            return Ok(());
-        };
-        let configurations = self.ledger.groups[&group].configurations.range(first_epoch..=local.configuration().epoch);
+        let own = self.replica(node, group).map(|replica| &replica.settings().configuration);
+        let Some(own) = own.filter(|own| own.allowed_regions.is_some()) else { return Ok(()) };
+        let local = &self.run.hosts[node].replicas[&group];
+        let configurations = self.run.ledger.groups[&group].configurations.range(first_epoch..=own.epoch);
         for message in &out.sends {
             let Some(&to) = local.nodes_by_id.get(&message.to).filter(|to| self.are_connected(node, **to)) else { continue };
-            let Node { identity, disk: Some(disk), .. } = &self.nodes[to] else { continue };
-            let is_allowed = self.ledger.copies.admitted.contains(&(group, disk.incarnation))
+            let (identity, disk) = (&self.run.hosts[to].identity, self.incarnation(to));
+            let is_allowed = self.run.ledger.copies.admitted.contains(&(group, disk))
                 || configurations.clone().any(|(_, configuration)| is_inside(configuration, &identity.region));
             // A founder may get messages before it has started.
-            let is_founder =
-                |first: &Configuration| first.member_by_name(&identity.name).is_some_and(|member| member.incarnation == disk.incarnation);
-            let first = self.ledger.groups[&group].configurations.get(&Epoch(0)).filter(|first| is_inside(first, &identity.region));
+            let is_founder = |first: &Configuration| first.member_by_name(&identity.name).is_some_and(|member| member.incarnation == disk);
+            let first = self.run.ledger.groups[&group].configurations.get(&Epoch(0)).filter(|first| is_inside(first, &identity.region));
             if !is_allowed && !first.is_some_and(|first| is_founder(first)) && has_payload(&message.bytes) {
                 return Err(Violation::new("sent outside", format!("it sends a payload to {} in {}", identity.name, identity.region)));
             }
@@ -117,9 +120,9 @@ impl World {
 
     /// Checks that the audit log lists every copy in its true region, and calls none scrubbed that a disk still has.
     pub(super) fn check_audit_log(&self) -> Result<(), Violation> {
-        let history = History::replay(self.ledger.directory.audit.entries_from(0));
-        for (&(group, disk), &(node, trace)) in self.ledger.copies.stored.iter().filter(|((group, _), _)| *group != DIRECTORY_ID) {
-            let (identity, namespace) = (&self.nodes[node].identity, history.namespaces.get(&group.0));
+        let history = History::replay(self.run.ledger.directory.audit.entries_from(0));
+        for (&(group, disk), &(node, trace)) in self.run.ledger.copies.stored.iter().filter(|((group, _), _)| *group != DIRECTORY_ID) {
+            let (identity, namespace) = (&self.run.hosts[node].identity, history.namespaces.get(&group.0));
             // The primary namespace precedes the log.
             if group == PRIMARY_ID && namespace.is_none() {
                 continue;

@@ -1,121 +1,124 @@
 //! One seeded run: requests, writes and faults for a while, then healing and the final checks.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::Cluster;
+use crate::cluster::local_group::group_id;
 use crate::fault::Fault;
 use crate::kind::Ordering;
-use crate::load::Cost;
+use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
+use crate::namespaces::host::Host;
 use crate::namespaces::operator::NAMES;
 use crate::namespaces::residency::REGIONS;
-use crate::namespaces::world::{Event, FOUNDER_COUNT, PRIMARY_NAME, Parameters, World};
-use crate::outcome::{Outcome, Verdict};
+use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_NAME, World};
+use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
 use crate::schedule::Options;
+use crate::script::{Script, TURN_DURATION, Turns};
+use crate::suite::ScriptOutcome;
 use concur_core::Rng;
 use std::time::Duration;
 
 /// How long the operator and the faults are active.
 const ACTIVE_TIME: Duration = Duration::from_secs(14);
-const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// The actors of a script.
+const OPERATOR: usize = 0;
+const CLIENT: usize = 1;
+/// A timeout that no run reaches.
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// A run with this transition is checked only for safety.
 pub(super) const QUORUM_LOST: &str = "quorum lost with a disk";
 
-/// Runs one seed. Of the options, the strategy, the ordering and the faults apply.
-pub fn run(options: &Options, seed: u64) -> Outcome {
-    run_traced(options, seed, false).0
+/// A script with a real node's timeouts.
+pub(super) fn new_script(options: &Options, seed: u64, machine_count: usize, rng: &mut Rng) -> Script {
+    let mut script = Script::new(options, seed, machine_count, rng);
+    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(250), Duration::from_millis(750));
+    script
 }
 
-/// Like [`run`], and returns the trace if `is_traced`.
-pub(super) fn run_traced(options: &Options, seed: u64, is_traced: bool) -> (Outcome, Vec<String>) {
-    let mut rng = Rng::new(seed);
-    let mut world = World::new(generate_parameters(options, &mut rng), rng, is_traced);
-    let started_at = world.now;
-    let result = catch_panic(|| world.run_phases(&options.faults)).and_then(|result| result);
-    let outcome = Outcome {
-        verdict: result.map_or_else(Verdict::Violated, |()| Verdict::Valid),
-        fingerprint: world.fingerprint,
-        met: world.coverage,
-        completed: world.ledger.acknowledged_count,
-        events: world.event_count,
-        lasted: world.now.since(started_at),
-    };
-    (outcome, world.trace.unwrap_or_default())
-}
-
-fn generate_parameters(options: &Options, rng: &mut Rng) -> Parameters {
-    let prefers_per_key = rng.chance(500_000);
-    let is_per_key = options.ordering.map_or(prefers_per_key, |ordering| ordering == Ordering::PerKey);
-    let mut short_or_never = |min| Duration::from_secs(if rng.chance(500_000) { rng.between(min, min + 2) } else { 600 });
+pub(super) fn generate(options: &Options, seed: u64) -> Script {
+    let rng = &mut Rng::new(seed ^ 0x5eed_d12e_5c21);
+    let mut script = new_script(options, seed, rng.between(4, 7) as usize, rng);
+    script.schedule.ordering = options.ordering.unwrap_or(if rng.chance(500_000) { Ordering::PerKey } else { Ordering::Total });
     // An idle voter reports only every four seconds, and must not count as absent in between.
-    let (absence_timeout, demotion_timeout) = (short_or_never(2), short_or_never(5));
-    let node_count = rng.between(4, 7) as usize;
-    let region_count = if rng.chance(600_000) { node_count } else { 0 };
-    // Half of the machines are in each jurisdiction.
-    let regions = (0..region_count).map(|_| REGIONS[rng.below(4).min(2) as usize].0).collect();
-    Parameters {
-        strategy: options.strategy,
-        find_strategy: options.strategies,
-        is_per_key: is_per_key && options.strategy.traits.order == concur_core::Ordering::Partial,
-        node_count,
-        regions,
-        cost: Cost { sync: rng.between(200_000, 8_000_000), ..Cost::default() },
-        delay: (Duration::from_micros(200), Duration::from_millis(rng.between(1, 20))),
-        absence_timeout,
-        demotion_timeout,
-        feed_bytes_max: if rng.chance(500_000) { 1 << 10 } else { 1 << 20 },
+    script.schedule.tuning.absence_max = Some(short_or_long_timeout(5, rng));
+    script.add_turns([OPERATOR, CLIENT].len(), ACTIVE_TIME);
+    for _ in 0..rng.between(2, 7) {
+        let fault = EPISODE_FAULTS[rng.below(EPISODE_FAULTS.len() as u64) as usize];
+        let duration_ms = match fault {
+            Fault::Kill => rng.between(3000, 8000),
+            Fault::PowerLoss => rng.between(250, 2500),
+            _ => rng.between(500, 5000),
+        };
+        script.add_episode(fault, rng.below(ACTIVE_TIME.as_millis() as u64), duration_ms, rng);
     }
+    script.finish_faults(&CONTINUOUS_FAULTS, options, rng);
+    script
 }
 
-impl World {
-    fn run_phases(&mut self, enabled_faults: &[Fault]) -> Result<(), Violation> {
-        self.run_until(|world| world.check_converged())?;
-        for node in FOUNDER_COUNT..self.rng.between(4, 5).min(self.nodes.len() as u64) as usize {
+pub(super) fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
+    let rng = &mut Rng::new(script.schedule.seed ^ 0x5eed_d12e_0000);
+    let (absence_timeout, has_regions) = (short_or_long_timeout(2, rng), rng.chance(600_000));
+    // Half of the machines are in each jurisdiction.
+    let host = |node| Host::new(node, if has_regions { REGIONS[rng.below(4).min(2) as usize].0 } else { "" });
+    let run = NamespaceRun { hosts: (0..script.schedule.replicas).map(host).collect(), absence_timeout, ..NamespaceRun::default() };
+    let mut world = Cluster::with_mode(run, &script.schedule);
+    world.recorder = is_recorded.then(Box::default);
+    let verdict = catch_panic(|| world.run_phases(Turns::of(script))).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
+    world.coverage.append(&mut world.run.ledger.coverage);
+    let title = |group| if world.run.ledger.groups.contains_key(&group) { world.describe(group) } else { String::new() };
+    let group_titles = (0..world.nodes[0].groups.len()).map(group_id).map(title).collect();
+    ScriptOutcome { outcome: world.take_outcome(verdict, world.run.ledger.acknowledged_count), recorder: world.recorder, group_titles }
+}
+
+fn short_or_long_timeout(seconds_min: u64, rng: &mut Rng) -> Duration {
+    if rng.chance(500_000) { Duration::from_secs(rng.between(seconds_min, seconds_min + 2)) } else { LONG_TIMEOUT }
+}
+
+impl World<'_> {
+    fn run_phases(&mut self, mut turns: Turns) -> Result<(), Violation> {
+        self.found_cluster()?;
+        for node in FOUNDER_COUNT..self.rng.between(4, 6).min(self.nodes.len() as u64) as usize {
             let request = self.addition(node);
             self.send_request(request);
-            self.run_for(WRITE_INTERVAL)?;
+            self.run_for(TURN_DURATION)?;
         }
-        self.schedule_faults(enabled_faults);
-        let end = self.now + ACTIVE_TIME;
-        while self.now < end {
-            if let Some(request) = self.rng.chance(400_000).then(|| self.random_request()).flatten() {
-                self.send_request(request);
+        self.schedule_episodes();
+        let start = self.now;
+        while self.now < start + ACTIVE_TIME {
+            if turns.take(OPERATOR, self.now.since(start), &mut self.rng) {
+                if let Some(request) = self.rng.chance(400_000).then(|| self.random_request()).flatten() {
+                    self.send_request(request);
+                }
+                if self.rng.chance(100_000) {
+                    self.change_members_by_hand();
+                }
             }
-            if self.rng.chance(100_000) {
-                self.change_members_by_hand();
+            if turns.take(CLIENT, self.now.since(start), &mut self.rng) {
+                let name = self.choose(&[PRIMARY_NAME, NAMES[0], NAMES[1]]).unwrap_or(PRIMARY_NAME);
+                self.write_to(name);
             }
-            let name = self.choose(&[PRIMARY_NAME, NAMES[0], NAMES[1]]).unwrap_or(PRIMARY_NAME);
-            self.write_to(name);
-            self.run_for(WRITE_INTERVAL)?;
+            self.run_for(TURN_DURATION)?;
             self.check_audit_log()?;
         }
-        self.heal();
+        self.heal_machines();
         self.check_recovery()?;
         self.check_audit_log()?;
-        self.ledger.groups.values().try_for_each(|history| history.decisions.check_conflicts_ordered())
-    }
-
-    /// Chooses about half of the continuous faults, and a few episodes.
-    fn schedule_faults(&mut self, enabled_faults: &[Fault]) {
-        let is_chosen = |fault: &Fault| (EPISODE_FAULTS.contains(fault) || self.rng.chance(500_000)) && enabled_faults.contains(fault);
-        self.faults = EPISODE_FAULTS.into_iter().chain(CONTINUOUS_FAULTS).filter(is_chosen).collect();
-        for _ in 0..self.rng.between(2, 7) {
-            let delay = self.random_millis(0, ACTIVE_TIME.as_millis() as u64);
-            self.choose(&EPISODE_FAULTS).into_iter().for_each(|fault| self.schedule(delay, Event::BeginFault(fault)));
-        }
+        self.run.ledger.groups.values().try_for_each(|history| history.decisions.check_conflicts_ordered())
     }
 
     /// Waits until the cluster has converged, and every namespace has acknowledged a new write.
     fn check_recovery(&mut self) -> Result<(), Violation> {
-        let first_write = self.ledger.next_write();
-        self.run_until(|world| {
+        let first_write = self.run.ledger.next_write();
+        self.run_until(CONVERGENCE_TIMEOUT, |world| {
             // A change that was in progress may have made a group depend on the disk that was then lost.
-            if world.lost_disk.is_some_and(|disk| !world.can_survive_without(disk)) {
+            if world.run.lost_disk.is_some_and(|disk| !world.can_survive_without(disk)) {
                 world.coverage.insert(QUORUM_LOST);
                 return Ok(());
             }
             world.check_converged()?;
-            let is_silent = |group| world.ledger.groups[&group].last_acknowledged.is_none_or(|write| write.0 < first_write.0);
-            let silent_namespaces = world.ledger.directory.live_namespaces().filter(|(group, _)| is_silent(*group));
+            let is_silent = |group| world.run.ledger.groups[&group].last_acknowledged.is_none_or(|write| write.0 < first_write.0);
+            let silent_namespaces = world.run.ledger.directory.live_namespaces().filter(|(group, _)| is_silent(*group));
             let names: Vec<String> = silent_namespaces.map(|(_, namespace)| namespace.name.clone()).collect();
             names.iter().for_each(|name| world.write_to(name));
             if names.is_empty() { Ok(()) } else { Err(format!("{names:?} acknowledge no write")) }

@@ -1,12 +1,13 @@
 //! A node's handling of requests from clients and from the operator.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::{PendingRequest, Requester};
 use crate::kind::Ordering;
+use crate::store::value_read;
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::{PendingRequest, Requester};
 use concur_core::{Frontier, ReplicaId, Time};
 use concur_replica::{CommandOptions, Consistency, Event as ReplicaEvent, Priority, Refused, Reply, Request, RequestId};
 
@@ -14,7 +15,7 @@ impl World<'_> {
     /// Handles a request that arrives at a node.
     pub(crate) fn handle_request(&mut self, node_index: usize, inflight: InflightRequest) -> Result<(), Violation> {
         if !self.links.is_client_cut(node_index) {
-            self.record_request(node_index, &inflight);
+            self.record_client_request(node_index, &inflight);
         }
         let InflightRequest { group, requester, attempt, request, is_write, query } = inflight;
         if self.links.is_client_cut(node_index) {
@@ -40,14 +41,15 @@ impl World<'_> {
         self.mark_delivered(group, requester, attempt);
         if let Request::Command { body, .. } | Request::CommandAfter { body, .. } = &request {
             // With per-key ordering, a command waits at the member until its required position is applied there.
-            let may_be_overtaken = matches!(request, Request::CommandAfter { .. }) && self.groups[group].spec.ordering == Ordering::PerKey;
+            let may_be_overtaken =
+                matches!(request, Request::CommandAfter { .. }) && self.run.groups[group].spec.ordering == Ordering::PerKey;
             let options = match requester {
                 Requester::OpenLoop(index) => Some(self.overload().command_options(index)),
                 _ => self.schedule.executes_everywhere().then(|| CommandOptions { executes_everywhere: true, ..Default::default() }),
             };
             let is_ordered = !may_be_overtaken && options.is_none_or(|options| options.priority != Priority::High);
             let process_id = (ReplicaId(node_index as u8), self.nodes[node_index].boot_count);
-            self.groups[group].ledger.record_acceptance(body, process_id, is_ordered.then_some(request_id));
+            self.run.groups[group].ledger.record_acceptance(body, process_id, is_ordered.then_some(request_id));
             if let Some(options) = options {
                 return self.offer(group, node_index, ReplicaEvent::Command { request_id, request, options });
             }
@@ -71,9 +73,9 @@ impl World<'_> {
         let result = match (result, query) {
             (Ok(reply), Some(query)) => {
                 let body = concur_core::StateMachine::query(driver.replica.machine(), &query);
-                driver.replica.machine().take_records(&mut self.machine_records);
-                for query_record in self.machine_records.queries.drain(..) {
-                    self.groups[group].ledger.record_served_query(query_record);
+                driver.replica.machine().take_records(&mut self.run.machine_records);
+                for query_record in self.run.machine_records.queries.drain(..) {
+                    self.run.groups[group].ledger.record_served_query(query_record);
                 }
                 Ok(Reply { body, ..reply })
             }
@@ -85,9 +87,9 @@ impl World<'_> {
         match requester {
             Requester::Client(client) => {
                 if let Ok(reply) = &result
-                    && let Some(op) = self.groups[group].clients[client].command_of(attempt)
+                    && let Some(op) = self.run.groups[group].clients[client].command_of(attempt)
                 {
-                    self.groups[group].ledger.check_acknowledgement(ReplicaId(node_index as u8), op, &reply.body)?;
+                    self.run.groups[group].ledger.check_acknowledgement(ReplicaId(node_index as u8), op, &reply.body)?;
                 }
                 if matches!(result, Err(Refused::NoSession)) {
                     self.check_session_expiry(group, node_index, client, attempt)?;
@@ -104,7 +106,7 @@ impl World<'_> {
     /// live, regardless of wall clocks. If the group began at a feature level without group time (the replicated clock), the session may
     /// have expired by the log timestamps instead.
     fn check_session_expiry(&self, group: usize, node_index: usize, client: usize, attempt: u32) -> Result<(), Violation> {
-        let Group { clients, ledger, .. } = &self.groups[group];
+        let Group { clients, ledger, .. } = &self.run.groups[group];
         let Some((session, ops)) = clients[client].session_of(attempt) else { return Ok(()) };
         let last_command = ops.filter_map(|op| ledger.applied_command(op)).max_by_key(|command| command.at);
         let (active_ms, active_at) = last_command.map_or((0, Time(0)), |command| (command.time_ms, command.at));
@@ -131,7 +133,9 @@ impl World<'_> {
         applied_frontier: Frontier,
     ) {
         if !self.links.is_client_cut(node_index) {
-            self.record_reply(group, node_index, (requester, attempt), &result);
+            if let (Requester::Client(client), Some(_)) = (requester, &self.recorder) {
+                self.record_reply(node_index, (group, client, attempt.into()), result.as_ref().map(|reply| value_read(&reply.body)));
+            }
             self.schedule_after(self.schedule.network.client, Event::Reply { group, to: requester, attempt, result, applied_frontier });
         }
     }

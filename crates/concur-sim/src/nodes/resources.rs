@@ -12,9 +12,9 @@ use std::time::Duration;
 impl World<'_> {
     /// Sends a message through the machine's egress, if its rate is limited. A message without a connection uses no bandwidth.
     pub(crate) fn queue_message(&mut self, group: usize, from: usize, outgoing: OutgoingMessage) {
-        let is_connected = |to: usize| self.nodes[to].process.is_some() && !self.links.is_cut(from, to);
-        let is_limited = self.overload.is_some() && self.groups[group].membership.machine_of(outgoing.to).is_some_and(is_connected);
-        let (true, Some(overload), Some(process)) = (is_limited, &mut self.overload, &mut self.nodes[from].process) else {
+        let is_connected = |to: usize| self.are_connected(from, to);
+        let is_limited = self.run.overload.is_some() && self.run.groups[group].membership.machine_of(outgoing.to).is_some_and(is_connected);
+        let (true, Some(overload), Some(process)) = (is_limited, &mut self.run.overload, &mut self.nodes[from].process) else {
             return self.send_message(group, from, outgoing);
         };
         let is_probe = || matches!(Envelope::decode(&outgoing.bytes), Ok(Envelope { body: Body::SpeedProbe { .. }, .. }));
@@ -41,7 +41,7 @@ impl World<'_> {
 
     /// Charges a step to the machine's CPU quota, if it has one.
     pub(crate) fn charge_step(&mut self, node: usize, out: &Output) {
-        let limit = self.overload.as_ref().and_then(|overload| overload.cpu_quota(node));
+        let limit = self.run.overload.as_ref().and_then(|overload| overload.cpu_quota(node));
         let (Some((quota, period)), Some(process)) = (limit, &mut self.nodes[node].process) else { return };
         if process.cpu.charge(out, quota, period, self.now) {
             process.egress.pause();
@@ -62,7 +62,7 @@ impl World<'_> {
 
     /// The duration of a sync of `bytes` that would take `latency` on an unlimited disk.
     pub(crate) fn limit_sync(&mut self, node: usize, bytes: usize, latency: Duration) -> Duration {
-        let (Some(overload), Some(process)) = (&mut self.overload, &mut self.nodes[node].process) else { return latency };
+        let (Some(overload), Some(process)) = (&mut self.run.overload, &mut self.nodes[node].process) else { return latency };
         if bytes >= BULK_BYTES_MIN {
             overload.usage[node].logged_bytes += bytes as u64;
         }
@@ -75,7 +75,7 @@ impl World<'_> {
     /// Reports a node's load and any change of its connections to its replica.
     pub(crate) fn report_resources(&mut self, node: usize) -> Result<(), Violation> {
         let (is_paused, now) = (self.nodes[node].is_paused, self.now);
-        let (false, Some(overload), Some(process)) = (is_paused, &self.overload, &mut self.nodes[node].process) else { return Ok(()) };
+        let (false, Some(overload), Some(process)) = (is_paused, &self.run.overload, &mut self.nodes[node].process) else { return Ok(()) };
         let load = process.resource_monitor.sample(process.egress.sample_loads(now));
         let peer = overload.disconnected_peer(node);
         let previous_peer = std::mem::replace(&mut process.resource_monitor.disconnected_peer, peer);
@@ -87,7 +87,7 @@ impl World<'_> {
     }
 
     fn start_packet(&mut self, node: usize) {
-        let (Some(overload), Some(process)) = (&self.overload, &mut self.nodes[node].process) else { return };
+        let (Some(overload), Some(process)) = (&self.run.overload, &mut self.nodes[node].process) else { return };
         if let Some(bytes) = process.egress.start_packet(self.now) {
             let (send_time, boot) = (overload.send_time(node, bytes), self.nodes[node].boot_count);
             self.schedule_after(send_time, Event::PacketSent { node, boot });

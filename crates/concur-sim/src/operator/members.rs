@@ -1,11 +1,11 @@
 //! An operator's maintenance of its group: it starts added machines, retires removed ones, and rebuilds members whose disks were lost.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::LocalGroup;
 use crate::fault::Fault;
 use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local_group::LocalGroup;
 use crate::world::membership_history::change_coverage_names;
 use concur_core::{Health, ReplicaId};
 use concur_peers::{Change, Configuration, Member, Role};
@@ -18,9 +18,9 @@ const EPOCHS_AFTER_HEAL_MAX: u64 = 40;
 impl World<'_> {
     /// Repairs the members whose disks were lost.
     pub(crate) fn maintain_members(&mut self, group: usize) -> Result<(), Violation> {
-        let latest = self.groups[group].membership.latest().clone();
+        let latest = self.run.groups[group].membership.latest().clone();
         if self.is_healed {
-            let epoch_at_heal = *self.groups[group].operator.epoch_at_heal.get_or_insert(latest.epoch);
+            let epoch_at_heal = *self.run.groups[group].operator.epoch_at_heal.get_or_insert(latest.epoch);
             if latest.epoch.0 > epoch_at_heal.0 + EPOCHS_AFTER_HEAL_MAX {
                 return Err(Violation::new("convergence", format!("new epochs keep starting after healing; the latest is {latest:?}")));
             }
@@ -55,14 +55,17 @@ impl World<'_> {
             Role::Observer if !self.is_incarnation_known(group, node, member.id) => {}
             Role::Promised { .. } => {}
             Role::Voter if member.incarnation != disk_boot.incarnation => {
-                let task = self.groups[group].spec.wishes.len() + node;
+                let task = self.run.groups[group].spec.wishes.len() + node;
                 let change = Change::Rebuild { id: member.id };
                 let others: Vec<ReplicaId> = latest.replica_ids().without(member.id).iter().collect();
-                if self.groups[group].operator.tasks[task].is_awaiting_reply || others.is_empty() || !self.is_change_safe(group, &change) {
+                if self.run.groups[group].operator.tasks[task].is_awaiting_reply
+                    || others.is_empty()
+                    || !self.is_change_safe(group, &change)
+                {
                     return;
                 }
                 let recipient = others[self.rng.below(others.len() as u64) as usize];
-                let recipient = self.groups[group].membership.machine_of(recipient).unwrap_or(node);
+                let recipient = self.run.groups[group].membership.machine_of(recipient).unwrap_or(node);
                 self.request_change(group, task, recipient, change);
             }
             role => {
@@ -82,9 +85,9 @@ impl World<'_> {
 
     /// Handles a configuration that a node has reached.
     pub(crate) fn handle_configuration(&mut self, group: usize, index: usize, configuration: &Arc<Configuration>) -> Result<(), Violation> {
-        let Group { membership, ledger, .. } = &mut self.groups[group];
+        let Group { membership, ledger, .. } = &mut self.run.groups[group];
         let Some(previous) = membership.record_configuration(ledger, configuration)? else { return Ok(()) };
-        self.groups[group].operator.changed_at = self.now;
+        self.run.groups[group].operator.changed_at = self.now;
         for coverage_name in change_coverage_names(&previous, configuration) {
             self.coverage.insert(coverage_name);
             let fault = match coverage_name {
@@ -94,7 +97,7 @@ impl World<'_> {
             };
             self.coverage.insert(fault.name());
         }
-        if configuration.strategy == self.groups[group].spec.strategy.traits.name && previous.strategy != configuration.strategy {
+        if configuration.strategy == self.run.groups[group].spec.strategy.traits.name && previous.strategy != configuration.strategy {
             self.coverage.insert("strategy switched back");
         }
         self.trace_note(index, || format!("is the first to reach {}", describe_configuration(configuration)));
@@ -102,7 +105,7 @@ impl World<'_> {
             self.handle_added_member(group, member.id, configuration)?;
         }
         for member in previous.members.iter().filter(|member| configuration.member(member.id).is_none()) {
-            let Some(node) = self.groups[group].membership.machine_of(member.id) else { continue };
+            let Some(node) = self.run.groups[group].membership.machine_of(member.id) else { continue };
             let election_ns = self.schedule.tuning.election.as_nanos() as u64;
             let delay = Duration::from_nanos(self.rng.between(election_ns / 2, 6 * election_ns));
             self.schedule_after(delay, Event::Retire { group, node, id: member.id });
@@ -111,7 +114,7 @@ impl World<'_> {
     }
 
     fn handle_added_member(&mut self, group: usize, id: ReplicaId, configuration: &Arc<Configuration>) -> Result<(), Violation> {
-        let node = self.groups[group]
+        let node = self.run.groups[group]
             .membership
             .machine_of(id)
             .filter(|&node| node < self.nodes.len() && self.nodes[node].groups[group].id.is_none());
@@ -164,10 +167,9 @@ impl World<'_> {
             return Ok(());
         }
         self.trace_note(node, || "is retired".to_owned());
-        self.drop_held_requests(node);
         self.stop_process(node);
         self.notify_peers(node, Health::Down, 800_000);
-        let incarnation = self.next_incarnation();
+        let incarnation = self.next_id();
         let node = &mut self.nodes[node];
         node.wipe(incarnation);
         node.groups.iter_mut().for_each(LocalGroup::leave);
@@ -178,7 +180,7 @@ impl World<'_> {
 
     /// Whether the latest configuration of any group includes a machine.
     fn is_in_some_group(&self, node: usize) -> bool {
-        let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
+        let mut groups = self.nodes[node].groups.iter().zip(&self.run.groups);
         groups.any(|(local_group, group)| local_group.id.is_some_and(|id| group.membership.latest().member(id).is_some()))
     }
 }

@@ -3,10 +3,10 @@
 //! Protocols differ in how often a value crosses a link or enters a log. The planned writes measure that, so the capacity and the necessary
 //! traffic need no knowledge of the protocol.
 
+use crate::cluster::START_TIME;
 use crate::overload::clients::PLANNED_VALUE_BYTES;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::Flood;
-use crate::recording::START_TIME;
 use crate::world::World;
 use crate::world::overload_state::{OpenLoopRequest, Purpose, Usage};
 use concur_core::Time;
@@ -23,8 +23,8 @@ impl World<'_> {
         if overload.schedule.has_other_faults() {
             return measurements;
         }
-        let transfer_count = self.groups[0].membership.latest().epoch.0;
-        let new_term_count = (self.groups[0].ledger.term_count() - overload.initial_term_count) as u64;
+        let transfer_count = self.run.groups[0].membership.latest().epoch.0;
+        let new_term_count = (self.run.groups[0].ledger.term_count() - overload.initial_term_count) as u64;
         measurements.transfer_count = Some(transfer_count);
         measurements.election_count = self.schedule.strategy.traits.has_leader.then(|| new_term_count.saturating_sub(transfer_count));
         measurements.renewal_latency_max = self.requests_for(Purpose::LeaseRenewal).filter_map(OpenLoopRequest::latency).max();
@@ -81,7 +81,8 @@ impl World<'_> {
 
     fn traffic_percent(&self, flood: &Flood) -> Option<u64> {
         let sent_bytes = |usage: &[Usage]| usage.iter().map(|usage| usage.sent_bytes).sum::<u64>();
-        let applied_count = self.flood_writes().filter(|request| self.groups[0].ledger.applied_command(request.entry.id).is_some()).count();
+        let applied_count =
+            self.flood_writes().filter(|request| self.run.groups[0].ledger.applied_command(request.entry.id).is_some()).count();
         let (direct_bytes, coordinated_bytes) =
             (sent_bytes(&self.overload().planned_usage), self.coordinated_copies() * self.planned_bytes());
         // The values of a burst are all on their way before the first collision, and so take both paths.

@@ -1,13 +1,13 @@
 //! The clients of an overload run: the flood, the closed loop, the planned writes, the quiet clients and the lease holder.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::local_group::Requester;
 use crate::kind::{HistoryEntry, OpId, ReadQuery};
 use crate::schedule::{CLIENTS_MAX, Operation, OperationKind};
 use crate::store::{LeaseId, lease_grant, lease_renewal, padded_put};
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::{Event, OverloadEvent};
-use crate::world::local_group::Requester;
 use crate::world::overload_state::{OpenLoopRequest, Purpose};
 use bytes::Bytes;
 use concur_core::{Freshness, ReplicaId};
@@ -46,13 +46,13 @@ impl World<'_> {
 
     /// The running members of the latest configuration that have their state.
     pub(super) fn serving_machines(&self) -> Vec<usize> {
-        let membership = &self.groups[0].membership;
+        let membership = &self.run.groups[0].membership;
         let machines = membership.latest().replica_ids().iter().filter_map(|id| membership.machine_of(id));
         machines.filter(|&node| self.nodes[node].driver(0).is_some() && !self.nodes[node].has_lost_state()).collect()
     }
 
     pub(super) fn send_open_loop_request(&mut self, purpose: Purpose, node: usize) {
-        let (overload, spec) = (self.overload(), &self.groups[0].spec);
+        let (overload, spec) = (self.overload(), &self.run.groups[0].spec);
         let index = overload.requests.len();
         let id = OpId { client: CLIENTS_MAX as u16 - 1, number: index as u32 };
         // The quiet clients have key 0 to themselves, so they read no large values.
@@ -79,11 +79,11 @@ impl World<'_> {
         let operation = Operation { number: id.number, act, key, think: Duration::ZERO, padding: 0 };
         let (request, query) = match command.clone() {
             Some(body) => {
-                self.groups[0].ledger.record_request(body.clone(), id);
+                self.run.groups[0].ledger.record_request(body.clone(), id);
                 (Request::Command { session: None, body, timeout }, Bytes::new())
             }
             None => {
-                let ReadQuery { query, footprint } = self.kind.workload(spec).query(id, 0, &operation, &mut self.overload_mut().rng);
+                let ReadQuery { query, footprint } = self.run.kind.workload(spec).query(id, 0, &operation, &mut self.overload_mut().rng);
                 (Request::Read { consistency: Consistency::Strong, footprint, query: Some(query.clone()), timeout }, query)
             }
         };
@@ -112,7 +112,8 @@ impl World<'_> {
             let delay = if result.is_ok() { Duration::ZERO } else { RETRY_DELAY_MAX };
             self.schedule_after(delay, Event::Overload(OverloadEvent::ClosedLoopWrite { client }));
         }
-        let (overload, ledger) = (self.overload.as_mut().expect("only an overload run has open-loop clients"), &mut self.groups[0].ledger);
+        let (overload, ledger) =
+            (self.run.overload.as_mut().expect("only an overload run has open-loop clients"), &mut self.run.groups[0].ledger);
         let request = &mut overload.requests[index];
         let (id, command) = (request.entry.id, request.command.take());
         match (result, command) {

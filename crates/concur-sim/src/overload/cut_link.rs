@@ -6,7 +6,7 @@ use crate::world::World;
 impl World<'_> {
     /// The machine that leads in the latest epoch.
     pub(super) fn leading_machine(&self) -> Option<usize> {
-        self.groups[0].membership.machine_of(self.current_leader(0)?)
+        self.run.groups[0].membership.machine_of(self.current_leader(0)?)
     }
 
     /// Cuts, moves or restores the link between the follower and the leader.

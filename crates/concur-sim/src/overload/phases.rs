@@ -34,7 +34,7 @@ impl World<'_> {
     }
 
     fn begin_planned_load(&mut self) {
-        let (leader, term_count) = (self.leading_machine().unwrap_or(0), self.groups[0].ledger.term_count());
+        let (leader, term_count) = (self.leading_machine().unwrap_or(0), self.run.groups[0].ledger.term_count());
         let replica_count = self.schedule.replicas;
         let overload = self.overload_mut();
         let offset = overload.rng.between(1, replica_count.max(2) as u64 - 1) as usize;

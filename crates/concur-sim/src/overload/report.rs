@@ -1,11 +1,10 @@
 //! The core of `concur check --overload`: runs a sweep or replays a seed, and reports the result as text.
 
-use crate::coverage::CoverageRow;
 use crate::outcome::Outcome;
 use crate::overload::measurements::Measurements;
 use crate::overload::run::{run, trace};
 use crate::overload::schedule::OverloadSchedule;
-use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_failures, write_totals};
+use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
 use crate::schedule::Options;
 use crate::simulator::Simulator;
 use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
@@ -25,15 +24,12 @@ pub fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
     let has_leader = traits.has_leader && traits.order == Ordering::Total;
     let least = u64::from(sweep.coverage.seeds >= COVERING_SEEDS_MIN && config.options.replicas.is_none_or(|count| count >= 3));
     let names = TRANSITIONS.into_iter().chain(LEADER_TRANSITIONS.into_iter().filter(|_| has_leader));
-    let rows: Vec<_> = names.map(|name| CoverageRow { name, seeds: sweep.coverage.met.get(name).copied().unwrap_or(0), least }).collect();
-    let mut text = format!("coverage: in how many of {} seeds\n", sweep.coverage.seeds);
-    for row in &rows {
-        let _ = writeln!(text, "{row}");
-    }
+    let mut text = String::new();
+    let lacks_coverage = write_coverage(&mut text, &sweep, names.map(|name| (name, least)));
     write_ranges(&mut text, &measurements);
     write_totals(&mut text, config, &sweep);
     write_failures(&mut text, &sweep);
-    Report::conclude(sweep, rows.iter().any(|row| row.seeds < row.least), text)
+    Report::conclude(sweep, lacks_coverage, text)
 }
 
 /// Runs one overload schedule, and reports it with its measurements. A failure includes the end of its trace.

@@ -1,12 +1,12 @@
 //! Runs an overload schedule in the ordinary event loop.
 
+use crate::cluster::trace::Trace;
 use crate::outcome::Outcome;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::OverloadSchedule;
 use crate::store::StoreKind;
 use crate::world::World;
 use crate::world::overload_state::OverloadState;
-use crate::world::trace::Trace;
 
 /// Runs a schedule with the key-value store.
 pub fn run(schedule: &OverloadSchedule) -> (Outcome, Measurements) {
@@ -19,10 +19,15 @@ pub(super) fn trace(schedule: &OverloadSchedule) -> Trace {
     run_world(schedule, true).2.unwrap_or_default()
 }
 
-fn run_world(schedule: &OverloadSchedule, is_traced: bool) -> (Outcome, Measurements, Option<Trace>) {
+pub(crate) fn new_world(schedule: &OverloadSchedule, is_traced: bool) -> World<'_> {
     let mut world = World::new(&StoreKind, &schedule.base, is_traced);
-    world.overload = Some(OverloadState::new(schedule));
+    world.run.overload = Some(OverloadState::new(schedule));
     world.schedule_phases();
+    world
+}
+
+fn run_world(schedule: &OverloadSchedule, is_traced: bool) -> (Outcome, Measurements, Option<Trace>) {
+    let mut world = new_world(schedule, is_traced);
     let outcome = world.finish_with(World::run_events);
     (outcome, world.overload().measurements.clone(), world.trace)
 }

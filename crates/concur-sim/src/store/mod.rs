@@ -11,7 +11,7 @@ mod workload;
 
 pub(crate) use concur_kv::LeaseId;
 pub use concur_kv::Ordering;
-pub(crate) use workload::{lease_grant, lease_renewal, padded_put, value_read};
+pub(crate) use workload::{lease_grant, lease_renewal, padded_put, put_all, value_read};
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};
@@ -51,6 +51,11 @@ impl Kind for StoreKind {
     fn checker(&self, group: &Group) -> Box<dyn Checker> {
         Box::new(StoreChecker { spec: group.clone(), watch_checker: (group.ordering == Ordering::Total).then(WatchChecker::new) })
     }
+}
+
+/// An empty store without the checks of [`StoreKind`].
+pub(crate) fn new_store(ordering: Ordering) -> Box<dyn Machine> {
+    Box::new(concur_kv::Kv::new(concur_kv::Config { ordering, ..Default::default() }))
 }
 
 /// Whether a lease is past its deadline in a store.

@@ -112,6 +112,12 @@ pub(crate) fn padded_put(id: OpId, key_number: u8, value_bytes: usize) -> Bytes 
     Command::Put(Put { key: key(key_number), value: value.into(), ..Put::default() }).to_bytes()
 }
 
+/// A transaction that gives these keys one value.
+pub(crate) fn put_all(key_numbers: std::ops::Range<u8>, value: &Bytes) -> Bytes {
+    let put = |number| Op::Put(Put { key: key(number), value: value.clone(), ..Put::default() });
+    Command::Txn(Txn { success: key_numbers.map(put).collect(), ..Txn::default() }).to_bytes()
+}
+
 pub(crate) fn lease_grant(id: LeaseId, ttl_s: u64) -> Bytes {
     Command::LeaseGrant { id, ttl_s: ttl_s as i64 }.to_bytes()
 }

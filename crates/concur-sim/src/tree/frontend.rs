@@ -3,11 +3,10 @@
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::hash::mix;
+use crate::kind::OpId;
 use crate::tree::connection::ClientMessage;
-use crate::tree::machine::ObservedTree;
-use crate::tree::node::Frontend;
 use crate::tree::wire;
-use crate::tree::world::{Event, ProcessEvent, World};
+use crate::tree::world::{Event, Frontend, GROUP, World, tree_of};
 use bytes::Bytes;
 use concur_core::Time;
 use concur_replica::{ClientId, CommandOptions, Event as ReplicaEvent, MemberState, Output, Priority, Refused, Request, RequestId};
@@ -20,11 +19,13 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONTAINER_INTERVAL_MS: u64 = 1000;
 const REFUSALS_PER_MILLION: u32 = 15_000;
 
-impl World {
+impl World<'_> {
     /// Passes the replies and the changes of a replica's step to the server.
     pub(super) fn serve_step(&mut self, node: usize, out: &mut Output) -> Result<(), Violation> {
-        self.ledger.coverage.extend(out.installed_snapshot.is_some().then_some("snapshot installed"));
-        self.ledger.coverage.extend(out.replies.iter().filter_map(|(_, result)| match result {
+        let requests_max = self.run.outstanding_requests_max;
+        self.run.frontends.entry(node).or_insert_with(|| Frontend::new(requests_max, tree_of(&self.nodes[node])));
+        out.replies.iter().for_each(|(id, result)| self.record_reply(node, (GROUP, 0, id.0), result.as_ref().map(|_| None)));
+        self.coverage.extend(out.replies.iter().filter_map(|(_, result)| match result {
             Err(Refused::Busy) => Some("queue of commands full"),
             Err(Refused::Unknown) => Some("command timed out"),
             _ => None,
@@ -45,11 +46,11 @@ impl World {
     }
 
     fn changed_member(&mut self, node: usize) -> Option<MemberInfo> {
-        let process = self.process_mut(node);
-        let (replica, configuration) = (&process.replica, &process.replica.settings().configuration);
+        let replica = self.nodes[node].replica(GROUP)?;
+        let configuration = &replica.settings().configuration;
         let is_member = matches!(replica.member_state(), MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
         let (is_serving, epoch) = (is_member && replica.has_state(), configuration.epoch.0);
-        if process.frontend.member.replace((is_serving, epoch)) == Some((is_serving, epoch)) {
+        if self.run.frontends.get_mut(&node)?.member.replace((is_serving, epoch)) == Some((is_serving, epoch)) {
             return None;
         }
         let settings = Some(concur_tree::Settings { container_interval_ms: CONTAINER_INTERVAL_MS, ..Default::default() });
@@ -65,8 +66,8 @@ impl World {
     }
 
     pub(super) fn handle_client_message(&mut self, connection: usize, message: ClientMessage) -> Result<(), Violation> {
-        let (node, id) = (self.connections[connection].node, ConnectionId(connection as u64));
-        self.note(|world| format!("{}  → {message:x?}", world.describe(connection)));
+        let (node, id) = (self.run.connections[connection].node, ConnectionId(connection as u64));
+        self.note(node, |world| format!("{}  → {message:x?}", world.describe(connection)));
         let frame = match message {
             ClientMessage::Connect(session, seen_zxid) => {
                 let random = std::array::from_fn(|_| self.rng.next_u64() as u8);
@@ -76,16 +77,16 @@ impl World {
                     random,
                 };
                 self.call_server(node, |frontend, _, now, effects| frontend.server.handle_connect(id, peer, now, effects))?;
-                self.ledger.record_connect(connection, session.as_ref().map(|session| session.id), seen_zxid, self.now);
-                wire::encode_connect(session.as_ref(), seen_zxid, self.parameters.session_timeout)
+                self.run.ledger.record_connect(connection, session.as_ref().map(|session| session.id), seen_zxid, self.now);
+                wire::encode_connect(session.as_ref(), seen_zxid, self.run.session_timeout)
             }
             ClientMessage::Request(xid, request) => {
                 let frame = wire::encode_request(xid, &request);
-                self.ledger.record_request(connection, xid, request, self.now);
+                self.run.ledger.record_request(connection, xid, request, self.now);
                 frame
             }
             ClientMessage::Disconnect => {
-                self.ledger.connections[connection].is_closed = true;
+                self.run.ledger.connections[connection].is_closed = true;
                 return self.call_server(node, |frontend, _, _, _| frontend.server.handle_disconnect(id));
             }
         };
@@ -95,11 +96,10 @@ impl World {
     /// Calls the server, and performs its effects.
     fn call_server(&mut self, node: usize, call: impl FnOnce(&mut Frontend, &Tree, Time, &mut Vec<Effect>)) -> Result<(), Violation> {
         let (now, mut effects) = (self.now, Vec::new());
-        let process = self.process_mut(node);
-        call(&mut process.frontend, &ObservedTree::of(process.replica.machine()).tree, now, &mut effects);
-        if process.frontend.server.needs_ticks() && !std::mem::replace(&mut process.frontend.is_ticking, true) {
-            let event = ProcessEvent::ServerTick { run: process.run };
-            self.schedule(TICK_INTERVAL, Event::Process(node, event));
+        let frontend = self.run.frontends.get_mut(&node).expect("the process is running");
+        call(frontend, tree_of(&self.nodes[node]), now, &mut effects);
+        if frontend.server.needs_ticks() && !std::mem::replace(&mut frontend.is_ticking, true) {
+            self.schedule_after(TICK_INTERVAL, Event::ServerTick { node, boot: self.nodes[node].boot_count });
         }
         effects.into_iter().try_for_each(|effect| self.perform_effect(node, effect))
     }
@@ -107,13 +107,13 @@ impl World {
     fn perform_effect(&mut self, node: usize, effect: Effect) -> Result<(), Violation> {
         match effect {
             Effect::Send { connection: ConnectionId(id), frame } => {
-                let result = self.send_frame(id as usize, &frame);
+                let result = self.send_frame(node, id as usize, &frame);
                 result
                     .map_err(|violation| Violation::new(violation.kind, format!("{}: {}", self.describe(id as usize), violation.message)))?
             }
             Effect::Close { connection: ConnectionId(id), reason } => {
-                self.note(|world| format!("{}  is closed: {reason}", world.describe(id as usize)));
-                self.ledger.coverage.extend(match reason {
+                self.note(node, |world| format!("{}  is closed: {reason}", world.describe(id as usize)));
+                self.coverage.extend(match reason {
                     CloseReason::SessionMoved => Some("closed: session moved"),
                     CloseReason::RenewalTimeout => Some("closed: no renewal"),
                     CloseReason::Refused => Some("closed: command refused"),
@@ -124,49 +124,51 @@ impl World {
             }
             Effect::Propose { id, command, connection } => self.propose(node, id, command, connection),
             Effect::PauseReading(ConnectionId(id)) => {
-                self.connections[id as usize].is_reading_paused = true;
-                self.cover("reading paused");
+                self.run.connections[id as usize].is_reading_paused = true;
+                self.coverage.insert("reading paused");
             }
             Effect::ResumeReading(ConnectionId(id)) => {
-                self.connections[id as usize].is_reading_paused = false;
-                self.schedule(Duration::ZERO, Event::Process(node, ProcessEvent::Readable(id as usize)));
+                self.run.connections[id as usize].is_reading_paused = false;
+                self.schedule_after(Duration::ZERO, Event::ServerReadable { node, connection: id as usize });
             }
             Effect::Reconfigure { .. } => unreachable!("no client sends a reconfig"),
         }
         Ok(())
     }
 
-    fn send_frame(&mut self, connection: usize, frame: &Bytes) -> Result<(), Violation> {
+    fn send_frame(&mut self, node: usize, connection: usize, frame: &Bytes) -> Result<(), Violation> {
         self.fingerprint = mix(self.fingerprint, frame);
-        let history = &self.ledger.connections[connection];
+        let history = &self.run.ledger.connections[connection];
         let response =
             if history.is_established { wire::decode_response(frame, history.oldest_request())? } else { wire::decode_connected(frame)? };
-        self.note(|world| format!("{}  ← {response:x?}", world.describe(connection)));
-        self.ledger.check_response(connection, &response, self.now)?;
+        self.note(node, |world| format!("{}  ← {response:x?}", world.describe(connection)));
+        self.run.ledger.check_response(connection, &response, self.now)?;
         self.send_to_client(connection, Some(response));
         Ok(())
     }
 
     fn propose(&mut self, node: usize, id: ProposalId, command: Bytes, connection: Option<ConnectionId>) {
-        if self.strikes(Fault::SlowDisk, REFUSALS_PER_MILLION) {
-            self.process_mut(node).frontend.refused_proposals.push(id);
-            return self.request_step(node, self.now);
+        let (is_refused, request_id) = (self.strikes(node, Fault::SlowDisk, REFUSALS_PER_MILLION), RequestId(self.next_id()));
+        let frontend = self.run.frontends.get_mut(&node).expect("the process is running");
+        if is_refused {
+            frontend.refused_proposals.push(id);
+            return self.queue_step(node);
         }
-        self.ledger.origins.extend(connection.map(|connection| (command.clone(), connection.0 as usize)));
-        let request_id = RequestId(self.next_id());
-        let frontend = &mut self.process_mut(node).frontend;
         frontend.proposals.insert(request_id, id);
-        if !frontend.refused_proposals.is_empty() && connection.is_some() {
-            self.cover("refusal inside a pipeline");
+        if let Some(connection) = connection.map(|id| id.0 as usize) {
+            self.coverage.extend((!frontend.refused_proposals.is_empty()).then_some("refusal inside a pipeline"));
+            self.run.ledger.origins.insert(command.clone(), connection);
+            let op = OpId { client: self.run.connections[connection].client as u16, number: request_id.0 as u32 };
+            self.record_request(node, (GROUP, 0, request_id.0), op, "command", Some(&command));
         }
         let priority = if Command::is_critical(&command) { Priority::High } else { Priority::Normal };
         let options = CommandOptions { priority, client: ClientId(connection.map_or(0, |id| id.0)), executes_everywhere: false };
         let request = Request::Command { session: None, body: command, timeout: REQUEST_TIMEOUT };
-        self.offer(node, ReplicaEvent::Command { request_id, request, options });
+        self.queue_input(GROUP, node, ReplicaEvent::Command { request_id, request, options });
     }
 
     fn describe(&self, id: usize) -> String {
-        format!("connection {id} (c{}, n{})", self.connections[id].client, self.connections[id].node)
+        format!("connection {id} (c{}, n{})", self.run.connections[id].client, self.run.connections[id].node)
     }
 }
 

@@ -3,7 +3,7 @@
 //! The first replica to apply a transaction decides its place. The ledger checks that the place is allowed, and computes the effect from
 //! the client's own request.
 
-use crate::checkers::chains::{ApplyRecord, Chain};
+use crate::checkers::chains::{ApplyRecord, ChainHistory};
 use crate::checkers::ledger::Violation;
 use crate::tree::machine::{Cause, Step};
 use crate::tree::model::{Context, Model, Trigger};
@@ -18,8 +18,7 @@ use std::time::Duration;
 pub(super) struct Ledger {
     /// The transactions of the current history, after an entry for the empty tree.
     pub(super) transactions: Vec<Transaction>,
-    /// The hash of the applied commands and their replies, after each command.
-    chain_hashes: Vec<u64>,
+    chains: ChainHistory,
     pub(super) connections: Vec<ConnectionHistory>,
     /// The connection for which each command was proposed.
     pub(super) origins: BTreeMap<Bytes, usize>,
@@ -66,7 +65,7 @@ impl Ledger {
     pub(super) fn new(session_timeout: Duration) -> Self {
         Self {
             transactions: vec![Transaction { zxid: Zxid(0), model: Model::new(), triggers: Vec::new(), outcome: Outcome::Done }],
-            chain_hashes: Vec::new(),
+            chains: ChainHistory::default(),
             connections: Vec::new(),
             origins: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -89,9 +88,7 @@ impl Ledger {
 
     /// All replicas apply the same commands in the same order, with the same replies, also after a restart.
     pub(super) fn record_applied(&mut self, record: &ApplyRecord) -> Result<(), Violation> {
-        let (_, Chain { count, hash }) = record.chains[0];
-        if count == self.chain_hashes.len() as u64 + 1 {
-            self.chain_hashes.push(hash);
+        if self.chains.record(record).map_err(Violation::divergence)? {
             self.coverage.extend(match Reply::from_bytes(&record.reply).map(|reply| reply.outcome) {
                 Ok(Outcome::Failed(TreeError::OutOfOrder)) => Some("command behind a gap rejected"),
                 Ok(Outcome::Failed(TreeError::SessionMoved)) => Some("command of an old connection rejected"),
@@ -103,10 +100,7 @@ impl Ledger {
                 _ => None,
             });
         }
-        match self.chain_hashes.get(count as usize - 1) {
-            Some(&agreed_hash) if agreed_hash == hash => Ok(()),
-            _ => Err(Violation::new("agreement", format!("command {count} or its reply differs from that of another replica"))),
-        }
+        Ok(())
     }
 
     /// Appends the transactions of a step, unless another replica was first.
@@ -125,7 +119,7 @@ impl Ledger {
         self.coverage.extend((zxid < self.revealed_zxid).then_some("restore behind a client"));
         self.history_zxid_min = Zxid(self.revealed_zxid.0 + 1);
         self.transactions.retain(|transaction| transaction.zxid <= zxid);
-        self.chain_hashes.truncate(command_count as usize);
+        self.chains.truncate(command_count);
         for session in self.sessions.values_mut() {
             *session = SessionHistory { state: SessionState::Revoked, ..SessionHistory::default() };
         }

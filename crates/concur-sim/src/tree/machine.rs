@@ -31,7 +31,7 @@ pub(super) enum Cause {
 impl ObservedTree {
     /// A new tree, as the type for which the replica is already compiled.
     pub(super) fn instrumented() -> InstrumentedMachine {
-        InstrumentedMachine::totally_ordered(Box::new(Self::default()))
+        InstrumentedMachine::wrap(Box::new(Self::default()), None)
     }
 
     pub(super) fn of(machine: &InstrumentedMachine) -> &Self {

@@ -1,25 +1,28 @@
 //! One seeded run: requests and faults for a while, then healing and the checks of liveness.
 
 use crate::checkers::ledger::Violation;
+use crate::cluster::Cluster;
+use crate::cluster::event_loop::Pending;
+use crate::cluster::node::node_index;
 use crate::fault::Fault;
-use crate::outcome::{Outcome, Verdict};
+use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
 use crate::schedule::Options;
+use crate::script::Script;
+use crate::suite::ScriptOutcome;
 use crate::tree::client_state::ClientState;
 use crate::tree::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::tree::frontend::ensemble_text;
 use crate::tree::request::Request;
 use crate::tree::wire::without_dates;
-use crate::tree::world::{Event, Parameters, Phase, World, node_index};
+use crate::tree::world::{CLIENTS_MAX, Event, GROUP, Phase, TreeRun, World, tree_of};
 use concur_core::{Rng, StateMachine};
-use concur_peers::Role;
-use concur_replica::MemberState;
 use concur_tree::Read;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the clients and the faults are active.
 const ACTIVE_TIME: Duration = Duration::from_secs(5);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long after the recovery a fault may still cost a connection. A late message can stall a commit, and a resume that its client has
 /// abandoned can still be applied, which moves the session away from the client's new connection.
@@ -28,57 +31,47 @@ const IDLE_RUNS_PER_MILLION: u32 = 250_000;
 /// By how much an expiry may be late: a renewal in flight, the tolerance of deadlines, and a tick.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// What has not happened yet.
-type Pending = String;
-
-/// Runs one seed. Of the options, the strategy and the faults apply.
-pub fn run(options: &Options, seed: u64) -> Outcome {
-    run_traced(options, seed, false).0
-}
-
-/// Like [`run`], and returns the trace if `is_traced`.
-pub(super) fn run_traced(options: &Options, seed: u64, is_traced: bool) -> (Outcome, Vec<String>) {
-    let mut rng = Rng::new(seed);
-    let mut world = World::new(generate_parameters(options, &mut rng), rng, is_traced);
-    let started_at = world.now;
-    let result = catch_panic(|| world.run_phases(&options.faults)).and_then(|result| result);
-    let outcome = Outcome {
-        verdict: result.map_or_else(Verdict::Violated, |()| Verdict::Valid),
-        fingerprint: world.fingerprint,
-        met: world.ledger.coverage,
-        completed: world.ledger.reply_count,
-        events: world.event_count,
-        lasted: world.now.since(started_at),
-    };
-    (outcome, world.trace.unwrap_or_default())
-}
-
-fn generate_parameters(options: &Options, rng: &mut Rng) -> Parameters {
-    Parameters {
-        strategy: options.strategy,
-        find_strategy: options.strategies,
-        founder_count: if rng.chance(750_000) { 3 } else { 5 },
-        client_count: rng.between(3, 4) as usize,
-        session_timeout: Duration::from_millis(rng.between(1800, 2700)),
-        sync_time: Duration::from_micros(rng.between(200, 8000)),
-        delay_ms_max: rng.between(1, 20),
-        feed_bytes_max: if rng.chance(500_000) { 1 << 9 } else { 1 << 20 },
-        pending_commands_max: if rng.chance(250_000) { 5 } else { concur_replica::PENDING_COMMANDS_MAX },
-        outstanding_requests_max: if rng.chance(250_000) { 3 } else { 1000 },
+pub(super) fn generate(options: &Options, seed: u64) -> Script {
+    let rng = &mut Rng::new(seed ^ 0x5eed_72ee_5c21);
+    // One machine is a spare.
+    let mut script = Script::new(options, seed, if rng.chance(750_000) { 4 } else { 6 }, rng);
+    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(150), Duration::from_millis(500));
+    script.add_turns(CLIENTS_MAX, ACTIVE_TIME);
+    for _ in 0..rng.between(2, 5) {
+        let fault = if rng.chance(200_000) { Fault::Split } else { EPISODE_FAULTS[rng.below(EPISODE_FAULTS.len() as u64) as usize] };
+        // Many faults outlast a session, and a partition begins early enough for that.
+        let start_ms = rng.between(700, ACTIVE_TIME.as_millis() as u64 / if fault == Fault::Split { 2 } else { 1 });
+        script.add_episode(fault, start_ms, rng.between(200, 4500) / if fault == Fault::Kill { 2 } else { 1 }, rng);
     }
+    script.finish_faults(&CONTINUOUS_FAULTS, options, rng);
+    script
 }
 
-impl World {
-    fn run_phases(&mut self, enabled_faults: &[Fault]) -> Result<(), Violation> {
-        let timeout = self.parameters.session_timeout;
-        self.note(|world| format!("{} clients with sessions of {timeout:?}", world.clients.len()));
-        self.schedule_faults(enabled_faults);
+pub(super) fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
+    let mut world = Cluster::with_mode(TreeRun::new(script), &script.schedule);
+    world.recorder = is_recorded.then(Box::default);
+    let verdict = catch_panic(|| world.run_phases()).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
+    world.coverage.append(&mut world.run.ledger.coverage);
+    let outcome = world.take_outcome(verdict, world.run.ledger.reply_count);
+    ScriptOutcome { outcome, recorder: world.recorder, group_titles: vec![String::new()] }
+}
+
+impl World<'_> {
+    fn run_phases(&mut self) -> Result<(), Violation> {
+        let timeout = self.run.session_timeout;
+        self.note(0, |world| format!("{} clients with sessions of {timeout:?}", world.run.clients.len()));
+        self.add_group();
+        self.enter_epoch(&Arc::new(self.initial_configuration()), false);
+        (0..self.run.clients.len()).for_each(|client| self.schedule_client(client));
+        let (backup_delay, has_idle_phase) = (self.random_millis(700, 1700), self.rng.chance(IDLE_RUNS_PER_MILLION));
+        self.schedule_after(backup_delay, Event::Backup);
+        self.schedule_episodes();
         self.run_for(ACTIVE_TIME)?;
 
-        self.heal();
+        self.heal_machines();
         self.check_recovery()?;
         // These checks take as long as the rest of the run, and depend little on its faults.
-        if self.rng.chance(IDLE_RUNS_PER_MILLION) {
+        if has_idle_phase {
             self.check_idle_sessions()?;
             self.check_abandoned_sessions()?;
         }
@@ -87,22 +80,22 @@ impl World {
 
     /// Waits until all members have caught up and every client has completed a write.
     fn check_recovery(&mut self) -> Result<(), Violation> {
-        self.phase = Phase::Recovery;
+        self.run.phase = Phase::Recovery;
         self.run_until(RECOVERY_TIMEOUT, |world| world.check_members().and_then(|()| world.check_clients()))?;
-        self.note(|_| "all members and clients have recovered".into());
+        self.note(0, |_| "all members and clients have recovered".into());
         // The replies must follow every event that is still due.
-        (0..self.clients.len()).for_each(|client| self.send_request(client, Request::Sync));
-        self.run_until(RECOVERY_TIMEOUT, Self::check_clients)
+        (0..self.run.clients.len()).for_each(|client| self.send_request(client, Request::Sync));
+        self.run_until(RECOVERY_TIMEOUT, |world| world.check_clients())
     }
 
     /// Clients that only ping or read keep their connections for longer than a session lasts.
     fn check_idle_sessions(&mut self) -> Result<(), Violation> {
         let settled_at = self.now + SETTLING_TIME;
         loop {
-            self.phase = Phase::Idle { settled_at };
-            self.run_for(self.parameters.session_timeout + EXPIRY_DELAY_MAX / 2)?;
-            if self.phase != Phase::Recovery {
-                self.cover("idle sessions kept");
+            self.run.phase = Phase::Idle { settled_at };
+            self.run_for(self.run.session_timeout + EXPIRY_DELAY_MAX / 2)?;
+            if self.run.phase != Phase::Recovery {
+                self.coverage.insert("idle sessions kept");
                 return Ok(());
             }
             self.check_recovery()?;
@@ -110,52 +103,21 @@ impl World {
     }
 
     fn check_abandoned_sessions(&mut self) -> Result<(), Violation> {
-        self.phase = Phase::Abandoned;
-        self.note(|_| "all clients vanish".into());
-        self.run_until(self.parameters.session_timeout + EXPIRY_DELAY_MAX, |world| match world.ledger.latest().model.sessions.first() {
+        self.run.phase = Phase::Abandoned;
+        self.note(0, |_| "all clients vanish".into());
+        self.run_until(self.run.session_timeout + EXPIRY_DELAY_MAX, |world| match world.run.ledger.latest().model.sessions.first() {
             Some(session) => Err(format!("the abandoned session {session:x} has not expired")),
             None => Ok(()),
         })
     }
 
-    /// Chooses about half of the continuous faults, and a few episodes.
-    fn schedule_faults(&mut self, enabled_faults: &[Fault]) {
-        let is_chosen = |fault: &Fault| (EPISODE_FAULTS.contains(fault) || self.rng.chance(500_000)) && enabled_faults.contains(fault);
-        self.faults = EPISODE_FAULTS.into_iter().chain(CONTINUOUS_FAULTS).filter(is_chosen).collect();
-        for _ in 0..self.rng.between(2, 5) {
-            let fault = if self.rng.chance(200_000) { Fault::Split } else { self.choose(&EPISODE_FAULTS) };
-            // A partition begins early enough to outlast a session.
-            let delay = self.random_millis(700, ACTIVE_TIME.as_millis() as u64 / if fault == Fault::Split { 2 } else { 1 });
-            self.schedule(delay, Event::BeginFault(fault));
-        }
-        let delay = self.random_millis(700, ACTIVE_TIME.as_millis() as u64 / 3);
-        self.schedule(delay, Event::Backup);
-    }
-
-    /// Runs until `check` finds nothing pending.
-    fn run_until(&mut self, timeout: Duration, check: impl Fn(&Self) -> Result<(), Pending>) -> Result<(), Violation> {
-        let deadline = self.now + timeout;
-        while let Err(pending) = check(self) {
-            if self.now >= deadline {
-                return Err(Violation::new("liveness", format!("after {timeout:?} without faults, {pending}")));
-            }
-            self.run_for(CHECK_INTERVAL)?;
-        }
-        Ok(())
-    }
-
     /// Every member has its role in the newest epoch, and has applied all transactions.
     fn check_members(&self) -> Result<(), Pending> {
-        for member in &self.configuration.members {
-            let (name, process) = (&member.name, self.nodes[node_index(&member.name)].process.as_ref());
-            let process = process.filter(|process| process.paused_until <= self.now).ok_or_else(|| format!("{name} does not run"))?;
-            let (epoch, state) = (process.replica.settings().configuration.epoch, process.replica.role());
-            let has_role = matches!((member.role, state), (Role::Voter, MemberState::Voter) | (Role::Observer, MemberState::Observer));
-            if epoch != self.configuration.epoch || !has_role {
-                return Err(format!("{name} is {state} in epoch {}, and should be {}", epoch.0, member.role.name()));
-            }
-            if process.tree().zxid() != self.ledger.latest().zxid {
-                return Err(format!("{name} is at {:x?} instead of {:x?}", process.tree().zxid(), self.ledger.latest().zxid));
+        for member in &self.run.configuration.members {
+            let (name, node) = (&member.name, &self.nodes[node_index(&member.name)]);
+            node.check_role(GROUP, member, self.run.configuration.epoch).map_err(|pending| format!("{name} {pending}"))?;
+            if tree_of(node).zxid() != self.run.ledger.latest().zxid {
+                return Err(format!("{name} is at {:x?} instead of {:x?}", tree_of(node).zxid(), self.run.ledger.latest().zxid));
             }
         }
         Ok(())
@@ -163,10 +125,12 @@ impl World {
 
     /// Every client has completed a write on a working connection to a member, and all its requests are answered.
     fn check_clients(&self) -> Result<(), Pending> {
-        for (index, client) in self.clients.iter().enumerate() {
+        for (index, client) in self.run.clients.iter().enumerate() {
             let ClientState::Connected(id) = client.state else { return Err(format!("c{index} is not connected")) };
-            let is_working = !self.connections[id].is_cut && !self.ledger.connections[id].is_closed && client.paused_until <= self.now;
-            let is_at_member = self.configuration.members.iter().any(|member| node_index(&member.name) == self.connections[id].node);
+            let is_working =
+                !self.run.connections[id].is_cut && !self.run.ledger.connections[id].is_closed && client.paused_until <= self.now;
+            let is_at_member =
+                self.run.configuration.members.iter().any(|member| node_index(&member.name) == self.run.connections[id].node);
             if !(is_working && is_at_member && client.has_recovered && client.pending_requests.is_empty()) {
                 return Err(format!("c{index} gets no replies"));
             }
@@ -176,9 +140,9 @@ impl World {
 
     /// Every member has the model's nodes, the same state as the others, and the newest list of members.
     fn check_states(&self) -> Result<(), Pending> {
-        let (model, mut digest) = (&self.ledger.latest().model, None);
-        for member in &self.configuration.members {
-            let tree = self.nodes[node_index(&member.name)].process.as_ref().ok_or("a member does not run")?.tree();
+        let (model, mut digest) = (&self.run.ledger.latest().model, None);
+        for member in &self.run.configuration.members {
+            let tree = tree_of(&self.nodes[node_index(&member.name)]);
             let mut nodes = model.nodes.iter().filter(|(path, _)| path.len() > 1);
             if let Some((path, _)) = nodes.find(|(path, node)| tree.stat(path).map(without_dates) != Some(node.stat)) {
                 return Err(format!("{} has {:x?} for {path}, which differs from the model", member.name, tree.stat(path)));
@@ -187,7 +151,7 @@ impl World {
                 return Err(format!("the state of {} differs from that of the first member", member.name));
             }
             let ensemble = tree.read(&Read::GetData { path: "/zookeeper/config".into() }, &[], None);
-            if !matches!(ensemble, concur_tree::Outcome::Data { data: Some(data), .. } if data == ensemble_text(&self.configuration)) {
+            if !matches!(ensemble, concur_tree::Outcome::Data { data: Some(data), .. } if data == ensemble_text(&self.run.configuration)) {
                 return Err(format!("/zookeeper/config on {} does not list the members of the newest epoch", member.name));
             }
         }

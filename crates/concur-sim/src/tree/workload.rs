@@ -1,5 +1,7 @@
 //! Chooses what a connected client does next. The paths are few, so that requests conflict and watches fire.
 
+use crate::cluster::START_TIME;
+use crate::script::TURN_DURATION;
 use crate::tree::request::{ReadKind, Request, Watch, WatchKind, private_acl};
 use crate::tree::world::{Phase, World};
 use bytes::Bytes;
@@ -14,12 +16,12 @@ const QUEUE_PATH: &str = "/queue";
 const READ_PATHS: [&str; 6] = [DATA_PATHS[0], DATA_PATHS[1], DATA_PATHS[2], DATA_PATHS[3], QUEUE_PATH, LOCK_PATH];
 const PIPELINE_REQUESTS_MAX: u64 = 8;
 
-impl World {
+impl World<'_> {
     /// Sends a client's next requests, and returns the time until its next turn.
     pub(super) fn act(&mut self, index: usize) -> Duration {
-        let client = &self.clients[index];
+        let client = &self.run.clients[index];
         let is_idle = client.pending_requests.is_empty();
-        match self.phase {
+        match self.run.phase {
             Phase::Active if client.pending_requests.len() < PIPELINE_REQUESTS_MAX as usize => return self.act_freely(index),
             Phase::Recovery if is_idle && !client.has_recovered => {
                 let write = self.random_write();
@@ -36,18 +38,21 @@ impl World {
     }
 
     fn act_freely(&mut self, index: usize) -> Duration {
-        if self.clients[index].pending_requests.contains(&Request::Close) {
-            return self.parameters.session_timeout;
+        if self.run.clients[index].pending_requests.contains(&Request::Close) {
+            return self.run.session_timeout;
+        }
+        if !self.run.turns.take(index, self.now.since(START_TIME), &mut self.rng) {
+            return TURN_DURATION;
         }
         match self.rng.below(100) {
             0..2 => {
-                self.clients[index].holds_lock = false;
+                self.run.clients[index].holds_lock = false;
                 self.send_request(index, Request::Close);
             }
             2..4 => {
-                self.note(|_| format!("c{index} crashes"));
+                self.note_client(index, "crashes");
                 self.disconnect(index);
-                self.clients[index].forget_session(false);
+                self.run.clients[index].forget_session(false);
             }
             4..7 => return self.random_millis(500, 3000),
             7..20 => self.use_lock(index),
@@ -59,7 +64,7 @@ impl World {
                 }
                 // Curator moves like this when its list of servers changes.
                 if choice < 33 {
-                    self.note(|_| format!("c{index} leaves its member"));
+                    self.note_client(index, "leaves its member");
                     self.disconnect(index);
                     return Duration::ZERO;
                 }
@@ -69,7 +74,7 @@ impl World {
     }
 
     fn use_lock(&mut self, index: usize) {
-        if std::mem::take(&mut self.clients[index].holds_lock) {
+        if std::mem::take(&mut self.run.clients[index].holds_lock) {
             return self.send_request(index, Request::Write(Write::Delete { path: LOCK_PATH.into(), version: -1 }));
         }
         let create = self.create(LOCK_PATH, NodeKind::Ephemeral, false);
@@ -78,9 +83,9 @@ impl World {
     }
 
     fn toggle_persistent_watch(&mut self, index: usize) {
-        let kind = self.choose(&[WatchKind::Persistent, WatchKind::Recursive]);
-        let watch = Watch { kind, path: self.choose(&[DATA_PATHS[0], DATA_PATHS[1], QUEUE_PATH]) };
-        let client = &self.clients[index];
+        let kind = self.pick(&[WatchKind::Persistent, WatchKind::Recursive]);
+        let watch = Watch { kind, path: self.pick(&[DATA_PATHS[0], DATA_PATHS[1], QUEUE_PATH]) };
+        let client = &self.run.clients[index];
         let is_set = client.watches.0.contains(&watch) && !client.pending_requests.contains(&Request::RemoveWatch(watch));
         self.send_request(index, if is_set { Request::RemoveWatch(watch) } else { Request::AddWatch(watch) });
     }
@@ -95,8 +100,8 @@ impl World {
     }
 
     fn random_read(&mut self) -> Request {
-        let kind = self.choose(&[ReadKind::Exists, ReadKind::Data, ReadKind::Children]);
-        Request::Read { kind, path: self.choose(&READ_PATHS), sets_watch: self.rng.chance(600_000) }
+        let kind = self.pick(&[ReadKind::Exists, ReadKind::Data, ReadKind::Children]);
+        Request::Read { kind, path: self.pick(&READ_PATHS), sets_watch: self.rng.chance(600_000) }
     }
 
     /// A multi may check a version, but cannot set an ACL.
@@ -108,7 +113,7 @@ impl World {
     }
 
     fn random_write(&mut self) -> Write {
-        let (path, version) = (self.choose(&DATA_PATHS), self.choose(&[-1, -1, -1, 0, 1]));
+        let (path, version) = (self.pick(&DATA_PATHS), self.pick(&[-1, -1, -1, 0, 1]));
         match self.rng.below(100) {
             0..30 => {
                 let is_ephemeral = path != DATA_PATHS[0] && self.rng.chance(300_000);
@@ -127,7 +132,9 @@ impl World {
     }
 
     fn random_data(&mut self) -> Option<Bytes> {
-        self.rng.chance(900_000).then(|| self.next_id().to_string().into())
+        // Only a write of several sectors can tear.
+        let width = if self.rng.chance(50_000) { concur_store::log::SECTOR_BYTES } else { 0 };
+        self.rng.chance(900_000).then(|| format!("{:.<width$}", self.next_id()).into())
     }
 
     fn random_acl(&mut self) -> Vec<Acl> {

@@ -1,9 +1,9 @@
 //! The state of a client: its planned operations, its pending operation and its history.
 
+use crate::cluster::local_group::Requester;
 use crate::kind::{HistoryEntry, OpId, Workload};
 use crate::schedule;
 use crate::schedule::{Operation, OperationKind};
-use crate::world::local_group::Requester;
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, ReplicaId, SessionId, Time};
 use concur_replica::Request;

@@ -5,6 +5,7 @@
 //! Member ids are never reused in a run, so an id always belongs to one machine. A machine that leaves and rejoins gets a new id.
 
 use crate::checkers::ledger::{Ledger, Violation};
+use crate::cluster::node::initial_incarnation;
 use crate::schedule::{Group, Schedule};
 use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Configuration, Member, Role};
@@ -30,11 +31,6 @@ pub(crate) fn machine_name(machine: usize) -> String {
 /// The machine of that name.
 fn parse_machine_name(name: &str) -> Option<usize> {
     name.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)
-}
-
-/// The first incarnation of a machine's disk.
-pub(crate) fn initial_incarnation(machine: usize) -> u64 {
-    machine as u64 + 1
 }
 
 impl MembershipHistory {

@@ -1,27 +1,16 @@
 //! Several groups share each machine's log and disk. Every group's invariants hold regardless of the other groups.
 
-use concur_sim::{Options, Schedule, SweepConfig, run, sweep};
-use std::collections::BTreeSet;
-
-/// The number of seeds for each of three dissimilar protocols.
-const SEEDS: u64 = 10;
+use crate::seed_search::{assert_valid_and_covers, options, run_seed};
+use concur_sim::{Options, Schedule, run};
 
 fn three_group_options(name: &str) -> Options {
-    let strategy = concur_decision::find(name).expect("the strategy is registered");
-    Options { replicas: Some(3), groups: 3, ..Options::new(strategy) }
+    Options { replicas: Some(3), groups: 3, ..options(name) }
 }
 
-#[test]
-fn invariants_hold_for_groups_that_share_a_log() {
-    let mut coverage = BTreeSet::new();
-    for name in ["raft", "epaxos", "mencius"] {
-        let result = sweep(&SweepConfig { twice_every: 8, ..SweepConfig::new(three_group_options(name), 3_000_000, SEEDS) }, |_| {});
-        assert!(result.failures.is_empty(), "{:?}", result.failures);
-        coverage.extend(result.coverage.met.into_keys());
-    }
-    for counter in ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "rebuilt member is a voter"] {
-        assert!(coverage.contains(counter), "no seed covered: {counter}");
-    }
+sample_and_matrix!(invariants_hold_for_groups_that_share_a_log, ["raft", "epaxos", "mencius"].into_iter().map(three_group_options));
+fn invariants_hold_for_groups_that_share_a_log(all_options: impl Iterator<Item = Options>) {
+    let situations = ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "rebuilt member is a voter"];
+    all_options.for_each(|options| assert_valid_and_covers(run_seed, &options, 3_000_000, &situations));
 }
 
 #[test]

@@ -159,7 +159,8 @@ fn table_rows() -> impl Iterator<Item = (&'static str, Topology, SiteLatencies)>
 }
 
 #[test]
-fn latency_tables_match_closed_forms_and_published_results() {
+#[ignore = "cargo xtask full matrix"]
+fn matrix_latency_tables_match_closed_forms_and_published_results() {
     let mut deviations = Vec::new();
     for (name, topology, row) in table_rows() {
         println!("{name} {row:?}");

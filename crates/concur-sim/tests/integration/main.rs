@@ -1,5 +1,25 @@
 //! Integration tests of the simulator, and of every registered protocol in it.
 
+/// Makes two tests of a slow function of strategies: `sample` runs the first strategy, and `matrix` runs the others in the long checks.
+macro_rules! sample_and_matrix {
+    ($name:ident, $strategies:expr) => {
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn sample() {
+                $name($strategies.take(1));
+            }
+
+            #[test]
+            #[ignore = "cargo xtask full matrix"]
+            fn matrix() {
+                $name($strategies.skip(1));
+            }
+        }
+    };
+}
+
 mod conformance;
 mod counters;
 mod groups;
@@ -10,6 +30,7 @@ mod namespaces;
 mod overload;
 mod published_results;
 mod scenarios;
+mod seed_search;
 mod simulator;
 mod stored_index;
 mod thrifty;

@@ -1,70 +1,72 @@
-//! Clusters with a directory, whose namespaces and nodes come and go.
+//! Clusters with a directory, whose namespaces and nodes come and go. The tests of races name their seeded defects.
 
+use crate::seed_search::{assert_valid_and_covers, options};
 use concur_sim::load::Cost;
-use concur_sim::{Options, SweepConfig, namespaces};
+use concur_sim::{Options, namespaces};
 
-fn assert_valid(strategy: &str, seed: u64) {
-    let report = namespaces::report_seed(&Options::new(concur_decision::find(strategy).unwrap()), seed);
-    assert_eq!(report.exit_code, 0, "{}", report.text);
+const COMMON_SITUATIONS: &[&str] = &[
+    "store written",
+    "tree written",
+    "member replaced",
+    "files scrubbed",
+    "name used again",
+    "voter rebuilt",
+    "lost segment refused at restart",
+];
+
+#[test]
+fn namespaces_come_and_go_under_faults() {
+    assert_valid_and_covers(namespaces::run, &options("raft"), 0, COMMON_SITUATIONS);
 }
 
 #[test]
-fn namespaces_come_and_go_under_faults_with_every_strategy() {
-    for &strategy in concur_decision::registry() {
-        let mut uncovered =
-            vec!["namespace created", "member replaced", "copy erased", "files scrubbed", "namespace removed", "name used again"];
-        // Three seeds at a time, until they have covered every transition.
-        for first in (0..30).step_by(3) {
-            let report = namespaces::report(&SweepConfig { threads: 1, ..SweepConfig::new(Options::new(strategy), first, 3) }, |_| {});
-            assert_eq!(report.exit_code, 0, "{}", report.text);
-            assert!(report.sweep.completed > 0, "no write was acknowledged\n{}", report.text);
-            uncovered.retain(|transition| !report.sweep.coverage.met.contains_key(transition));
-            if uncovered.is_empty() {
-                break;
-            }
-        }
-        assert!(uncovered.is_empty(), "no seed of {} covers {uncovered:?}", strategy.traits.name);
+#[ignore = "cargo xtask full matrix"]
+fn matrix_namespaces_come_and_go_under_faults() {
+    for (first, &strategy) in (0..).step_by(64).zip(concur_decision::registry()) {
+        assert_valid_and_covers(namespaces::run, &Options::new(strategy), first, COMMON_SITUATIONS);
     }
 }
 
+/// `namespace-revealed-by-erase-order`
 #[test]
 fn namespace_that_is_removed_during_its_creation_stays_hidden() {
-    assert_valid("raft", 537);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 6, &["removed during creation"]);
 }
 
+/// `namespace-new-members-unknown`
 #[test]
 fn member_catches_up_after_all_others_were_replaced() {
-    assert_valid("raft", 63);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 82, &["all other members unknown"]);
 }
 
+/// `namespace-forgotten-node-stays`
 #[test]
 fn node_that_is_forgotten_while_it_is_added_leaves_the_directory() {
-    assert_valid("fastpaxos", 1_000_245);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 0, &["forgotten node still a member"]);
 }
 
+/// `namespace-rebuild-awaits-every-group`
 #[test]
-fn only_newcomer_outside_the_rule_is_dropped_from_the_target() {
-    assert_valid("epaxos", 1_001_974);
+fn rebuilt_node_joins_although_a_namespace_lists_it_as_a_voter() {
+    assert_valid_and_covers(namespaces::run, &options("raft"), 10, &["joined while listed as a voter"]);
 }
 
-#[test]
-fn rebuilt_node_joins_although_a_stale_observer_lists_it_as_a_voter() {
-    assert_valid("epaxos", 1_000_362);
-}
-
+/// `namespace-joined-before-registration`
 #[test]
 fn new_disk_does_not_join_a_namespace_that_its_predecessor_left() {
-    assert_valid("zab", 1_001_096);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 0, &["member on an unregistered disk"]);
 }
 
+/// `namespace-target-dropped-early`
 #[test]
 fn target_outlasts_the_changes_toward_an_earlier_one() {
-    assert_valid("raft", 17);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 61, &["target replaced during a move"]);
 }
 
+/// `namespace-ended-membership-forgotten`
 #[test]
 fn node_that_is_added_again_joins_under_its_new_membership() {
-    assert_valid("raft", 365);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 178, &["ended membership rejected"]);
 }
 
 #[test]

@@ -1,11 +1,14 @@
 //! Floods, bursts, slow members and a cut-off follower, for every registered protocol. The run's checkers enforce the limits.
 
+use crate::seed_search::options;
 use concur_core::Strategy;
 use concur_sim::overload::{self, ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope};
 use concur_sim::{Options, Outcome, Verdict};
 use std::time::Duration;
 
 const MBIT_BYTES: u64 = 125_000;
+const ONE_FLOODED: &str = "reaches_all_members: false";
+const ALL_FLOODED: &str = "reaches_all_members: true";
 const SLOW_SYNC: Duration = Duration::from_millis(200);
 
 fn strategies() -> impl Iterator<Item = Strategy> {
@@ -28,10 +31,11 @@ fn run_all(strategies: impl Iterator<Item = Strategy>, schedule: impl Fn(Strateg
     runs
 }
 
-/// Runs a seed of `concur check --overload`.
-fn run_seed(name: &str, seed: u64) -> (Outcome, Measurements) {
-    let named = strategies().filter(|strategy| strategy.traits.name == name);
-    run_all(named, |strategy| OverloadSchedule::generate(&Options::new(strategy), seed)).remove(0)
+/// Runs a seed of `concur check --overload`. Its printed schedule must have each part of the situation, because seeds change their meaning.
+fn run_seed(name: &str, seed: u64, situation: &[&str]) -> (Outcome, Measurements) {
+    let schedule = OverloadSchedule::generate(&options(name), seed);
+    assert!(situation.iter().all(|part| schedule.to_string().contains(part)), "seed {seed} no longer has {situation:?}:\n{schedule}");
+    run_all([schedule.base.strategy].into_iter(), |_| schedule.clone()).remove(0)
 }
 
 /// A distant group that commits one small batch at a time, so that a light load at one follower is too much.
@@ -117,9 +121,9 @@ fn lease_survives_behind_the_long_queue_of_a_closed_loop() {
     });
 }
 
-#[test]
-fn lease_survives_at_a_flooded_follower() {
-    run_all(strategies(), |strategy| flooded_slow_group(strategy, 2_400, Duration::from_secs(7)));
+sample_and_matrix!(lease_survives_at_a_flooded_follower, strategies());
+fn lease_survives_at_a_flooded_follower(strategies: impl Iterator<Item = Strategy>) {
+    run_all(strategies, |strategy| flooded_slow_group(strategy, 2_400, Duration::from_secs(7)));
 }
 
 #[test]
@@ -129,9 +133,9 @@ fn goodput_survives_clients_with_short_deadlines() {
     }
 }
 
-#[test]
-fn burst_of_large_writes_does_not_outlast_its_data() {
-    run_all(strategies(), |strategy| burst(strategy, 18, 20 * MBIT_BYTES));
+sample_and_matrix!(burst_of_large_writes_does_not_outlast_its_data, strategies());
+fn burst_of_large_writes_does_not_outlast_its_data(strategies: impl Iterator<Item = Strategy>) {
+    run_all(strategies, |strategy| burst(strategy, 18, 20 * MBIT_BYTES));
 }
 
 #[test]
@@ -139,9 +143,9 @@ fn write_that_takes_longer_than_an_election_timeout_causes_no_election() {
     run_all(leader_strategies(), |strategy| burst(strategy, 1, 5 * MBIT_BYTES));
 }
 
-#[test]
-fn flood_at_one_follower_fills_the_links_and_spares_quiet_clients() {
-    run_all(strategies(), |strategy| {
+sample_and_matrix!(flood_at_one_follower_fills_the_links_and_spares_quiet_clients, strategies());
+fn flood_at_one_follower_fills_the_links_and_spares_quiet_clients(strategies: impl Iterator<Item = Strategy>) {
+    run_all(strategies, |strategy| {
         let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(6), 1);
         (schedule.link_bytes_per_s, schedule.flood) = (10 * MBIT_BYTES, Some(link_flood(&schedule, false)));
         schedule
@@ -199,66 +203,78 @@ fn leaderless_member_with_one_cut_link_serves_writes_and_reads() {
 #[test]
 fn lease_survives_at_a_member_that_is_cut_off_from_the_coordinator() {
     for seed in [3, 4] {
-        assert!(run_seed("fastpaxos", seed).0.met.contains("relay to the leader chosen"));
+        assert!(run_seed("fastpaxos", seed, &["CutFromLeader"]).0.met.contains("relay to the leader chosen"));
     }
 }
 
 #[test]
 fn relayed_member_gets_entries_that_exceed_the_feed_window() {
-    assert!(run_seed("raft", 4).1.quiet_success_percent >= Some(90));
+    assert!(run_seed("raft", 4, &["CutFromLeader", "delay of 9ms"]).1.quiet_success_percent >= Some(90));
 }
 
 #[test]
-fn follower_keeps_a_source_whose_first_chunk_is_slow() {
-    assert!(run_seed("zab", 1_000_030).1.recovery_time.is_some());
+#[ignore = "cargo xtask full matrix"]
+fn matrix_follower_keeps_a_source_whose_first_chunk_is_slow() {
+    assert!(run_seed("zab", 1_000_030, &[ONE_FLOODED, "lost-segment", "AddVoter"]).1.recovery_time.is_some());
 }
 
 #[test]
-fn flooded_fast_paxos_member_renews_through_the_coordinator() {
-    assert!(run_seed("fastpaxos", 1_000_002).1.recovery_time.is_some());
+#[ignore = "cargo xtask full matrix"]
+fn matrix_flooded_fast_paxos_member_renews_through_the_coordinator() {
+    assert!(run_seed("fastpaxos", 1_000_002, &[ONE_FLOODED, "a lease of 2s"]).1.recovery_time.is_some());
 }
 
 #[test]
-fn backlog_of_an_outage_does_not_delay_recovery() {
+#[ignore = "cargo xtask full matrix"]
+fn matrix_backlog_of_an_outage_does_not_delay_recovery() {
     for (name, seed) in [("zab", 16), ("raft", 105)] {
-        let recovery_time = run_seed(name, seed).1.recovery_time;
+        let recovery_time = run_seed(name, seed, &["Flood", "power-loss"]).1.recovery_time;
         assert!(recovery_time.is_some_and(|time| time < Duration::from_secs(10)), "{name}: {recovery_time:?}");
     }
 }
 
 #[test]
-fn goodput_survives_lost_slots_when_all_members_are_flooded() {
-    assert!(run_seed("paxos", 14).0.met.contains("own value moved to another slot"));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_goodput_survives_lost_slots_when_all_members_are_flooded() {
+    assert!(run_seed("paxos", 14, &[ALL_FLOODED]).0.met.contains("own value moved to another slot"));
 }
 
 #[test]
-fn small_writes_pass_a_flood_from_many_slow_clients() {
-    assert!(run_seed("raft", 1_000_039).1.quiet_success_percent >= Some(90));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_small_writes_pass_a_flood_from_many_slow_clients() {
+    assert!(run_seed("raft", 1_000_039, &["SlowLinks", "client_count: 64"]).1.quiet_success_percent >= Some(90));
 }
 
 #[test]
-fn window_fills_links_on_which_one_value_is_already_late() {
-    assert!(run_seed("raft", 1_000_088).1.goodput_percent >= Some(90));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_window_fills_links_on_which_one_value_is_already_late() {
+    assert!(run_seed("raft", 1_000_088, &["5 replicas", "links of 1375000", "value_bytes: 10802"]).1.goodput_percent >= Some(90));
 }
 
 #[test]
-fn paced_batches_keep_a_slow_disk_busy() {
-    assert!(run_seed("epaxos", 1_000_043).1.goodput_percent >= Some(80));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_paced_batches_keep_a_slow_disk_busy() {
+    assert!(run_seed("epaxos", 1_000_043, &[ALL_FLOODED, "disks of 1470183"]).1.goodput_percent >= Some(80));
 }
 
 #[test]
-fn onset_of_a_flood_does_not_stall_fast_paxos() {
-    assert!(run_seed("fastpaxos", 124).1.quiet_success_percent >= Some(90));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_onset_of_a_flood_does_not_stall_fast_paxos() {
+    assert!(run_seed("fastpaxos", 124, &[ALL_FLOODED, "delay of 9ms"]).1.quiet_success_percent >= Some(90));
 }
 
 #[test]
-fn speed_probes_end_on_slow_links() {
-    assert!(run_seed("paxos", 1_000_000).1.recovery_time.is_some_and(|time| time < Duration::from_secs(10)));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_speed_probes_end_on_slow_links() {
+    let (outcome, measurements) = run_seed("paxos", 1_000_000, &[ONE_FLOODED, "links of 1500000"]);
+    assert!(outcome.met.contains("speed probe sent"));
+    assert!(measurements.recovery_time.is_some_and(|time| time < Duration::from_secs(10)));
 }
 
 #[test]
-fn lagging_mencius_member_does_not_flood_its_peer_with_requests() {
-    assert!(run_seed("mencius", 1_000_063).1.goodput_percent >= Some(80));
+#[ignore = "cargo xtask full matrix"]
+fn matrix_lagging_mencius_member_does_not_flood_its_peer_with_requests() {
+    assert!(run_seed("mencius", 1_000_063, &[ALL_FLOODED, "links of 2375000"]).1.goodput_percent >= Some(80));
 }
 
 #[test]

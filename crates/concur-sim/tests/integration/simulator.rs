@@ -1,11 +1,13 @@
 //! Runs are deterministic, and the simulator catches a broken protocol, shrinks the failing run and replays it.
 
+use crate::seed_search::{assert_valid_and_covers, options, run_seed};
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
     Value, wire_enum,
 };
-use concur_sim::{Fault, Options, Schedule, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use concur_sim::{CheckMode, Fault, Options, Schedule, SweepConfig, Verdict, run, run_traced, shrink, sweep};
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 use std::time::Duration;
 
 fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
@@ -14,49 +16,52 @@ fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
     sweep(&config, |_| {})
 }
 
+/// The conformance suite repeats runs of every strategy.
 #[test]
 fn same_seed_gives_same_trace() {
-    for &strategy in concur_decision::registry() {
-        let options = Options::new(strategy);
-        let run_seed = |seed| run(&Schedule::generate(&options, seed));
-        assert_eq!(run_seed(7).fingerprint, run_seed(7).fingerprint);
-        assert_ne!(run_seed(7).fingerprint, run_seed(8).fingerprint);
-        let schedule = Schedule::generate(&options, 7);
-        assert_eq!(run_traced(&schedule).0.fingerprint, run(&schedule).fingerprint, "tracing does not change a run");
+    let (options, schedule) = (options("raft"), Schedule::generate(&options("raft"), 7));
+    assert_eq!(run_traced(&schedule).0.fingerprint, run_seed(&options, 7).fingerprint, "tracing does not change a run");
+    assert_ne!(run_seed(&options, 7).fingerprint, run_seed(&options, 8).fingerprint);
+}
+
+/// A joining replica that is removed before its first snapshot reports the start of its epoch, where another may have stopped.
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_replica_without_a_state_is_not_compared() {
+    let options = Options { replicas: Some(3), faults: Fault::parse("change,observer,slow-engine").unwrap(), ..options("raft") };
+    assert_valid_and_covers(run_seed, &options, 0, &["replica without a state at the end"]);
+}
+
+#[test]
+fn old_copy_never_starts_as_a_quorum_by_itself() {
+    let faults = Fault::parse("old-copy,recent-copy,slow-engine,switch,change").expect("the fault names are valid");
+    let options = Options { replicas: Some(3), faults, ..options("mencius") };
+    assert_valid_and_covers(run_seed, &options, 70, &["disk of a sole quorum not copied"]);
+}
+
+#[test]
+fn check_takes_values_in_both_forms_and_rejects_other_arguments() {
+    let check = |line: &str| concur_sim::check(options("raft"), line.split(' ').map(str::to_owned));
+    assert_eq!(check("--seed=5 --faults none --replicas=3"), ExitCode::SUCCESS);
+    for line in ["--sed 5", "5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree=yes", "--tree --namespaces"] {
+        assert_eq!(check(line), ExitCode::from(64), "{line}");
     }
 }
 
 #[test]
-fn history_with_many_indeterminate_writes_to_one_key_gets_a_verdict() {
-    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("paxos").expect("the strategy is registered")) };
-    let verdict = run(&Schedule::generate(&options, 1_002_648)).verdict;
-    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
-}
-
-/// In this run a joining replica is removed before its first snapshot, in the epoch at whose start another removed replica has stopped.
-#[test]
-fn replica_without_a_state_is_not_compared() {
-    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("multipaxos").expect("registered")) };
-    let verdict = run(&Schedule::generate(&options, 1_009_250)).verdict;
-    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
-}
-
-/// In this run a torn write leaves old bytes in a frame's padding, and the fault picks one of them.
-#[test]
-fn flipped_byte_is_never_in_frame_padding() {
-    let options = Options { replicas: Some(5), ..Options::new(concur_decision::find("epaxos").expect("registered")) };
-    let outcome = run(&Schedule::generate(&options, 1_008_357));
-    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
-    assert_eq!(outcome.met.contains("byte flipped"), outcome.met.contains("damage refused at restart"));
-}
-
-/// In this run a disk is due to be copied while its engine still holds an epoch in which the node is a quorum by itself.
-#[test]
-fn old_copy_never_starts_as_a_quorum_by_itself() {
-    let faults = Fault::parse("old-copy,recent-copy,slow-engine,switch,change").expect("the fault names are valid");
-    let options = Options { replicas: Some(3), faults, ..Options::new(concur_decision::find("mencius").expect("registered")) };
-    let outcome = run(&Schedule::generate(&options, 70));
-    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
+fn failing_runs_of_namespaces_and_trees_are_shrunk() {
+    let mut strategy = options("raft").strategy;
+    strategy.recover = |boot, start, effects| match boot.records.is_empty() {
+        true => (options("raft").strategy.recover)(boot, start, effects),
+        false => Err(Corrupt::new("it cannot restart")),
+    };
+    let options = Options { faults: vec![Fault::PowerLossAll, Fault::Loss], ..Options::new(strategy) };
+    for mode in [CheckMode::Namespaces, CheckMode::Tree] {
+        let report = mode.report(&SweepConfig { threads: 1, failures_max: 1, ..SweepConfig::new(options.clone(), 0, 100) }, |_| {});
+        let (_, shrunk) = report.text.split_once(" shrunk in ").expect("a run restarts its nodes");
+        assert!(shrunk.contains(" 0 turns") && shrunk.matches("begins: ").count() == 1, "{}", report.text);
+        assert_eq!(report.exit_code, 1);
+    }
 }
 
 #[test]

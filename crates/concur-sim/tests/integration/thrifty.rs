@@ -84,9 +84,9 @@ fn thrifty_has_no_effect_where_writes_need_every_voter() {
     }
 }
 
-#[test]
-fn writes_keep_the_latency_of_broadcast_with_fewer_messages() {
-    for strategy in affected_strategies() {
+sample_and_matrix!(writes_keep_the_latency_of_broadcast_with_fewer_messages, affected_strategies());
+fn writes_keep_the_latency_of_broadcast_with_fewer_messages(strategies: impl Iterator<Item = Strategy>) {
+    for strategy in strategies {
         for places in [&[HOME][..], &[FARTHEST], &[0, 1, 2]] {
             let load = load(strategy, places);
             let results = compare(&load);
@@ -97,9 +97,9 @@ fn writes_keep_the_latency_of_broadcast_with_fewer_messages() {
     }
 }
 
-#[test]
-fn strong_reads_outside_the_quorum_keep_the_latency_of_broadcast() {
-    for strategy in affected_strategies() {
+sample_and_matrix!(strong_reads_outside_the_quorum_keep_the_latency_of_broadcast, affected_strategies());
+fn strong_reads_outside_the_quorum_keep_the_latency_of_broadcast(strategies: impl Iterator<Item = Strategy>) {
+    for strategy in strategies {
         let mut load = load(strategy, &[HOME]);
         load.keys.hot_per_million = 1_000_000;
         load.clients.push(Clients { rate: Some(5.0), reads: 1.0, ..Clients::at(FARTHEST, 8) });
@@ -107,9 +107,9 @@ fn strong_reads_outside_the_quorum_keep_the_latency_of_broadcast() {
     }
 }
 
-#[test]
-fn selection_follows_a_change_of_round_trips() {
-    for strategy in affected_strategies() {
+sample_and_matrix!(selection_follows_a_change_of_round_trips, affected_strategies());
+fn selection_follows_a_change_of_round_trips(strategies: impl Iterator<Item = Strategy>) {
+    for strategy in strategies {
         let round_trip_changes = vec![(ms(2000), round_trips_from_home([0, 60, 40, 30, 20]))];
         let load = Load { round_trips: round_trips_from_home([0, 20, 30, 40, 60]), round_trip_changes, ..load(strategy, &[HOME]) };
         let results = compare(&load);
@@ -131,8 +131,8 @@ fn selection_ignores_jitter_and_small_gains() {
     }
 }
 
-#[test]
-fn failure_of_a_selected_voter_costs_at_most_three_round_trips() {
+sample_and_matrix!(failure_of_a_selected_voter_costs_at_most_three_round_trips, affected_strategies());
+fn failure_of_a_selected_voter_costs_at_most_three_round_trips(strategies: impl Iterator<Item = Strategy>) {
     // The fault begins between two probes, so only the overdue proposals reveal it.
     let (from, lasts) = (ms(2400), ms(60_000));
     let faults = [
@@ -140,7 +140,7 @@ fn failure_of_a_selected_voter_costs_at_most_three_round_trips() {
         LoadFault::SlowDisk { replica: NEAREST, factor: 10_000, from, lasts },
         LoadFault::Cut { places: (HOME, NEAREST), from, lasts },
     ];
-    for strategy in affected_strategies() {
+    for strategy in strategies {
         for fault in &faults {
             // With these timeouts, retransmissions and delayed messages come too late to help.
             let (heartbeat, election, cost) = (ms(2000), ms(20_000), Cost { sync: 200_000, ..Cost::default() });

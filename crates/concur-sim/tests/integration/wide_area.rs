@@ -38,12 +38,12 @@ fn closed_form(strategy: &Strategy, topology: &Topology, site: usize) -> Duratio
     }
 }
 
-#[test]
-fn median_write_latency_between_regions_matches_closed_form() {
+sample_and_matrix!(median_write_latency_between_regions_matches_closed_form, concur_decision::registry().iter().copied());
+fn median_write_latency_between_regions_matches_closed_form(strategies: impl Iterator<Item = Strategy> + Clone) {
     for (table, topology) in
         PUBLISHED_TOPOLOGIES.iter().map(|&(name, csv)| (name, Topology::parse(csv).expect("a published topology parses")))
     {
-        for &strategy in concur_decision::registry() {
+        for strategy in strategies.clone() {
             let result = measure(&load(strategy, topology.rtt.clone()));
             for site in 0..topology.sites.len() {
                 let (median, expected) = (median(&result, site), closed_form(&strategy, &topology, site));
@@ -58,10 +58,10 @@ fn median_write_latency_between_regions_matches_closed_form() {
     }
 }
 
-#[test]
-fn lan_has_one_batch_in_flight_at_a_time() {
+sample_and_matrix!(lan_has_one_batch_in_flight_at_a_time, concur_decision::registry().iter().copied());
+fn lan_has_one_batch_in_flight_at_a_time(strategies: impl Iterator<Item = Strategy>) {
     let cost = Cost { step: 20_000, request: 10_000, apply: 2_000, message_in: 5_000, send: 5_000, sync: 300_000, ..Cost::default() };
-    for &strategy in concur_decision::registry() {
+    for strategy in strategies {
         let round_trips = (0..3).map(|a| (0..3).map(|b| Duration::from_micros(if a == b { 0 } else { 400 })).collect()).collect();
         let load = Load { cost, lasts: Duration::from_millis(500), ..load(strategy, round_trips) };
         let result = measure(&load);

@@ -252,7 +252,7 @@ impl<P: Protocol> CoreCluster<P> {
             "Inspection::ballot of r{node} decreased from {previous_ballot} to {}",
             inspection.ballot
         );
-        if inspection.role == "leader" {
+        if inspection.is_leader() {
             assert_eq!(inspection.leader, Some(me), "r{node} has the role leader but does not report itself as the leader");
             let first_leader = *self.leaders.entry(inspection.ballot).or_insert(me);
             assert_eq!(first_leader, me, "two leaders at ballot {}", inspection.ballot);

@@ -2,12 +2,11 @@
 //! one engine, off the reply path.
 
 use crate::checkers::ledger::Violation;
-use crate::nodes::group_id;
-use crate::world::World;
-use crate::world::engine_state::EngineState;
-use crate::world::events::Event;
-use crate::world::local_group::{EngineJob, StateEntries};
-use crate::world::node::{CrashPoint, LOW_TRAFFIC_CHECKPOINT_FACTOR, Node, Process, SilentWriteFault};
+use crate::cluster::engine_state::EngineState;
+use crate::cluster::events::MachineEvent;
+use crate::cluster::local_group::{EngineJob, ReplicaDriver, StateEntries, group_id};
+use crate::cluster::node::{CrashPoint, LOW_TRAFFIC_CHECKPOINT_FACTOR, Node, Process, SilentWriteFault};
+use crate::cluster::{Cluster, Mode};
 use concur_core::{StoredState, Ticket};
 use concur_replica::{Event as ReplicaEvent, MemberState, Output, Settings, ViewChunk, ViewRequest};
 use concur_store::log::{LogError, SECTOR_BYTES};
@@ -20,7 +19,7 @@ const SLOW_JOB_ELECTIONS_MAX: u32 = 8;
 /// The rate at which a read finds that its view was dropped.
 const LOST_VIEWS_PER_MILLION: u32 = 20_000;
 
-impl World<'_> {
+impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Starts writing all appended records, unless a write is in progress.
     pub(crate) fn write_log(&mut self, node_index: usize) -> Result<(), Violation> {
         let checkpoint_bytes = self.schedule.tuning.checkpoint_bytes;
@@ -35,7 +34,7 @@ impl World<'_> {
         }
         let write_start = process.log.written_position().0;
         // A single-sector write cannot tear, so most of these power losses wait for a longer write.
-        let may_crash = process.log.pending_bytes() > SECTOR_BYTES || self.rng.chance(150_000);
+        let may_crash = process.log.pending_bytes() > SECTOR_BYTES || self.rng.chance(150_000 / M::LOG_SPARSENESS);
         let pending_bytes = process.log.pending_bytes();
         let write_result = process.log.write();
         // A silent fault may have hit one part of the write before the next part failed.
@@ -50,7 +49,7 @@ impl World<'_> {
             Err(LogError::Full { .. }) => {
                 self.coverage.insert("log full");
                 let boot = node.boot_count;
-                self.schedule_after(DISK_FULL_RETRY_DELAY, Event::RetryWrite { node: node_index, boot });
+                self.schedule_after(DISK_FULL_RETRY_DELAY, MachineEvent::RetryWrite { node: node_index, boot });
                 return Ok(());
             }
             Err(_) => {
@@ -61,7 +60,7 @@ impl World<'_> {
         }
         process.write_start = write_start;
         process.is_syncing = true;
-        process.drivers.iter_mut().flatten().for_each(|driver| driver.last_syncing = driver.last_appended);
+        process.drivers.iter_mut().flatten().for_each(|driver| driver.last_syncing = driver.last_appended.take());
         if let Some((CrashPoint::AfterWrite, down_until)) = node.planned_crash.filter(|_| may_crash) {
             node.planned_crash = None;
             node.down_until = down_until;
@@ -72,15 +71,12 @@ impl World<'_> {
         let (duration_min, duration_max) = self.schedule.tuning.sync;
         let duration = Duration::from_nanos(self.rng.between(duration_min.as_nanos() as u64, duration_max.as_nanos() as u64));
         let (boot, slowdown, stalled_until) = (node.boot_count, node.sync_slowdown, node.stalled_until);
-        let at = (self.now + self.limit_sync(node_index, pending_bytes, duration * slowdown)).max(stalled_until);
-        self.schedule_at(at, Event::Synced { node: node_index, boot });
+        let at = (self.now + M::sync_duration(self, node_index, pending_bytes, duration * slowdown)).max(stalled_until);
+        self.schedule_at(at, MachineEvent::Synced { node: node_index, boot });
         Ok(())
     }
 
-    pub(crate) fn retry_write(&mut self, node: usize, boot: u64) -> Result<(), Violation> {
-        if !self.is_running(node, boot) {
-            return Ok(());
-        }
+    pub(crate) fn retry_write(&mut self, node: usize) -> Result<(), Violation> {
         let process = self.nodes[node].process.as_mut().expect("the process is running");
         if process.log.refill_spares().is_err() {
             self.stop_on_disk_error(node, "the log failed");
@@ -90,13 +86,10 @@ impl World<'_> {
     }
 
     pub(crate) fn handle_synced(&mut self, node_index: usize, boot: u64) -> Result<(), Violation> {
-        if !self.is_running(node_index, boot) {
-            return Ok(());
-        }
         let node = &mut self.nodes[node_index];
         if node.stalled_until > self.now {
             let at = node.stalled_until;
-            self.schedule_at(at, Event::Synced { node: node_index, boot });
+            self.schedule_at(at, MachineEvent::Synced { node: node_index, boot });
             return Ok(());
         }
         let process = node.process.as_mut().expect("the process is running");
@@ -106,7 +99,8 @@ impl World<'_> {
             return Ok(());
         }
         assert!(std::mem::take(&mut process.is_syncing), "a sync was in progress");
-        let durable_tickets: Vec<(usize, Ticket)> = process.running_drivers().map(|(group, driver)| (group, driver.last_syncing)).collect();
+        let durable_tickets: Vec<(usize, Ticket)> =
+            process.running_drivers().filter_map(|(group, driver)| Some((group, driver.last_syncing?))).collect();
         (node.attested_end, node.synced_end) = (process.write_start, process.log.synced_position().0);
         if node.silent_fault.and_then(|silent_fault| silent_fault.start_position).is_some_and(|from| from < node.attested_end) {
             process.log.disk_mut().commit_silent_faults();
@@ -118,12 +112,10 @@ impl World<'_> {
             self.lose_power(node_index);
             return Ok(());
         }
-        if process.log.pending_bytes() == 0 {
-            (0..self.groups.len()).try_for_each(|group| self.check_ballot(group, node_index))?;
-        }
+        durable_tickets.iter().try_for_each(|&(group, _)| self.check_ballot(group, node_index))?;
         // Start the next write before releasing the messages that waited for this one, so the disk is never idle.
         self.write_log(node_index)?;
-        self.maybe_strike_after_sync(node_index);
+        M::handle_sync(self, node_index);
         for (group, last_ticket) in durable_tickets {
             if let Some(driver) = self.nodes[node_index].driver_mut(group) {
                 driver.offer(ReplicaEvent::RecordsDurable(last_ticket));
@@ -132,11 +124,10 @@ impl World<'_> {
         self.request_step(node_index)
     }
 
-    /// Checks that a voter's durable ballot never decreases. Called when all its records are durable.
+    /// Checks that a voter's durable ballot never decreases. The ballot is known while all its records are durable.
     fn check_ballot(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
-        let Some(driver) = self.nodes[node_index].driver(group).filter(|driver| driver.replica.role() == MemberState::Voter) else {
-            return Ok(());
-        };
+        let is_durable_voter = |driver: &&ReplicaDriver| driver.last_appended.is_none() && driver.replica.role() == MemberState::Voter;
+        let Some(driver) = self.nodes[node_index].driver(group).filter(is_durable_voter) else { return Ok(()) };
         let Settings { config, strategy, .. } = driver.replica.settings();
         // If the protocol has no single ballot, only the epoch is checked.
         let ballot = if strategy.traits.one_ballot { driver.replica.inspect().ballot } else { 0 };
@@ -205,13 +196,10 @@ impl World<'_> {
         let duration = Duration::from_nanos(self.rng.between(duration_min.as_nanos() as u64, duration_max.as_nanos() as u64));
         // A slow engine's job may outlast the fault, but not the timeout of the liveness check.
         let duration = (duration * slowdown).min(duration.max(self.schedule.tuning.election * SLOW_JOB_ELECTIONS_MAX));
-        self.schedule_after(duration, Event::Stored { node: node_index, boot });
+        self.schedule_after(duration, MachineEvent::Stored { node: node_index, boot });
     }
 
-    pub(crate) fn handle_stored(&mut self, node_index: usize, boot: u64) -> Result<(), Violation> {
-        if !self.is_running(node_index, boot) {
-            return Ok(());
-        }
+    pub(crate) fn handle_stored(&mut self, node_index: usize) -> Result<(), Violation> {
         let process = self.nodes[node_index].process.as_mut().expect("the process is running");
         let Some(job) = process.engine_queue.pop_front() else { return Ok(()) };
         let group = job.group;
@@ -243,32 +231,43 @@ impl World<'_> {
             };
             self.schedule_after(
                 duration.min(self.schedule.tuning.election * SLOW_JOB_ELECTIONS_MAX),
-                Event::ViewRead { group, node: node_index, boot, view },
+                MachineEvent::ViewRead { group, node: node_index, boot, view },
             );
         }
     }
 
-    /// Opens a view of the state that the engine will have once it has stored all applied changes.
     fn open_view(&mut self, group: usize, node_index: usize, view: u64) {
+        let state = self.applied_state(group, node_index);
         let driver = self.nodes[node_index].driver_mut(group).expect("only a running replica opens a view");
         driver.views.retain(|&view, _| driver.replica.needs_view(view));
-        if let Some(pending_batch) = driver.replica.take_unflushed() {
-            self.queue_engine_write(group, node_index, &mut Output { write_batch: Some(pending_batch), ..Output::default() });
-        }
-        let Node { groups, process, .. } = &mut self.nodes[node_index];
-        let (mut state, process) = (groups[group].stored_state.clone(), process.as_mut().expect("the process is running"));
-        process.engine_queue.iter().filter(|job| job.group == group).for_each(|job| job.clone().apply(&mut state));
-        let driver = process.drivers[group].as_mut().expect("the process is running");
         driver.views.insert(view, state.into_iter().collect());
     }
 
-    /// Completes the read of a view's chunk. Occasionally the engine has dropped the view.
-    pub(crate) fn handle_view_read(&mut self, group: usize, node_index: usize, boot: u64, view: u64) -> Result<(), Violation> {
-        if !self.is_running(node_index, boot) {
-            return Ok(());
+    /// The state that the engine will have once it has stored all of a running replica's applied changes.
+    pub(crate) fn applied_state(&mut self, group: usize, node_index: usize) -> StateEntries {
+        self.flush(group, node_index);
+        let Node { groups, process, .. } = &self.nodes[node_index];
+        let (mut state, process) = (groups[group].stored_state.clone(), process.as_ref().expect("the process is running"));
+        process.engine_queue.iter().filter(|job| job.group == group).for_each(|job| job.clone().apply(&mut state));
+        state
+    }
+
+    pub(super) fn handle_flush(&mut self, group: usize, node: usize) {
+        if self.nodes[node].driver_mut(group).and_then(|driver| driver.flush_at.take_if(|at| *at <= self.now)).is_some() {
+            self.flush(group, node);
         }
+    }
+
+    fn flush(&mut self, group: usize, node: usize) {
+        if let Some(pending_batch) = self.nodes[node].driver_mut(group).and_then(|driver| driver.replica.take_unflushed()) {
+            self.queue_engine_write(group, node, &mut Output { write_batch: Some(pending_batch), ..Output::default() });
+        }
+    }
+
+    /// Completes the read of a view's chunk. Occasionally the engine has dropped the view.
+    pub(crate) fn handle_view_read(&mut self, group: usize, node_index: usize, view: u64) -> Result<(), Violation> {
         let bytes_max = self.schedule.tuning.transfer_bytes_max;
-        let driver = self.nodes[node_index].driver_mut(group).expect("the process is running");
+        let Some(driver) = self.nodes[node_index].driver_mut(group) else { return Ok(()) };
         if self.rng.chance(LOST_VIEWS_PER_MILLION) {
             driver.views.remove(&view);
             self.coverage.insert("view lost");

@@ -1,22 +1,26 @@
 //! One machine: its disk with one log for all groups, its engine, its clock, and while it runs, the process that drives its replicas.
 
+use crate::checkers::instrumented_machine::InstrumentedMachine;
+use crate::cluster::clock::Clock;
+use crate::cluster::cpu_account::CpuAccount;
+use crate::cluster::egress::Egress;
+use crate::cluster::local_group::{EngineJob, LocalGroup, ReplicaDriver, StateEntries};
+use crate::cluster::resource_monitor::ResourceMonitor;
 use crate::fault::Fault;
-use crate::world::clock::Clock;
-use crate::world::cpu_account::CpuAccount;
-use crate::world::egress::Egress;
-use crate::world::local_group::{EngineJob, LocalGroup, ReplicaDriver, StateEntries};
-use crate::world::resource_monitor::ResourceMonitor;
-use concur_core::{Epoch, Frontier, Time};
-use concur_peers::{DiskRecord, DiskReport};
+use bytes::Bytes;
+use concur_core::{Epoch, Frontier, GroupId, Time};
+use concur_peers::{DiskRecord, DiskReport, Member, Role};
+use concur_replica::{MemberState, Replica};
 use concur_store::log::{Log, MemDisk};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// A group that logs less than another gets a checkpoint once the log has grown by this many checkpoint intervals.
 pub(crate) const LOW_TRAFFIC_CHECKPOINT_FACTOR: u64 = 4;
 
 /// A machine, running or not.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Node {
     pub(crate) process: Option<Box<Process>>,
     /// Its state for each group.
@@ -108,7 +112,11 @@ pub(crate) enum CrashPoint {
 #[derive(Debug)]
 pub(crate) struct Process {
     /// The driver of each group's replica, if the machine has one.
-    pub(crate) drivers: Vec<Option<ReplicaDriver>>,
+    pub(crate) drivers: Vec<Option<Box<ReplicaDriver>>>,
+    /// The log's records of the groups that have no running replica.
+    pub(crate) idle_records: BTreeMap<GroupId, Vec<Bytes>>,
+    /// The other machines that it believes it reaches, in a mode with connections.
+    pub(crate) connected_peers: BTreeSet<usize>,
     pub(crate) log: Log<MemDisk>,
     /// The CPU is busy until then.
     pub(crate) busy_until: Time,
@@ -120,7 +128,8 @@ pub(crate) struct Process {
     pub(crate) is_syncing: bool,
     pub(crate) write_start: u64,
     pub(crate) engine_queue: VecDeque<EngineJob>,
-    pub(crate) is_stopping: bool,
+    /// The CPU time that the mode has charged for the current step.
+    pub(crate) step_cost: Duration,
     /// Only an overload run uses these three.
     pub(crate) cpu: CpuAccount,
     pub(crate) egress: Egress,
@@ -140,7 +149,9 @@ impl Process {
             wake_at: None,
             is_syncing: false,
             engine_queue: VecDeque::new(),
-            is_stopping: false,
+            step_cost: Duration::ZERO,
+            idle_records: BTreeMap::new(),
+            connected_peers: BTreeSet::new(),
             cpu: CpuAccount::default(),
             egress: Egress::default(),
             resource_monitor: ResourceMonitor::default(),
@@ -149,41 +160,20 @@ impl Process {
 
     /// The drivers of its replicas, each with its group.
     pub(crate) fn running_drivers(&self) -> impl Iterator<Item = (usize, &ReplicaDriver)> {
-        self.drivers.iter().enumerate().filter_map(|(group, driver)| Some((group, driver.as_ref()?)))
+        self.drivers.iter().enumerate().filter_map(|(group, driver)| Some((group, driver.as_deref()?)))
     }
 }
 
 impl Node {
     /// Creates an initial or spare machine.
-    pub(crate) fn new(incarnation: u64, feature_level: u32, groups: Vec<LocalGroup>) -> Self {
+    pub(crate) fn new(incarnation: u64, feature_level: u32) -> Self {
         Self {
-            groups,
             disk_boot: DiskBoot { incarnation, boot_count: 0 },
-            log_end: 0,
-            peer_disks: BTreeMap::new(),
-            has_old_disk: false,
-            disk_copy: None,
-            process: None,
             disk: Some(MemDisk::default()),
-            boot_count: 0,
-            is_damaged: false,
-            corruption: None,
-            runs_other_version: false,
             feature_level,
-            is_rolled_back: false,
-            suspended_clock: None,
-            silent_fault: None,
-            is_paused: false,
-            clock: Clock::default(),
-            wall_offset_ms: 0,
             sync_slowdown: 1,
             engine_slowdown: 1,
-            stalled_until: Time(0),
-            planned_crash: None,
-            down_until: Time(0),
-            is_disk_full: false,
-            attested_end: 0,
-            synced_end: 0,
+            ..Self::default()
         }
     }
 
@@ -199,11 +189,11 @@ impl Node {
 
     /// The driver of a group's replica, while it runs.
     pub(crate) fn driver(&self, group: usize) -> Option<&ReplicaDriver> {
-        self.process.as_ref()?.drivers[group].as_ref()
+        self.process.as_ref()?.drivers[group].as_deref()
     }
 
     pub(crate) fn driver_mut(&mut self, group: usize) -> Option<&mut ReplicaDriver> {
-        self.process.as_mut()?.drivers[group].as_mut()
+        self.process.as_mut()?.drivers[group].as_deref_mut()
     }
 
     /// The disk identity that it reports to peers. Each start has a unique number.
@@ -268,4 +258,38 @@ impl Node {
         job.apply(&mut local_group.stored_state);
         frontier
     }
+
+    /// A group's replica, while it runs.
+    pub(crate) fn replica(&self, group: usize) -> Option<&Replica<InstrumentedMachine>> {
+        self.driver(group).map(|driver| &driver.replica)
+    }
+
+    /// Whether its process believes that it reaches a peer.
+    pub(crate) fn reaches(&self, peer: usize) -> bool {
+        self.process.as_ref().is_some_and(|process| process.connected_peers.contains(&peer))
+    }
+
+    /// A group's replica if it runs in this epoch with the member's role, or else what it lacks.
+    pub(crate) fn check_role(&self, group: usize, member: &Member, epoch: Epoch) -> Result<&Replica<InstrumentedMachine>, String> {
+        let replica = self.replica(group).ok_or("does not run")?;
+        let (own_epoch, state) = (replica.settings().configuration.epoch, replica.role());
+        match (member.role, state) {
+            (Role::Voter, MemberState::Voter) | (Role::Observer, MemberState::Observer) if own_epoch == epoch => Ok(replica),
+            _ => Err(format!("is {state} in epoch {}, and should be {} in {}", own_epoch.0, member.role.name(), epoch.0)),
+        }
+    }
+}
+
+/// The first incarnation of a machine's disk.
+pub(crate) fn initial_incarnation(machine: usize) -> u64 {
+    machine as u64 + 1
+}
+
+/// A machine's name in a mode whose replicas find their member by name.
+pub(crate) fn node_name(index: usize) -> String {
+    format!("n{index}")
+}
+
+pub(crate) fn node_index(name: &str) -> usize {
+    name[1..].parse().expect("the name comes from `node_name`")
 }

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use concur_core::BatchId;
 use std::collections::BTreeMap;
 
+/// Identifies a request by its group, its client and its attempt.
+pub(crate) type RequestKey = (usize, usize, u64);
+
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     pub(crate) observations: Vec<Observation>,
@@ -18,8 +21,8 @@ pub(crate) struct Recorder {
     pub(crate) partition: (Vec<(usize, usize)>, Vec<usize>),
     /// The indexes of the active episodes.
     pub(crate) active_episodes: Vec<usize>,
-    /// The operation of each request that awaits its reply, by group, client and attempt.
-    pub(crate) requests: BTreeMap<(usize, usize, u32), OpId>,
+    /// The operation of each request that awaits its reply.
+    pub(crate) requests: BTreeMap<RequestKey, OpId>,
     /// Requested commands that no committed batch has contained yet, by group and operation.
     pub(crate) commands: BTreeMap<(usize, OpId), Bytes>,
     /// The label of each committed value, by group and id.

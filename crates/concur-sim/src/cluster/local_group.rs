@@ -1,16 +1,17 @@
 //! One group on one machine: its durable state and, while a process runs, its replica.
 
 use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::world::engine_state::EngineState;
+use crate::cluster::engine_state::EngineState;
 use bytes::Bytes;
-use concur_core::{Change, Epoch, Frontier, ReplicaId, Ticket, Time};
+use concur_core::{Change, Epoch, Frontier, GroupId, ReplicaId, Ticket, Time};
 use concur_peers::Configuration;
 use concur_replica::{Event, Output, Replica, SnapshotCollector};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// A group's state on one machine, whether or not the machine is running.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LocalGroup {
     /// The machine's member id in the group, while it has one.
     pub(crate) id: Option<ReplicaId>,
@@ -29,6 +30,8 @@ pub(crate) struct LocalGroup {
     pub(crate) durable_ballot: (Epoch, u64),
     /// Whether the disk was lost and the member does not vote with its new incarnation yet.
     pub(crate) is_rebuilding: bool,
+    /// Until then, only urgent changes go to the engine.
+    pub(crate) unflushed_until: Time,
 }
 
 /// A group's key-value entries in the engine.
@@ -37,17 +40,7 @@ pub(crate) type StateEntries = BTreeMap<Bytes, Bytes>;
 impl LocalGroup {
     /// The state of an initial member with this id, or of a spare.
     pub(crate) fn new(id: Option<ReplicaId>, initial_config: Arc<Configuration>) -> Self {
-        Self {
-            id,
-            initial_config,
-            joined_existing: id.is_none(),
-            may_start: id.is_some(),
-            stored_state: StateEntries::new(),
-            stored_index: StateEntries::new(),
-            stored_epoch: Epoch(0),
-            durable_ballot: (Epoch(0), 0),
-            is_rebuilding: false,
-        }
+        Self { id, initial_config, joined_existing: id.is_none(), may_start: id.is_some(), ..Self::default() }
     }
 
     /// Replaces the engine's state, clears the index, and returns the previous state.
@@ -62,6 +55,12 @@ impl LocalGroup {
         (self.joined_existing, self.stored_epoch, self.durable_ballot) = (true, Epoch(0), (Epoch(0), 0));
     }
 
+    /// Lets the machine start a replica from this configuration, as the member with its name.
+    pub(crate) fn host(&mut self, name: &str, configuration: Arc<Configuration>, has_joined: bool) {
+        (self.id, self.may_start) = (Some(member_id(&configuration, name)), true);
+        (self.initial_config, self.joined_existing) = (configuration, has_joined);
+    }
+
     /// Takes the machine out of the group.
     pub(crate) fn leave(&mut self) {
         (self.id, self.may_start, self.is_rebuilding) = (None, false, false);
@@ -73,9 +72,13 @@ pub(crate) struct ReplicaDriver {
     pub(crate) replica: Replica<InstrumentedMachine>,
     /// Whether input was offered since its last step.
     has_input: bool,
-    /// The tickets of the last appended record, and of the last record in the latest sync.
-    pub(crate) last_appended: Ticket,
-    pub(crate) last_syncing: Ticket,
+    /// When its replica must step, if that was asked since the last input or step.
+    wake_at: OnceCell<Time>,
+    /// When its applied changes go to the engine.
+    pub(crate) flush_at: Option<Time>,
+    /// The tickets of the last record that awaits a write, and of the last record in the running sync.
+    pub(crate) last_appended: Option<Ticket>,
+    pub(crate) last_syncing: Option<Ticket>,
     /// Where its last checkpoint begins in the log, and how much it logged since.
     pub(crate) checkpoint_position: u64,
     pub(crate) logged_bytes: u64,
@@ -110,8 +113,10 @@ impl ReplicaDriver {
         Self {
             replica,
             has_input: false,
-            last_appended: Ticket(0),
-            last_syncing: Ticket(0),
+            wake_at: OnceCell::new(),
+            flush_at: None,
+            last_appended: None,
+            last_syncing: None,
             checkpoint_position,
             logged_bytes: records_bytes,
             checkpoint_bytes_max: records_bytes,
@@ -127,17 +132,21 @@ impl ReplicaDriver {
     }
 
     pub(crate) fn offer(&mut self, event: Event) {
-        self.has_input = true;
+        (self.has_input, self.wake_at) = (true, OnceCell::new());
         self.replica.offer(event);
     }
 
     /// Whether it has work at this time of its machine's clock.
     pub(crate) fn is_due(&self, local_time: Time) -> bool {
-        self.has_input || self.replica.wake_at() <= local_time
+        self.has_input || self.wake_at() <= local_time
+    }
+
+    pub(crate) fn wake_at(&self) -> Time {
+        *self.wake_at.get_or_init(|| self.replica.wake_at())
     }
 
     pub(crate) fn step(&mut self, local_time: Time, wall_ms: u64, out: &mut Output) {
-        self.has_input = false;
+        (self.has_input, self.wake_at) = (false, OnceCell::new());
         self.replica.step(local_time, wall_ms, out);
     }
 }
@@ -192,6 +201,20 @@ impl EngineJob {
     pub(crate) fn apply_to_index(&self, index: &mut StateEntries) {
         apply_changes(index, self.replaces_state, self.index_changes.iter().cloned());
     }
+}
+
+/// A group's id in the log and in messages.
+pub(crate) fn group_id(group: usize) -> GroupId {
+    GroupId(group as u64)
+}
+
+pub(crate) fn group_index(id: GroupId) -> usize {
+    id.0 as usize
+}
+
+/// The id under which a node runs in a configuration, which may have removed it.
+pub(crate) fn member_id(configuration: &Configuration, name: &str) -> ReplicaId {
+    configuration.member_by_name(name).map_or_else(|| configuration.non_member_id(), |member| member.id)
 }
 
 fn apply_changes(map: &mut StateEntries, replaces_state: bool, changes: impl IntoIterator<Item = Change>) {

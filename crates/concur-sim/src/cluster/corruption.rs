@@ -1,17 +1,17 @@
 //! Silent write faults, and files that are corrupted or lost while a node is down. A machine's disk serves all its groups, so it is damaged
 //! only while every group has enough other healthy members.
 
+use crate::cluster::events::MachineEvent;
+use crate::cluster::node::SilentWriteFault;
+use crate::cluster::{Cluster, Mode};
 use crate::fault::Fault;
-use crate::world::World;
-use crate::world::events::Event;
-use crate::world::node::SilentWriteFault;
 use concur_store::log::{BLOCK_BYTES, Disk, MemDisk, WriteFault};
 use std::time::Duration;
 
-impl World<'_> {
+impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Makes a node's next log write get lost or misdirected, if enough other members are healthy.
     pub(crate) fn plan_silent_fault(&mut self, node_index: usize, fault: Fault) {
-        if self.nodes[node_index].process.is_none() || self.nodes[node_index].has_lost_state() || !self.can_damage(node_index) {
+        if self.nodes[node_index].process.is_none() || self.nodes[node_index].has_lost_state() || !M::can_damage(self, node_index) {
             return;
         }
         let write_fault = if fault == Fault::LostWrite { WriteFault::Lost } else { self.misdirected_write(node_index) };
@@ -51,13 +51,13 @@ impl World<'_> {
         } else {
             self.cut_power(node, restart_at)
         }
-        self.schedule_at(restart_at, Event::Restart { node });
+        self.schedule_at(restart_at, MachineEvent::Restart { node });
     }
 
     /// Corrupts a byte of the engine's state, if enough other members are healthy.
     pub(crate) fn corrupt_state(&mut self, node_index: usize) {
         let entries = self.nodes[node_index].groups.iter().map(|local| local.stored_state.len() as u64).sum();
-        if !self.can_damage(node_index) || entries == 0 || self.nodes[node_index].has_lost_state() {
+        if !M::can_damage(self, node_index) || entries == 0 || self.nodes[node_index].has_lost_state() {
             return;
         }
         let entry_index = self.rng.below(entries) as usize;
@@ -72,7 +72,7 @@ impl World<'_> {
 
     /// Deletes the newest log segment or the engine's whole state, if enough other members are healthy.
     pub(crate) fn lose_files(&mut self, node_index: usize, fault: Fault) {
-        if !self.can_damage(node_index) || self.nodes[node_index].has_lost_state() {
+        if !M::can_damage(self, node_index) || self.nodes[node_index].has_lost_state() {
             return;
         }
         let node = &mut self.nodes[node_index];
@@ -95,7 +95,7 @@ impl World<'_> {
     /// log must detect it.
     pub(crate) fn corrupt_log(&mut self, node_index: usize) {
         let (attested, segment_bytes) = (self.nodes[node_index].attested_end, self.schedule.tuning.segment_bytes);
-        if !self.can_damage(node_index)
+        if !M::can_damage(self, node_index)
             || attested == 0
             || self.nodes[node_index].silent_fault.is_some()
             || self.nodes[node_index].corruption.is_some()
@@ -109,7 +109,7 @@ impl World<'_> {
         }
         // Most of a block is empty, so it takes a few tries to find a byte that is in use.
         let mut block = vec![0; BLOCK_BYTES];
-        for _ in 0..16 {
+        for _ in 0..16 * M::LOG_SPARSENESS {
             let position = self.rng.between(first_position, attested - 1);
             let (segment, offset) = (position / segment_bytes, position % segment_bytes);
             let block_offset = offset % BLOCK_BYTES as u64;
@@ -139,4 +139,29 @@ fn is_padding(disk: &mut MemDisk, segment: u64, offset: u64) -> bool {
         body_end = frame_start + FRAME_HEADER_BYTES + u64::from(u32::from_le_bytes(*length));
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_core::GroupId;
+    use concur_store::log::{Log, LogIdentity, LogOptions};
+
+    #[test]
+    fn log_detects_a_flipped_byte_unless_it_is_padding() {
+        let (identity, segment_bytes) = (LogIdentity { cluster: 1, node: 0 }, 64 << 10);
+        let options = || LogOptions { identity, segment_bytes, spare_count: 1, salt: 1, checkpoint_step_bytes: 4096, must_exist: false };
+        let (mut log, _) = Log::open(MemDisk::default(), options()).unwrap();
+        let start = log.written_position().0;
+        for _ in 0..2 {
+            log.append(GroupId(0), &[7; 100]);
+            log.write().and_then(|_| log.sync()).unwrap();
+        }
+        for position in start..start + 300 {
+            let (mut disk, segment, offset) = (log.disk().clone(), position / segment_bytes, position % segment_bytes);
+            let is_harmless = is_padding(&mut disk, segment, offset);
+            disk.flip_bits(segment, offset, 1);
+            assert_eq!(Log::open(disk, options()).is_ok(), is_harmless, "byte {position}");
+        }
+    }
 }

@@ -1,18 +1,22 @@
 //! Records events, if the run keeps a trace.
 
-use crate::nodes::describe_message;
-use crate::world::World;
+use crate::cluster::{Cluster, Mode};
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, TraceEvent, TraceEventKind};
 use concur_replica::Output;
 
-impl World<'_> {
+impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Records an action of the simulator on a node.
     pub(crate) fn trace_note(&mut self, node: usize, text: impl FnOnce() -> String) {
+        self.note(node, |_| text());
+    }
+
+    /// Like [`Self::trace_note`], for a text that depends on the run.
+    pub(crate) fn note(&mut self, node: usize, text: impl FnOnce(&Self) -> String) {
         if self.trace.is_none() && self.recorder.is_none() {
             return;
         }
-        let text = text();
+        let text = text(self);
         self.record_note(node, &text);
         if let Some(trace) = &mut self.trace {
             trace.push(TraceEvent { at: self.now, replica: ReplicaId(node as u8), what: TraceEventKind::World { text } });
@@ -52,11 +56,12 @@ impl World<'_> {
 
     /// Records the arrival of a message.
     pub(crate) fn trace_arrival(&mut self, group: usize, to: usize, from: ReplicaId, bytes: &Bytes) {
-        let Some(trace) = &mut self.trace else { return };
-        let message = group_prefix(group) + &describe_message(&self.groups[group].membership, bytes);
+        let Some(mut trace) = self.trace.take() else { return };
+        let message = group_prefix(group) + &self.describe_message(group, bytes);
         // Member ids change with configurations, and the diagram has one column for each machine.
-        let from = self.groups[group].membership.machine_of(from).map_or(from, |machine| ReplicaId(machine as u8));
+        let from = self.run.machine_of(group, to, from).map_or(from, |machine| ReplicaId(machine as u8));
         trace.push(TraceEvent { at: self.now, replica: ReplicaId(to as u8), what: TraceEventKind::Received { from, message } });
+        self.trace = Some(trace);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The trace of a run, rendered as a text space-time diagram with a line for each event and a column for each replica.
 
 use concur_core::{ReplicaId, TraceEvent, TraceEventKind};
+use concur_peers::Configuration;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
@@ -83,4 +84,9 @@ fn format_line(event: &TraceEvent, replica_count: usize) -> String {
     let text = text.split_once(" ms  ").map_or(&text[..], |(_, rest)| rest);
     let text: String = if text.chars().count() > 180 { text.chars().take(179).chain(['…']).collect() } else { text.to_owned() };
     format!("{time_ms:>12.3} ms {columns} {text}")
+}
+
+pub(crate) fn describe_epoch(Configuration { epoch, strategy, members, .. }: &Configuration) -> String {
+    let members: Vec<String> = members.iter().map(|member| format!("{} ({}, {})", member.name, member.id, member.role.name())).collect();
+    format!("epoch {} with {strategy}: {}", epoch.0, members.join(", "))
 }

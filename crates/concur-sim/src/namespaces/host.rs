@@ -1,0 +1,102 @@
+//! `Host` is what a node has beyond the cluster's machine: its identity, its record of hosted groups, and its agent.
+
+use crate::cluster::node::{node_index, node_name};
+use crate::load::PendingInput;
+use crate::namespaces::machine::WriteId;
+use concur_core::{GroupId, ReplicaId, Time};
+use concur_directory::{AdminRequest, Agent, HostingState, JobId, LeaderView, Operation};
+use concur_peers::{Configuration, Newcomer};
+use concur_replica::RequestId;
+use std::collections::{BTreeMap, VecDeque};
+
+pub(super) const DIRECTORY_ID: GroupId = GroupId(1);
+
+#[derive(Default)]
+pub(super) struct Host {
+    pub(super) identity: Newcomer,
+    /// Durable. `None` until the node has joined, and after its disk is lost.
+    pub(super) hosting: Option<HostingState>,
+    /// Whether the directory has listed it.
+    pub(super) was_listed: bool,
+    /// Whether it has been permanently removed from the cluster.
+    pub(super) is_retired: bool,
+    /// The remaining fields end with its process.
+    pub(super) replicas: BTreeMap<GroupId, HostedReplica>,
+    pub(super) agent: Option<Agent>,
+    pub(super) jobs: BTreeMap<JobKey, RunningJob>,
+    pub(super) pass_at: Option<Time>,
+}
+
+/// A node's state for a running replica.
+#[derive(Default)]
+pub(super) struct HostedReplica {
+    /// Distinguishes it from the group's other replicas on this node.
+    pub(super) run: u64,
+    pub(super) name: String,
+    /// Whether clients cannot reach it yet.
+    pub(super) is_hidden: bool,
+    /// The members that it has heard of. As on a real node, it gets no messages from other nodes.
+    pub(super) nodes_by_id: BTreeMap<ReplicaId, usize>,
+    pub(super) ids_by_node: BTreeMap<usize, ReplicaId>,
+    pub(super) waiters: BTreeMap<RequestId, Waiter>,
+    pub(super) input: PendingInput,
+    pub(super) has_stepped: bool,
+    /// The leader when it last logged a record.
+    pub(super) leader: Option<ReplicaId>,
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Waiter {
+    Client(WriteId),
+    Job(JobKey),
+}
+
+/// A job of the agent, or an operator's request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum JobKey {
+    Agent(JobId),
+    Operator(u64),
+}
+
+#[derive(Default)]
+pub(super) struct RunningJob {
+    /// What the job decides once it has read the directory.
+    pub(super) reader: Option<DirectoryReader>,
+    /// The remaining operations of each duty.
+    pub(super) duties: VecDeque<VecDeque<Operation>>,
+    pub(super) current_operation: Option<Operation>,
+    /// The condition of an operator's command.
+    pub(super) fingerprint: Option<u64>,
+    /// The [run](HostedReplica::run) of the replica whose leader the job is for.
+    pub(super) replica_run: Option<u64>,
+    /// The operation ends once the log is durable up to here.
+    pub(super) awaited_log_end: u64,
+    pub(super) has_failed: bool,
+}
+
+pub(super) enum DirectoryReader {
+    Leader(LeaderView),
+    Operator(AdminRequest),
+}
+
+impl Host {
+    pub(super) fn new(index: usize, region: &str) -> Self {
+        let name = node_name(index);
+        Self { identity: Newcomer { peer: format!("{name}:2380"), name, region: region.into(), ..Newcomer::default() }, ..Self::default() }
+    }
+
+    /// The group that clients reach under this name.
+    pub(super) fn group_named(&self, name: &str) -> Option<GroupId> {
+        self.replicas.iter().find(|(_, local)| local.name == name && !local.is_hidden).map(|(&group, _)| group)
+    }
+}
+
+impl HostedReplica {
+    pub(super) fn learn_members(&mut self, configuration: &Configuration) {
+        for member in &configuration.members {
+            self.nodes_by_id.insert(member.id, node_index(&member.name));
+            self.ids_by_node.insert(node_index(&member.name), member.id);
+        }
+    }
+}

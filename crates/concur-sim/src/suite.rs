@@ -1,0 +1,96 @@
+//! `Suite` sweeps, shrinks, records and reports the runs of a mode that follows a [`Script`].
+
+use crate::cluster::recorder::Recorder;
+use crate::fault::Fault;
+use crate::observation::{Observation, ObservationKind, RecordedOutcome, RecordedRun};
+use crate::outcome::{Outcome, Verdict};
+use crate::report::{Report, SHRINK_BUDGET, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
+use crate::schedule::Options;
+use crate::script::{DISK_FAULTS, Script};
+use crate::shrink::shrink_script;
+use crate::simulator::Simulator;
+use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
+use std::fmt::Write;
+
+pub(crate) struct Suite {
+    /// The flag that selects the mode.
+    pub(crate) flag: &'static str,
+    pub(crate) generate: fn(&Options, u64) -> Script,
+    /// Runs a script, and records it if asked to.
+    pub(crate) run: fn(&Script, bool) -> ScriptOutcome,
+    /// A sweep of at least this many seeds, with all faults, must cover every fault and every situation but the rare ones.
+    pub(crate) covering_seeds_min: u64,
+    pub(crate) continuous_faults: &'static [(Fault, u32)],
+    pub(crate) episode_faults: &'static [Fault],
+    pub(crate) situations: &'static [&'static str],
+    pub(crate) rare_situations: &'static [&'static str],
+}
+
+pub(crate) struct ScriptOutcome {
+    pub(crate) outcome: Outcome,
+    pub(crate) recorder: Option<Box<Recorder>>,
+    pub(crate) group_titles: Vec<String>,
+}
+
+impl Suite {
+    pub(crate) fn run_seed(&self, options: &Options, seed: u64) -> Outcome {
+        (self.run)(&(self.generate)(options, seed), false).outcome
+    }
+
+    pub(crate) fn sweep(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
+        let replay = |seed| format!("{} {}", replay_command(Simulator::STORE, &config.options, seed), self.flag);
+        sweep_with(config, &|seed| self.run_seed(&config.options, seed), &replay, progress)
+    }
+
+    pub(crate) fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
+        let (sweep, mut text) = (self.sweep(config, progress), String::new());
+        let has_all_faults = Fault::ALL.iter().all(|fault| config.options.faults.contains(fault));
+        let least = u64::from(has_all_faults && sweep.coverage.seeds >= self.covering_seeds_min);
+        let faults = self.continuous_faults.iter().map(|(fault, _)| fault).chain(self.episode_faults).chain(&DISK_FAULTS);
+        let required = faults.map(|fault| fault.name()).chain(self.situations.iter().copied()).map(|name| (name, least));
+        let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
+        write_totals(&mut text, config, &sweep);
+        self.conclude(&config.options, sweep, lacks_coverage, text)
+    }
+
+    pub(crate) fn report_seed(&self, options: &Options, seed: u64) -> Report {
+        let sweep = self.sweep(&SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) }, |_| {});
+        let mut text = self.trace(&(self.generate)(options, seed), usize::MAX);
+        let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
+        self.conclude(options, sweep, false, text)
+    }
+
+    pub(crate) fn record(&self, options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
+        let script = (self.generate)(options, seed);
+        let ScriptOutcome { outcome, recorder, group_titles } = (self.run)(&script, true);
+        recorder.into_iter().flat_map(|recorder| recorder.observations).for_each(observe);
+        let result = RecordedOutcome { is_interrupted: outcome.verdict != Verdict::Valid, outcome };
+        RecordedRun { result, description: script.to_string(), machine_count: script.schedule.machine_count(), group_titles }
+    }
+
+    /// Ends a report with its failures, of which the first is shrunk.
+    fn conclude(&self, options: &Options, sweep: Sweep, lacks_coverage: bool, mut text: String) -> Report {
+        let run = |script: &Script| (self.run)(script, false).outcome;
+        if let Some(failure) = sweep.failures.first()
+            && let Some((script, run_count)) = shrink_script((self.generate)(options, failure.seed), &run, SHRINK_BUDGET)
+        {
+            let _ = writeln!(text, "\nseed {} shrunk in {run_count} runs:\n{}", failure.seed, self.trace(&script, TRACE_LINES_MAX));
+        }
+        write_failures(&mut text, &sweep);
+        Report::conclude(sweep, lacks_coverage, text)
+    }
+
+    /// A script, the last notes of its run, and its violation.
+    fn trace(&self, script: &Script, lines_max: usize) -> String {
+        let ScriptOutcome { outcome, recorder, .. } = (self.run)(script, true);
+        let line = |Observation { at, kind, .. }| match kind {
+            ObservationKind::Note { node, text } => Some(format!("{:>9.4} s  n{node}  {text}\n", at.as_secs_f64())),
+            _ => None,
+        };
+        let mut lines: Vec<String> = recorder.into_iter().flat_map(|recorder| recorder.observations).filter_map(line).collect();
+        if let Verdict::Violated(violation) = outcome.verdict {
+            lines.push(format!("{violation}\n"));
+        }
+        script.to_string() + &lines[lines.len().saturating_sub(lines_max)..].concat()
+    }
+}
